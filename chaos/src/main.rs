@@ -10,7 +10,8 @@ use folkmoot_chaos::cluster::ClusterConfig;
 use folkmoot_chaos::load::LoadConfig;
 use folkmoot_chaos::measure::{self, Event};
 use folkmoot_chaos::nemesis::pauses;
-use folkmoot_chaos::network::{Carrier, isolation};
+use folkmoot_chaos::network::Carrier;
+use folkmoot_chaos::network::isolation::{self, EnterError};
 use folkmoot_chaos::round::{self, Mutation, RoundConfig};
 use folkmoot_chaos::say;
 use folkmoot_check::Counts;
@@ -132,11 +133,13 @@ fn carrier(links: LinksArg) -> Result<Carrier, String> {
     }
     match isolation::enter() {
         Ok(isolated) => Ok(Carrier::Namespaces(isolated)),
-        Err(problem) if links == LinksArg::Auto => {
+        Err(EnterError::NotPermitted(problem)) if links == LinksArg::Auto => {
             say(&format!("using proxies on loopback: {problem}"));
             Ok(Carrier::Loopback)
         }
-        Err(problem) => Err(problem),
+        Err(EnterError::NotPermitted(problem) | EnterError::Incomplete(problem)) => {
+            Err(format!("{problem}; proxies work everywhere: --links loopback"))
+        }
     }
 }
 

@@ -10,8 +10,10 @@ use folkmoot_server::config::{parse_bool, parse_duration};
 use crate::client::{ConnectOptions, TlsOptions, split_endpoints};
 use crate::commands::local::{CompletionArgs, VersionArgs};
 use crate::commands::{ClientCommand, Context};
+use crate::etcdctl_flags::EtcdctlFlags;
 use crate::failure::{Failure, Result};
 use crate::output::{Format, Printer};
+use crate::password;
 use crate::serve::ServeArgs;
 
 /// Endpoint without `--endpoints` and without its variable.
@@ -67,7 +69,7 @@ pub struct Globals {
     /// Client addresses of the members, comma-separated [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     endpoints: Option<String>,
-    /// Output format: simple, json, or table for members and endpoints [default: simple]
+    /// Output format: simple, json, fields, or table for members and endpoints [default: simple]
     #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
     write_out: Option<Format>,
     /// Timeout of a request; does not limit the wait for a lock or an election [default: 5s]
@@ -93,12 +95,14 @@ pub struct Globals {
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = boolean)]
     insecure_transport: Option<bool>,
-    /// User to authenticate as
+    /// User to authenticate as; asks for the password on a terminal if there is none
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
     /// Password of --user
     #[arg(long, global = true, value_name = "PASSWORD")]
     password: Option<String>,
+    #[command(flatten)]
+    more: EtcdctlFlags,
 }
 
 /// Parses a duration greater than zero.
@@ -110,17 +114,17 @@ pub fn duration(text: &str) -> std::result::Result<Duration, String> {
 }
 
 /// Parses a boolean in the forms that etcdctl accepts.
-fn boolean(text: &str) -> std::result::Result<bool, String> {
+pub fn boolean(text: &str) -> std::result::Result<bool, String> {
     parse_bool(text).ok_or_else(|| "expected true or false".into())
 }
 
 /// Parses an output format.
 fn format(text: &str) -> std::result::Result<Format, String> {
-    Format::from_str(text, true).map_err(|_| "expected simple, json or table".into())
+    Format::from_str(text, true).map_err(|_| "expected simple, json, fields or table".into())
 }
 
 /// Returns the value of a flag, or else of its environment variable. An empty variable counts as unset.
-fn flag_or_variable<T>(
+pub fn flag_or_variable<T>(
     given: Option<T>,
     name: &str,
     variable: impl Fn(&str) -> Option<String>,
@@ -142,22 +146,7 @@ impl Globals {
     /// Fails if the environment variable holds no valid format.
     pub fn printer(&self) -> Result<Printer> {
         let format = flag_or_variable(self.write_out, "WRITE_OUT", from_environment, format)?;
-        Ok(Printer::new(format.unwrap_or_default()))
-    }
-
-    /// Rejects the client's TLS flags for `serve`: after `serve --cert` a user expects encrypted connections and
-    /// would get plain ones.
-    ///
-    /// # Errors
-    /// Returns a usage error that names the flag.
-    pub fn reject_client_tls_flags(&self) -> Result<()> {
-        let given = [("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key_file)];
-        match given.into_iter().find(|(_, file)| file.is_some()) {
-            Some((flag, _)) => Err(Failure::usage(format!(
-                "{flag} is an option of client commands; serve does not support TLS yet"
-            ))),
-            None => Ok(()),
-        }
+        Ok(Printer::new(format.unwrap_or_default(), self.more.is_hex(from_environment)?))
     }
 
     /// Returns the connection options and the printer for a client command.
@@ -165,10 +154,16 @@ impl Globals {
     /// # Errors
     /// Fails if a variable holds an invalid value, or if flags and variables contradict each other.
     pub fn context(&self) -> Result<Context> {
-        Ok(Context { connect: self.connect(from_environment)?, printer: self.printer()? })
+        self.more.start_log(from_environment)?;
+        Ok(Context { connect: self.connect(from_environment, password::of_user)?, printer: self.printer()? })
     }
 
-    fn connect(&self, variable: impl Fn(&str) -> Option<String>) -> Result<ConnectOptions> {
+    /// Returns the connection options. `ask` returns the password of a user without one.
+    fn connect(
+        &self,
+        variable: impl Fn(&str) -> Option<String>,
+        ask: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<ConnectOptions> {
         let or_variable = |given: &Option<String>, name| given.clone().or_else(|| variable(name));
         let file =
             |given: &Option<PathBuf>, name| given.clone().or_else(|| variable(name).map(PathBuf::from));
@@ -178,30 +173,48 @@ impl Globals {
         if self.endpoints.as_ref().is_some_and(|given| split_endpoints(given).is_empty()) {
             return Err(Failure::usage("no available endpoints: --endpoints is empty"));
         }
+        let discovery = self.more.discovery(&variable)?;
         let endpoints = endpoints(or_variable(&self.endpoints, "ENDPOINTS"));
         let skip_verify = flag(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY")? == Some(true);
         let may_be_plain = flag(self.insecure_transport, "INSECURE_TRANSPORT")? != Some(false);
         // As in etcdctl, `--insecure-skip-tls-verify` does not enable encryption by itself.
-        let is_encrypted =
-            !may_be_plain || skip_verify && endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+        let is_encrypted = !may_be_plain
+            || discovery.as_ref().is_some_and(|discovery| discovery.needs_tls)
+            || skip_verify && endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+        let tls = tls_options(
+            file(&self.cacert, "CACERT"),
+            file(&self.cert, "CERT"),
+            file(&self.key_file, "KEY"),
+            skip_verify,
+            is_encrypted,
+        )?;
         Ok(ConnectOptions {
-            endpoints,
+            endpoints: match discovery {
+                Some(discovery) => vec![discovery.endpoint(tls.is_some())],
+                None => endpoints,
+            },
             dial_timeout: time(self.dial_timeout, "DIAL_TIMEOUT")?.unwrap_or(DIAL_TIMEOUT_DEFAULT),
             command_timeout: time(self.command_timeout, "COMMAND_TIMEOUT")?
                 .unwrap_or(COMMAND_TIMEOUT_DEFAULT),
-            tls: tls_options(
-                file(&self.cacert, "CACERT"),
-                file(&self.cert, "CERT"),
-                file(&self.key_file, "KEY"),
-                skip_verify,
-                is_encrypted,
-            )?,
+            tls,
             credentials: credentials(
                 or_variable(&self.user, "USER"),
                 or_variable(&self.password, "PASSWORD"),
+                ask,
             )?,
         })
     }
+}
+
+/// Returns whether an environment variable stands in for an option of client commands, such as `FOLKMOOT_ENDPOINTS`.
+pub fn is_client_variable(name: &str) -> bool {
+    let Some(option) = VARIABLE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) else {
+        return false;
+    };
+    let option = option.to_ascii_lowercase().replace('_', "-");
+    Globals::augment_args(clap::Command::new(""))
+        .get_arguments()
+        .any(|known| known.get_long() == Some(option.as_str()))
 }
 
 fn from_environment(name: &str) -> Option<String> {
@@ -231,20 +244,22 @@ pub fn tls_options(
     Ok(is_wanted.then_some(TlsOptions { authorities, identity, skip_verify }))
 }
 
-/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`.
+/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. `ask` returns a missing password.
 ///
 /// # Errors
-/// Fails if only one of them is given.
-pub fn credentials(user: Option<String>, password: Option<String>) -> Result<Option<(String, String)>> {
+/// Fails if there is only a password, and with the error of `ask`.
+pub fn credentials(
+    user: Option<String>,
+    password: Option<String>,
+    ask: impl FnOnce(&str) -> Result<String>,
+) -> Result<Option<(String, String)>> {
     match (user, password) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(Failure::usage("--password requires --user")),
         (Some(name), Some(password)) => Ok(Some((name, password))),
         (Some(user), None) => match user.split_once(':') {
             Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
-            None => Err(Failure::usage(format!(
-                "password missing: use --user {user}:PASSWORD, --password or FOLKMOOT_PASSWORD"
-            ))),
+            None => ask(&user).map(|password| Some((user, password))),
         },
     }
 }
@@ -270,6 +285,10 @@ mod tests {
 
     fn accepted(line: &str) -> Cli {
         Cli::try_parse_from(line.split_whitespace()).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    fn no_terminal(user: &str) -> Result<String> {
+        Err(Failure::usage(format!("no password for {user}")))
     }
 
     #[test]
@@ -301,7 +320,7 @@ mod tests {
         for line in
             ["folkmoot -w json --endpoints a:1 get k", "folkmoot get k --endpoints=a:1 --write-out=json"]
         {
-            let connect = accepted(line).globals.connect(|_| None).expect("is valid");
+            let connect = accepted(line).globals.connect(|_| None, no_terminal).expect("is valid");
             assert_eq!(connect.endpoints, ["a:1"]);
         }
     }
@@ -310,7 +329,7 @@ mod tests {
     fn a_variable_counts_where_no_flag_is_given() {
         let times = |line: &str, variable: &str| {
             let variable = |name: &str| (name == "COMMAND_TIMEOUT").then(|| variable.to_owned());
-            let connect = accepted(line).globals.connect(variable)?;
+            let connect = accepted(line).globals.connect(variable, no_terminal)?;
             Ok((connect.command_timeout.as_secs(), connect.dial_timeout.as_secs()))
         };
         assert_eq!(times("folkmoot get k", ""), Ok((5, 2)));
@@ -322,17 +341,17 @@ mod tests {
     }
 
     #[test]
-    fn serve_takes_flags_with_a_blank_or_an_equals_sign() {
-        accepted("folkmoot serve --name a --data-dir=/d --quota-backend-bytes -1 --quota-backend-bytes=-1");
-        accepted("folkmoot serve --name a --name b");
-        accepted("folkmoot serve --unsafe-no-fsync --name a");
-        accepted("folkmoot serve --unsafe-no-fsync=false");
+    fn variables_of_client_options_are_known() {
+        for name in ["FOLKMOOT_ENDPOINTS", "FOLKMOOT_COMMAND_TIMEOUT", "ETCDCTL_KEY"] {
+            assert!(is_client_variable(name), "{name}");
+        }
+        for name in ["FOLKMOOT_FROB", "ETCD_ENDPOINTS", "ENDPOINTS", "FOLKMOOT_"] {
+            assert!(!is_client_variable(name), "{name}");
+        }
     }
 
     #[test]
     fn invalid_values_are_usage_errors() {
-        assert_eq!(refusal("folkmoot serve --max-txn-ops x"), ErrorKind::ValueValidation);
-        assert_eq!(refusal("folkmoot serve --frob"), ErrorKind::UnknownArgument);
         assert_eq!(refusal("folkmoot get k --command-timeout 5"), ErrorKind::ValueValidation);
         assert_eq!(refusal("folkmoot get a --prefix --from-key"), ErrorKind::ArgumentConflict);
         assert_eq!(refusal("folkmoot elect e"), ErrorKind::MissingRequiredArgument);
@@ -354,7 +373,8 @@ mod tests {
 
     #[test]
     fn encryption_needs_both_files_of_an_identity() {
-        let tls = |line: &str| accepted(line).globals.connect(|_| None).map(|connect| connect.tls);
+        let tls =
+            |line: &str| accepted(line).globals.connect(|_| None, no_terminal).map(|connect| connect.tls);
         assert_eq!(tls("folkmoot get k"), Ok(None));
         let files = TlsOptions {
             authorities: Some("ca.pem".into()),
@@ -371,7 +391,10 @@ mod tests {
         let tls = |line: &str, variable: Option<&str>| {
             let variable =
                 |name: &str| variable.filter(|_| name == "INSECURE_SKIP_TLS_VERIFY").map(str::to_owned);
-            accepted(&format!("folkmoot get k {line}")).globals.connect(variable).map(|connect| connect.tls)
+            accepted(&format!("folkmoot get k {line}"))
+                .globals
+                .connect(variable, no_terminal)
+                .map(|connect| connect.tls)
         };
         let skipping = || Ok(Some(TlsOptions { skip_verify: true, ..TlsOptions::default() }));
         assert_eq!(tls("--insecure-skip-tls-verify --endpoints https://a:1", None), skipping());
@@ -390,7 +413,7 @@ mod tests {
     fn the_password_is_read_from_its_flag_the_user_or_a_variable() {
         let log_in = |line: &str, variable: Option<&str>| {
             let variable = |name: &str| variable.filter(|_| name == "PASSWORD").map(str::to_owned);
-            accepted(line).globals.connect(variable).map(|connect| connect.credentials)
+            accepted(line).globals.connect(variable, no_terminal).map(|connect| connect.credentials)
         };
         let kim = || Ok(Some(("kim".to_owned(), "a:b".to_owned())));
         assert_eq!(log_in("folkmoot get k --user kim:a:b", None), kim());
@@ -398,6 +421,8 @@ mod tests {
         assert_eq!(log_in("folkmoot get k --user kim", Some("a:b")), kim());
         assert!(log_in("folkmoot get k --user kim", None).expect_err("has no password").is_usage());
         assert!(log_in("folkmoot get k --password x", None).expect_err("has no name").is_usage());
+        let asked = accepted("folkmoot get k --user kim").globals.connect(|_| None, |_| Ok("a:b".into()));
+        assert_eq!(asked.map(|connect| connect.credentials), kim());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use folkmoot_client::{Client, ErrorKind, Tls};
+use folkmoot_client::{Client, ClientBuilder, ErrorKind, Tls};
 
 use crate::failure::{Failure, Result};
 
@@ -57,10 +57,16 @@ impl TlsOptions {
 
 impl ConnectOptions {
     /// Returns a client after a member has responded.
-    ///
-    /// The library retries until the call times out. If the server is not running or the port is wrong, the user
-    /// should see the error at once, so the endpoints are probed in parallel.
     pub async fn store(&self) -> Result<Client> {
+        self.unless_unreachable(self.builder().connect()).await
+    }
+
+    /// Returns a client without connecting. Its first call should run in [`ConnectOptions::unless_unreachable`].
+    pub fn lazy(&self) -> Result<Client> {
+        Ok(self.builder().connect_lazy()?)
+    }
+
+    fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder()
             .endpoints(self.endpoints.clone())
             .connect_timeout(self.dial_timeout)
@@ -71,9 +77,20 @@ impl ConnectOptions {
         if let Some((name, password)) = &self.credentials {
             builder = builder.auth(name, password);
         }
+        builder
+    }
+
+    /// Runs the first call of a client.
+    ///
+    /// The library retries until the call times out. If the server is not running or the port is wrong, the user
+    /// should see the error at once, so the endpoints are probed in parallel.
+    pub async fn unless_unreachable<T>(
+        &self,
+        call: impl Future<Output = folkmoot_client::Result<T>>,
+    ) -> Result<T> {
         tokio::select! {
             biased;
-            store = builder.connect() => Ok(store?),
+            answer = call => Ok(answer?),
             unreachable = self.fail_if_unreachable() => match unreachable {
                 Err(failure) => Err(failure),
                 Ok(never) => match never {},

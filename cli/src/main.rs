@@ -1,8 +1,11 @@
-//! The `folkmoot` binary: `serve` runs a member, all other commands are clients.
+//! The `folkmoot` binary: `serve` runs a member, all other commands are clients. Under the names `etcd`, `etcdctl` and
+//! `etcdutl` it replaces those programs.
 //!
 //! Results go to standard output, as text or with `-w json` as JSON; everything else goes to standard error. Exit
 //! codes: 0 success, 1 failure, 2 wrong usage. Protocol logic belongs to the server and the client library.
 
+use std::env;
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
@@ -10,14 +13,18 @@ use clap::Parser as _;
 
 use crate::args::{Cli, Command};
 use crate::failure::{Failure, Result};
+use crate::program::Program;
 
 mod args;
 mod child;
 mod client;
 mod commands;
 mod diff;
+mod etcdctl_flags;
 mod failure;
 mod output;
+mod password;
+mod program;
 mod serve;
 mod signals;
 mod txn_text;
@@ -27,7 +34,7 @@ mod txn_text;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match run(Cli::parse()) {
+    match run(env::args_os().collect()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message().is_empty() {
@@ -39,16 +46,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> Result<()> {
+fn run(words: Vec<OsString>) -> Result<()> {
+    match program::select(words)? {
+        Program::Server(words) => serve::run(words),
+        Program::Command(words) => run_command(Cli::parse_from(words)),
+    }
+}
+
+fn run_command(cli: Cli) -> Result<()> {
     match cli.command {
-        Command::Serve(args) => {
-            cli.globals.reject_client_tls_flags()?;
-            // mimalloc reserves memory in large blocks and touches little of each; transparent huge pages would make
-            // all of it resident. If they cannot be disabled, the server only uses more memory.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::thread::disable_transparent_huge_pages(true);
-            args.run()
-        }
+        Command::Serve(_) => Err(Failure::usage(
+            "options of client commands have no effect on a server: serve must be the first word",
+        )),
         Command::Completion(args) => args.run::<Cli>(cli.globals.printer()?),
         Command::Version(args) => args.run(cli.globals.printer()?),
         Command::Client(command) => {

@@ -1,19 +1,39 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin boot u64 le | commands…`, and a command is
-//! `kind u8 | request uv | length uv | body`. `boot` is the number of the member's process start. The body of a
-//! client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and `request`
-//! let the member that accepted a request route the response to its client; they never influence what is applied.
+//! `kind u8 | [caller] | request uv | length uv | body`. `boot` is the number of the member's process start. The body
+//! of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
+//! `request` let the member that accepted a request route the response to its client; they never influence what is
+//! applied.
+//!
+//! The highest bit of `kind` is set if a caller follows: `auth revision uv | length uv | user name`, or a single 0
+//! for [`Caller::Member`]. A command gets a caller only while authentication is enabled.
+//!
+//! # Mixed versions
+//!
+//! [`ENTRY_FORMAT`] counts the extensions of this format. A build that knows only format 1 stops at a command of
+//! format 2. Therefore members reject such commands with `NotCapable` until the cluster has agreed on format 2
+//! ([`Kind::EntryFormat`]). New clusters start with it; in older ones, the leader proposes it once all members have
+//! reported that they can read it. Older builds ignore these reports. A member with an older build that joins later
+//! stops at the first such command.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::auth::{Caller, Identity};
 use crate::error::Fatal;
 use crate::types::MemberId;
 
-/// Version of the entry format.
+/// Version of the layout of entries.
 pub const ENTRY_VERSION: u8 = 1;
+
+/// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
+/// kinds up to 29, and callers.
+pub const ENTRY_FORMAT: u64 = 2;
+
+/// Bit of the kind's byte that is set if a caller follows.
+const HAS_CALLER: u8 = 0x80;
 
 /// Command kinds. The numbers are stored on disk: never reuse one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +71,32 @@ pub enum Kind {
     MemberUpdate = 15,
     /// Id of a member, u64 le, and the random number that identifies its data directory, u64 le
     MemberDisk = 16,
+    /// `etcdserverpb.AuthEnableRequest`
+    AuthEnable = 17,
+    /// `etcdserverpb.AuthDisableRequest`
+    AuthDisable = 18,
+    /// `etcdserverpb.AuthUserAddRequest` with the password only as a hash
+    UserAdd = 19,
+    /// `etcdserverpb.AuthUserDeleteRequest`
+    UserDelete = 20,
+    /// `etcdserverpb.AuthUserChangePasswordRequest` with the password only as a hash
+    UserChangePassword = 21,
+    /// `etcdserverpb.AuthUserGrantRoleRequest`
+    UserGrantRole = 22,
+    /// `etcdserverpb.AuthUserRevokeRoleRequest`
+    UserRevokeRole = 23,
+    /// `etcdserverpb.AuthRoleAddRequest`
+    RoleAdd = 24,
+    /// `etcdserverpb.AuthRoleDeleteRequest`
+    RoleDelete = 25,
+    /// `etcdserverpb.AuthRoleGrantPermissionRequest`
+    RoleGrantPermission = 26,
+    /// `etcdserverpb.AuthRoleRevokePermissionRequest`
+    RoleRevokePermission = 27,
+    /// Auth revision at which the password was checked, u64 le, SHA-256 of the new token, 32 bytes, and the user name
+    Login = 28,
+    /// Entry format that all members can read, uv
+    EntryFormat = 29,
 }
 
 impl Kind {
@@ -73,8 +119,26 @@ impl Kind {
             14 => Self::MemberPromote,
             15 => Self::MemberUpdate,
             16 => Self::MemberDisk,
+            17 => Self::AuthEnable,
+            18 => Self::AuthDisable,
+            19 => Self::UserAdd,
+            20 => Self::UserDelete,
+            21 => Self::UserChangePassword,
+            22 => Self::UserGrantRole,
+            23 => Self::UserRevokeRole,
+            24 => Self::RoleAdd,
+            25 => Self::RoleDelete,
+            26 => Self::RoleGrantPermission,
+            27 => Self::RoleRevokePermission,
+            28 => Self::Login,
+            29 => Self::EntryFormat,
             _ => return None,
         })
+    }
+
+    /// Returns the first entry format that contains this kind.
+    pub fn entry_format(self) -> u64 {
+        if self as u8 <= Self::MemberDisk as u8 { 1 } else { 2 }
     }
 
     /// Returns whether the command changes the set of voters or learners. Only the leader may propose such a command,
@@ -86,17 +150,32 @@ impl Kind {
     /// Returns whether the command concerns members or alarms, rather than client data.
     pub fn is_about_cluster(self) -> bool {
         let about_one = matches!(self, Self::MemberUpdate | Self::MemberPublish | Self::MemberDisk);
-        self.changes_membership() || about_one || matches!(self, Self::Alarm | Self::ClusterVersion)
+        let about_all = matches!(self, Self::Alarm | Self::ClusterVersion | Self::EntryFormat);
+        self.changes_membership() || about_one || about_all
     }
 }
 
-/// A command: its kind and its encoded body.
+/// A command: its kind, its encoded body and its caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
     /// Kind of the command.
     pub kind: Kind,
     /// Encoded request, in the format given at [`Kind`].
     pub body: Bytes,
+    /// Caller whose permissions apply.
+    pub caller: Caller,
+}
+
+impl Command {
+    /// Creates a command without credentials.
+    pub fn new(kind: Kind, body: impl Into<Bytes>) -> Self {
+        Self { kind, body: body.into(), caller: Caller::Anonymous }
+    }
+
+    /// Returns the command with this caller.
+    pub fn by(self, caller: Caller) -> Self {
+        Self { caller, ..self }
+    }
 }
 
 /// Builds the payload of a log entry.
@@ -118,7 +197,17 @@ impl EntryBuilder {
 
     /// Appends a command with the origin's request number.
     pub fn push(&mut self, request: u64, command: &Command) {
-        self.buf.put_u8(command.kind as u8);
+        let kind = command.kind as u8;
+        match &command.caller {
+            Caller::Anonymous => self.buf.put_u8(kind),
+            Caller::Member => self.buf.put_slice(&[kind | HAS_CALLER, 0]),
+            Caller::User(identity) => {
+                self.buf.put_u8(kind | HAS_CALLER);
+                // 0 stands for the member, which may do everything.
+                put_uv(&mut self.buf, identity.revision.max(1));
+                put_bytes(&mut self.buf, identity.name.as_bytes());
+            }
+        }
         put_uv(&mut self.buf, request);
         put_uv(&mut self.buf, command.body.len() as u64);
         self.buf.extend_from_slice(&command.body);
@@ -170,22 +259,45 @@ impl Entry {
         let boot = rest.get_u64_le();
         let mut commands = Vec::new();
         while rest.has_remaining() {
-            let number = rest.get_u8();
+            let first = rest.get_u8();
+            let number = first & !HAS_CALLER;
             let kind = Kind::from_number(number).ok_or_else(|| {
                 Fatal::Entry(format!(
                     "unknown command kind, possibly written by a newer version of folkmoot; kind={number}"
                 ))
             })?;
+            let caller = match first & HAS_CALLER {
+                0 => Caller::Anonymous,
+                _ => get_caller(&mut rest).ok_or_else(|| short("caller"))?,
+            };
             let request = get_uv(&mut rest).ok_or_else(|| short("request number"))?;
-            let length = get_uv(&mut rest).ok_or_else(|| short("command length"))?;
-            let length = usize::try_from(length)
-                .ok()
-                .filter(|length| *length <= rest.len())
-                .ok_or_else(|| short("command body"))?;
-            commands.push((request, Command { kind, body: rest.split_to(length) }));
+            let body = get_bytes(&mut rest).ok_or_else(|| short("command body"))?;
+            commands.push((request, Command { kind, body, caller }));
         }
         Ok(Self { origin, boot, commands })
     }
+}
+
+fn get_caller(buf: &mut Bytes) -> Option<Caller> {
+    match get_uv(buf)? {
+        0 => Some(Caller::Member),
+        revision => {
+            let name = get_bytes(buf)?;
+            Some(Caller::User(Identity { name: std::str::from_utf8(&name).ok()?.into(), revision }))
+        }
+    }
+}
+
+/// Appends a byte string with its length.
+pub fn put_bytes(buf: &mut impl BufMut, bytes: &[u8]) {
+    put_uv(buf, bytes.len() as u64);
+    buf.put_slice(bytes);
+}
+
+/// Reads a byte string with its length as a slice of `buf`; `None` if it is truncated.
+pub fn get_bytes(buf: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(get_uv(buf)?).ok().filter(|length| *length <= buf.len())?;
+    Some(buf.split_to(length))
 }
 
 /// Appends an unsigned LEB128 integer.
@@ -230,14 +342,22 @@ mod tests {
         builder.finish()
     }
 
+    fn any_caller() -> impl Strategy<Value = Caller> {
+        let user = (".{0,9}", 1..u64::MAX)
+            .prop_map(|(name, revision)| Caller::User(Identity { name: name.as_str().into(), revision }));
+        prop_oneof![Just(Caller::Anonymous), Just(Caller::Member), user]
+    }
+
     proptest! {
         #[test]
         fn an_entry_reads_back_as_it_was_written(
-            bodies in prop::collection::vec((any::<u64>(), prop::collection::vec(any::<u8>(), 0..300)), 0..20)
+            bodies in prop::collection::vec(
+                (any::<u64>(), prop::collection::vec(any::<u8>(), 0..300), any_caller()), 0..20
+            )
         ) {
             let commands: Vec<_> = bodies
                 .into_iter()
-                .map(|(request, body)| (request, Command { kind: Kind::Txn, body: body.into() }))
+                .map(|(request, body, caller)| (request, Command::new(Kind::Txn, body).by(caller)))
                 .collect();
             let read = Entry::decode(entry(&commands).into()).unwrap();
             prop_assert_eq!(read, Entry { origin: MemberId(7), boot: 3, commands });
@@ -251,10 +371,41 @@ mod tests {
 
     #[test]
     fn an_entry_cut_short_is_refused() {
-        let whole = entry(&[(1, Command { kind: Kind::Put, body: Bytes::from_static(b"abc") })]);
-        for length in 0..whole.len() {
-            let cut = Entry::decode(Bytes::copy_from_slice(&whole[..length]));
-            assert!(length == 17 || cut.is_err(), "cut at {length}");
+        let caller = Caller::User(Identity { name: "ann".into(), revision: 300 });
+        for caller in [Caller::Anonymous, Caller::Member, caller] {
+            let whole = entry(&[(1, Command::new(Kind::Put, "abc").by(caller))]);
+            for length in 0..whole.len() {
+                let cut = Entry::decode(Bytes::copy_from_slice(&whole[..length]));
+                assert!(length == 17 || cut.is_err(), "cut at {length}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_command_without_a_caller_has_the_bytes_of_format_1() {
+        let written = entry(&[(300, Command::new(Kind::Txn, "abc"))]);
+        assert_eq!(written[17..], *b"\x03\xac\x02\x03abc");
+        let identity = Identity { name: "ann".into(), revision: 5 };
+        let written = entry(&[(300, Command::new(Kind::Txn, "abc").by(Caller::User(identity)))]);
+        assert_eq!(written[17..], *b"\x83\x05\x03ann\xac\x02\x03abc");
+        let written = entry(&[(300, Command::new(Kind::Txn, "abc").by(Caller::Member))]);
+        assert_eq!(written[17..], *b"\x83\x00\xac\x02\x03abc");
+    }
+
+    #[test]
+    fn a_user_is_never_written_as_the_member() {
+        let caller = |revision| Caller::User(Identity { name: "ann".into(), revision });
+        let read = Entry::decode(entry(&[(1, Command::new(Kind::Put, "").by(caller(0)))]).into()).unwrap();
+        assert_eq!(read.commands[0].1.caller, caller(1));
+    }
+
+    #[test]
+    fn kinds_have_their_numbers_and_formats() {
+        for number in 0..=u8::MAX {
+            let Some(kind) = Kind::from_number(number) else { continue };
+            assert_eq!(kind as u8, number);
+            assert_eq!(kind.entry_format(), if number < 17 { 1 } else { 2 });
+            assert!(kind.entry_format() <= ENTRY_FORMAT && number & HAS_CALLER == 0);
         }
     }
 

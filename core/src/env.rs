@@ -138,13 +138,13 @@ impl WriteBatch {
 
     /// Adds a put.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
-        self.header(family, 0, key, value.len());
+        self.begin_record(family, 0, key, value.len());
         self.buf.extend_from_slice(value);
     }
 
     /// Adds a put whose value is the concatenation of `parts`.
     pub fn put_parts(&mut self, family: Family, key: &[u8], parts: &[&[u8]]) {
-        self.header(family, 0, key, parts.iter().map(|part| part.len()).sum());
+        self.begin_record(family, 0, key, parts.iter().map(|part| part.len()).sum());
         for part in parts {
             self.buf.extend_from_slice(part);
         }
@@ -152,10 +152,10 @@ impl WriteBatch {
 
     /// Adds a deletion.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
-        self.header(family, 1, key, 0);
+        self.begin_record(family, 1, key, 0);
     }
 
-    fn header(&mut self, family: Family, kind: u8, key: &[u8], value_bytes: usize) {
+    fn begin_record(&mut self, family: Family, kind: u8, key: &[u8], value_bytes: usize) {
         let length = |n: usize| u32::try_from(n).expect("rows are bounded far below 4 GiB").to_le_bytes();
         self.buf.push(family.number());
         self.buf.push(kind);

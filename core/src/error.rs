@@ -20,6 +20,8 @@ pub enum Code {
     DeadlineExceeded,
     /// gRPC status 5.
     NotFound,
+    /// gRPC status 7.
+    PermissionDenied,
     /// gRPC status 8.
     ResourceExhausted,
     /// gRPC status 9.
@@ -32,6 +34,8 @@ pub enum Code {
     Unavailable,
     /// gRPC status 15.
     DataLoss,
+    /// gRPC status 16.
+    Unauthenticated,
 }
 
 macro_rules! errors {
@@ -80,6 +84,8 @@ errors! {
     FutureRev = OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     /// The space quota is exceeded, or its alarm is active.
     NoSpace = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
+    /// The engine cannot write because the disk is full. Not in etcd.
+    DiskFull = ResourceExhausted, "etcdserver: disk of this member is full, free some space first";
     /// No lease has this id.
     LeaseNotFound = NotFound, "etcdserver: requested lease not found";
     /// A lease with this id already exists.
@@ -115,8 +121,46 @@ errors! {
     AppliedWithoutAnswer = OutOfRange, "etcdserver: request applied, but its answer is above 64 MiB or no longer available; do not repeat it, read the keys";
     /// Too many accepted requests are pending. Sent as `Unknown`, as in etcd.
     TooManyRequests = Unknown, "etcdserver: too many requests";
+    /// Authentication cannot be enabled without the user `root`.
+    RootUserNotExist = FailedPrecondition, "etcdserver: root user does not exist";
+    /// Authentication cannot be enabled while the user `root` lacks the role `root`.
+    RootRoleNotExist = FailedPrecondition, "etcdserver: root user does not have root role";
+    /// A user with this name already exists.
+    UserAlreadyExist = FailedPrecondition, "etcdserver: user name already exists";
+    /// The request has no credentials, or the name of a new user is empty.
+    UserEmpty = InvalidArgument, "etcdserver: user name is empty";
+    /// No user has this name.
+    UserNotFound = FailedPrecondition, "etcdserver: user name not found";
+    /// A role with this name already exists.
+    RoleAlreadyExist = FailedPrecondition, "etcdserver: role name already exists";
+    /// No role has this name.
+    RoleNotFound = FailedPrecondition, "etcdserver: role name not found";
+    /// The name of a new role is empty.
+    RoleEmpty = InvalidArgument, "etcdserver: role name is empty";
+    /// The user is unknown, or the password is wrong.
+    AuthFailed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    /// The request to grant a permission contains none.
+    PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
+    /// The user lacks a permission that the request needs.
+    PermissionDenied = PermissionDenied, "etcdserver: permission denied";
+    /// The role to revoke was not granted to the user.
+    RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";
+    /// The permission to revoke was not granted to the role with exactly this range.
+    PermissionNotGranted = FailedPrecondition, "etcdserver: permission is not granted to the role";
     /// `Authenticate` was called while authentication is disabled.
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
+    /// The token is unknown or has expired.
+    InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
+    /// The change would lock out `root`, or the range of a permission is invalid.
+    InvalidAuthMgmt = InvalidArgument, "etcdserver: invalid auth management";
+    /// The user was deleted or got another password after this login. Clients log in again.
+    AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
+    /// The user has no password, or the given hash of a password is not base64.
+    NoPasswordUser = Unknown, "auth: authentication failed, password was given for no password user";
+    /// The new password is too long for its hash.
+    PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// The member can verify tokens, but not sign them.
+    SigningKeyMissing = Unknown, "auth: token signing attempted with verify-only key";
     /// The member knows no leader.
     NoLeader = Unavailable, "etcdserver: no leader";
     /// The request can be served by the leader only.

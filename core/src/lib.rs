@@ -6,10 +6,12 @@
 //! [`node::Output`]. The server and the simulator run the same [`node::Node`].
 //!
 //! [`mvcc`] (keys and their history), [`lease`], [`watch`] and [`cluster`] (members, alarms) never import each other;
-//! only [`apply`] and [`node`] combine them. [`wal`] defines the byte format of the log, [`raft`] drives consensus,
-//! and only [`codec`] uses the wire messages.
+//! only [`apply`] and [`node`] combine them. [`auth`] (users, roles, permissions) imports only the request types of
+//! [`mvcc`]. [`wal`] defines the byte format of the log, [`raft`] drives consensus, and only [`codec`] uses the wire
+//! messages.
 
 pub mod apply;
+pub mod auth;
 pub mod cluster;
 pub mod codec;
 pub mod command;

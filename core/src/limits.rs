@@ -11,6 +11,8 @@ pub const TXN_OPS_MAX_DEFAULT: usize = 128;
 /// Maximum nesting depth of transactions; deeper ones fail with "too many operations". etcd has no explicit limit:
 /// there, `--max-txn-ops` and the decoder's recursion limit bound the depth.
 pub const TXN_DEPTH_MAX: usize = 16;
+/// Largest length of a user name in bytes. Each command of a user contains the name. etcd has no limit.
+pub const USER_NAME_BYTES_MAX: usize = 1024;
 /// Largest time to live of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
@@ -117,7 +119,7 @@ pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 
 const _: () = assert!(ENTRY_BYTES_TARGET < REQUEST_BYTES_MAX_DEFAULT);
 const _: () = assert!(APPEND_BYTES_MAX < REQUEST_BYTES_MAX_DEFAULT);
-const _: () = assert!(REQUEST_BYTES_MAX_DEFAULT * APPENDS_IN_FLIGHT_MAX < 64 << 20);
+const _: () = assert!((REQUEST_BYTES_MAX_DEFAULT + USER_NAME_BYTES_MAX) * APPENDS_IN_FLIGHT_MAX < 64 << 20);
 const _: () = assert!(REQUEST_BYTES_MAX_DEFAULT * 2 < WAL_SEGMENT_BYTES);
 const _: () = assert!(APPLY_BYTES_BUDGET >= ENTRY_BYTES_TARGET);
 const _: () = assert!(TAIL_BYTES_KEPT < PENDING_BYTES_MAX);

@@ -7,7 +7,9 @@ use folkmoot_proto::mvccpb;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
 
+use crate::admin::AdminAnswer;
 use crate::request::StreamIndex;
+use crate::transport::Failure;
 
 /// One answer of one server.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +48,12 @@ pub enum Answer {
     Proclaim(election::ProclaimResponse),
     /// Answer of `Election.Resign`.
     Resign(election::ResignResponse),
+    /// Response of a call for users, roles, members or the state of a member.
+    Admin(Box<AdminAnswer>),
+    /// First message of `Maintenance.Snapshot`. Its content is not compared.
+    Snapshot,
+    /// A response that no correct server sends. It makes any comparison fail.
+    Malformed(String),
     /// A gRPC status other than OK.
     Error {
         /// The status code.
@@ -130,8 +138,9 @@ impl Answer {
             Answer::Leader(r) => r.header.as_ref(),
             Answer::Proclaim(r) => r.header.as_ref(),
             Answer::Resign(r) => r.header.as_ref(),
-            Answer::Error { .. } | Answer::Silence | Answer::Skipped => None,
-            Answer::Control(_) | Answer::Watched(_) => None,
+            Answer::Admin(r) => r.header(),
+            Answer::Error { .. } | Answer::Malformed(_) | Answer::Silence | Answer::Skipped => None,
+            Answer::Snapshot | Answer::Control(_) | Answer::Watched(_) => None,
         }
     }
 
@@ -155,8 +164,9 @@ impl Answer {
             Answer::Leader(r) => r.header.as_mut(),
             Answer::Proclaim(r) => r.header.as_mut(),
             Answer::Resign(r) => r.header.as_mut(),
-            Answer::Error { .. } | Answer::Silence | Answer::Skipped => None,
-            Answer::Control(_) | Answer::Watched(_) => None,
+            Answer::Admin(r) => r.header_mut(),
+            Answer::Error { .. } | Answer::Malformed(_) | Answer::Silence | Answer::Skipped => None,
+            Answer::Snapshot | Answer::Control(_) | Answer::Watched(_) => None,
         }
     }
 
@@ -164,6 +174,7 @@ impl Answer {
     pub fn outcome(&self) -> String {
         match self {
             Answer::Error { code, message } => format!("{code:?}: {message}"),
+            Answer::Malformed(_) => "malformed response".into(),
             Answer::Silence => "no response".into(),
             Answer::Skipped => "skipped".into(),
             Answer::Watched(logs) => match logs.first().and_then(|log| log.items.first()) {
@@ -171,6 +182,15 @@ impl Answer {
                 _ => "ok".into(),
             },
             _ => "ok".into(),
+        }
+    }
+}
+
+impl From<Failure> for Answer {
+    fn from(failure: Failure) -> Answer {
+        match failure.code {
+            Some(code) => Answer::Error { code, message: failure.message },
+            None => Answer::Malformed(failure.message),
         }
     }
 }

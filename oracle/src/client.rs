@@ -5,22 +5,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::v3electionpb::election_client::ElectionClient;
-use folkmoot_proto::v3lockpb::lock_client::LockClient;
-use pb::kv_client::KvClient;
-use pb::lease_client::LeaseClient;
-use pb::maintenance_client::MaintenanceClient;
 use pb::watch_request::RequestUnion;
+use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::admin::{AdminAnswer, AdminRequest};
 use crate::answer::{Answer, WatchItem, WatcherLog};
-use crate::request::{Request, StreamIndex};
+use crate::gateway::Gateway;
+use crate::request::{Caller, OWN_URL, Request, StreamIndex};
+use crate::transport::service::{CLUSTER, ELECTION, KV, LEASE, LOCK, MAINTENANCE};
+use crate::transport::{Failure, Rpc, Transport, rpc};
 use crate::watching::WatchStream;
 
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Timeout of `Lock` and `Campaign`. They can block forever, but only in scripts that the shrinker has shortened.
 const PATIENCE_BLOCKING: Duration = Duration::from_secs(1);
+/// Token that no server has issued.
+const FORGED_TOKEN: &str = "forged";
 
 /// Connects to one endpoint, such as `http://127.0.0.1:2379`.
 pub async fn connect(url: &str) -> Result<Channel, String> {
@@ -33,12 +35,14 @@ pub async fn connect(url: &str) -> Result<Channel, String> {
 
 /// A connection to one of the compared servers.
 pub struct Client {
-    channel: Channel,
-    kv: KvClient<Channel>,
-    lease: LeaseClient<Channel>,
-    maintenance: MaintenanceClient<Channel>,
+    transport: Transport,
+    caller: Caller,
+    /// Token of the last login of each user.
+    tokens: BTreeMap<String, String>,
     streams: BTreeMap<StreamIndex, WatchStream>,
     version: [u64; 3],
+    /// The peer URLs of the server.
+    peer_urls: Vec<String>,
 }
 
 /// Returns major, minor and patch of a version such as `3.7.0` or `3.7.0-rc.1`.
@@ -47,42 +51,49 @@ fn parse_version(text: &str) -> Option<[u64; 3]> {
     numbers.ok()?.try_into().ok()
 }
 
-/// Converts the result of a unary call to an answer.
-fn answer<T>(result: Result<tonic::Response<T>, tonic::Status>, wrap: fn(T) -> Answer) -> Answer {
-    match result {
-        Ok(response) => wrap(response.into_inner()),
-        Err(status) => refused(&status),
-    }
-}
-
-fn refused(status: &tonic::Status) -> Answer {
-    Answer::Error { code: status.code(), message: status.message().to_owned() }
-}
-
 impl Client {
-    /// Connects to a server and reads its version.
-    pub async fn connect(url: &str) -> Result<Client, String> {
-        let channel = connect(url).await?;
-        let mut maintenance = MaintenanceClient::new(channel.clone());
-        let status = maintenance.status(pb::StatusRequest {}).await;
-        let version = status
-            .map_err(|status| format!("cannot read the server version url={url}: {status}"))?
-            .into_inner()
-            .version;
+    /// Connects to a server, by gRPC or through its JSON gateway, and reads its version.
+    pub async fn connect(url: &str, through_gateway: bool) -> Result<Client, String> {
+        let mut transport = match url.strip_prefix("http://") {
+            Some(address) if through_gateway => Transport::Gateway(Gateway::new(address)),
+            _ => Transport::Grpc(connect(url).await?),
+        };
+        let failed =
+            |failure: Failure| format!("cannot read the server version url={url}: {}", failure.message);
+        let status = rpc(MAINTENANCE, "Status", "/v3/maintenance/status");
+        let status: pb::StatusResponse =
+            transport.unary(status, pb::StatusRequest {}, None).await.map_err(failed)?;
+        let list = rpc(CLUSTER, "MemberList", "/v3/cluster/member/list");
+        let list: pb::MemberListResponse =
+            transport.unary(list, pb::MemberListRequest::default(), None).await.map_err(failed)?;
+        let version = status.version;
         Ok(Client {
+            transport,
+            caller: Caller::Nobody,
+            tokens: BTreeMap::new(),
+            streams: BTreeMap::new(),
             version: parse_version(&version)
                 .ok_or_else(|| format!("invalid server version url={url} version={version}"))?,
-            kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
-            lease: LeaseClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
-            maintenance,
-            streams: BTreeMap::new(),
-            channel,
+            peer_urls: list.members.into_iter().flat_map(|member| member.peer_urls).collect(),
         })
     }
 
     /// Returns the server's version, as major, minor and patch.
     pub fn version(&self) -> [u64; 3] {
         self.version
+    }
+
+    /// Sends the following requests as this caller.
+    pub fn call_as(&mut self, caller: Caller) {
+        self.caller = caller;
+    }
+
+    fn token(&self) -> Option<String> {
+        match self.caller {
+            Caller::Nobody => None,
+            Caller::User(name) => self.tokens.get(name).cloned(),
+            Caller::Forged => Some(FORGED_TOKEN.into()),
+        }
     }
 
     /// Sends a request and returns its answer, or [`Answer::Silence`] after a timeout.
@@ -94,46 +105,65 @@ impl Client {
         tokio::time::timeout(patience, self.ask_patiently(request)).await.unwrap_or(Answer::Silence)
     }
 
+    #[rustfmt::skip]
     async fn ask_patiently(&mut self, request: &Request) -> Answer {
         match request.clone() {
-            Request::Range(r) => answer(self.kv.range(r).await, Answer::Range),
-            Request::RangeStream(r) => {
-                self.range_stream(r).await.map_or_else(|status| refused(&status), Answer::Range)
-            }
-            Request::Put(r) => answer(self.kv.put(r).await, Answer::Put),
-            Request::DeleteRange(r) => answer(self.kv.delete_range(r).await, Answer::DeleteRange),
-            Request::Txn(r) => answer(self.kv.txn(r).await, Answer::Txn),
-            Request::Compact(r) => answer(self.kv.compact(r).await, Answer::Compact),
-            Request::HashKv(r) => answer(self.maintenance.hash_kv(r).await, Answer::HashKv),
+            Request::Range(r) => self.call(rpc(KV, "Range", "/v3/kv/range"), r, Answer::Range).await,
+            Request::RangeStream(r) => self.range_stream(r).await.map_or_else(Answer::from, Answer::Range),
+            Request::Put(r) => self.call(rpc(KV, "Put", "/v3/kv/put"), r, Answer::Put).await,
+            Request::DeleteRange(r) =>
+                self.call(rpc(KV, "DeleteRange", "/v3/kv/deleterange"), r, Answer::DeleteRange).await,
+            Request::Txn(r) => self.call(rpc(KV, "Txn", "/v3/kv/txn"), r, Answer::Txn).await,
+            Request::Compact(r) => self.call(rpc(KV, "Compact", "/v3/kv/compaction"), r, Answer::Compact).await,
+            Request::HashKv(r) =>
+                self.call(rpc(MAINTENANCE, "HashKV", "/v3/maintenance/hashkv"), r, Answer::HashKv).await,
             Request::Grant(r) => self.grant(r).await,
-            Request::Revoke(r) => answer(self.lease.lease_revoke(r).await, Answer::Revoke),
+            // The gateway serves some calls for leases at two paths.
+            Request::Revoke(r) =>
+                self.call(rpc(LEASE, "LeaseRevoke", "/v3/kv/lease/revoke"), r, Answer::Revoke).await,
             Request::KeepAlive(r) => self.keep_alive(r).await,
-            Request::TimeToLive(r) => answer(self.lease.lease_time_to_live(r).await, Answer::TimeToLive),
+            Request::TimeToLive(r) =>
+                self.call(rpc(LEASE, "LeaseTimeToLive", "/v3/kv/lease/timetolive"), r, Answer::TimeToLive).await,
             Request::Leases => {
-                answer(self.lease.lease_leases(pb::LeaseLeasesRequest {}).await, Answer::Leases)
+                let request = pb::LeaseLeasesRequest {};
+                self.call(rpc(LEASE, "LeaseLeases", "/v3/lease/leases"), request, Answer::Leases).await
             }
-            Request::Lock(r) => answer(self.locks().lock(r).await, Answer::Lock),
-            Request::Unlock(r) => answer(self.locks().unlock(r).await, Answer::Unlock),
-            Request::Campaign(r) => answer(self.elections().campaign(r).await, Answer::Campaign),
-            Request::Leader(r) => answer(self.elections().leader(r).await, Answer::Leader),
-            Request::Proclaim(r) => answer(self.elections().proclaim(r).await, Answer::Proclaim),
-            Request::Resign(r) => answer(self.elections().resign(r).await, Answer::Resign),
-            Request::Watch { stream, create } if create.start_revision < 0 => {
-                self.watch_in_vain(stream, create).await
-            }
+            Request::Lock(r) => self.call(rpc(LOCK, "Lock", "/v3/lock/lock"), r, Answer::Lock).await,
+            Request::Unlock(r) => self.call(rpc(LOCK, "Unlock", "/v3/lock/unlock"), r, Answer::Unlock).await,
+            Request::Campaign(r) =>
+                self.call(rpc(ELECTION, "Campaign", "/v3/election/campaign"), r, Answer::Campaign).await,
+            Request::Leader(r) => self.call(rpc(ELECTION, "Leader", "/v3/election/leader"), r, Answer::Leader).await,
+            Request::Proclaim(r) =>
+                self.call(rpc(ELECTION, "Proclaim", "/v3/election/proclaim"), r, Answer::Proclaim).await,
+            Request::Resign(r) => self.call(rpc(ELECTION, "Resign", "/v3/election/resign"), r, Answer::Resign).await,
+            Request::Watch { stream, create } if create.start_revision < 0 =>
+                self.watch_in_vain(stream, create).await,
             Request::Watch { stream, create } => self.watch(stream, create).await,
             Request::Cancel { stream, watch_id } => self.cancel(stream, watch_id).await,
             Request::Progress { stream } => self.progress(stream).await,
-            Request::Settle => Answer::Skipped,
+            Request::Admin(r) => self.admin(r).await,
+            Request::Snapshot => self.snapshot().await,
+            Request::CallAs(_) | Request::Settle => Answer::Skipped,
         }
+    }
+
+    async fn call<Q, A>(&mut self, rpc: Rpc, request: Q, wrap: fn(A) -> Answer) -> Answer
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        let token = self.token();
+        self.transport.unary(rpc, request, token.as_deref()).await.map_or_else(Answer::from, wrap)
     }
 
     /// Merges the parts of a streamed range. Only the last part has a header and a count; adding up all counts
     /// makes a superfluous one visible.
-    async fn range_stream(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, tonic::Status> {
-        let mut parts = self.kv.range_stream(request).await?.into_inner();
+    async fn range_stream(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
+        let (call, token) = (rpc(KV, "RangeStream", ""), self.token());
+        let mut parts = self.transport.stream(call, request, token.as_deref()).await?;
         let mut whole = pb::RangeResponse::default();
-        while let Some(part) = parts.message().await? {
+        while let Some(part) = parts.next().await.transpose()? {
+            let part: pb::RangeStreamResponse = part;
             let part = part.range_response.unwrap_or_default();
             whole.kvs.extend(part.kvs);
             whole.count += part.count;
@@ -143,50 +173,75 @@ impl Client {
         Ok(whole)
     }
 
-    fn locks(&self) -> LockClient<Channel> {
-        LockClient::new(self.channel.clone())
-    }
-
-    fn elections(&self) -> ElectionClient<Channel> {
-        ElectionClient::new(self.channel.clone())
-    }
-
     /// Grants a lease. A lease with a random id would make the servers differ for the rest of the script, so it is
     /// revoked before its answer is returned.
     async fn grant(&mut self, request: pb::LeaseGrantRequest) -> Answer {
         let random_id = request.id == 0;
-        let granted = answer(self.lease.lease_grant(request).await, Answer::Grant);
+        let granted = self.call(rpc(LEASE, "LeaseGrant", "/v3/lease/grant"), request, Answer::Grant).await;
         if let (true, Answer::Grant(response)) = (random_id, &granted) {
-            let id = response.id;
-            if let Err(status) = self.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await {
-                return refused(&status);
+            let request = pb::LeaseRevokeRequest { id: response.id };
+            let revoked = self.call(rpc(LEASE, "LeaseRevoke", "/v3/lease/revoke"), request, Answer::Revoke);
+            if let failed @ (Answer::Error { .. } | Answer::Malformed(_)) = revoked.await {
+                return failed;
             }
         }
         granted
     }
 
     async fn keep_alive(&mut self, request: pb::LeaseKeepAliveRequest) -> Answer {
-        let mut responses = match self.lease.lease_keep_alive(tokio_stream::once(request)).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => return refused(&status),
+        let (call, token) = (rpc(LEASE, "LeaseKeepAlive", "/v3/lease/keepalive"), self.token());
+        let mut responses = match self.transport.stream(call, request, token.as_deref()).await {
+            Ok(responses) => responses,
+            Err(failure) => return failure.into(),
         };
-        match responses.message().await {
-            Ok(Some(response)) => Answer::KeepAlive(response),
-            Ok(None) => Answer::Silence,
-            Err(status) => refused(&status),
+        responses.next().await.map_or(Answer::Silence, |r| r.map_or_else(Answer::from, Answer::KeepAlive))
+    }
+
+    async fn admin(&mut self, mut request: AdminRequest) -> Answer {
+        if let AdminRequest::MemberAdd(pb::MemberAddRequest { peer_urls, .. }) = &mut request
+            && *peer_urls == [OWN_URL]
+        {
+            peer_urls.clone_from(&self.peer_urls);
         }
+        let login = match &request {
+            AdminRequest::Authenticate(login) => Some(login.name.clone()),
+            _ => None,
+        };
+        let token = self.token();
+        let response = request.send(&mut self.transport, token.as_deref()).await;
+        if let (Some(name), Ok(AdminAnswer::Authenticate(response))) = (login, &response) {
+            self.tokens.insert(name, response.token.clone());
+        }
+        response.map_or_else(Answer::from, |response| Answer::Admin(Box::new(response)))
+    }
+
+    /// Requests a snapshot, but reads only its first message.
+    async fn snapshot(&mut self) -> Answer {
+        let (call, token) = (rpc(MAINTENANCE, "Snapshot", "/v3/maintenance/snapshot"), self.token());
+        let opened = self.transport.stream(call, pb::SnapshotRequest {}, token.as_deref()).await;
+        let first: Option<Result<pb::SnapshotResponse, Failure>> = match opened {
+            Ok(mut messages) => messages.next().await,
+            Err(failure) => Some(Err(failure)),
+        };
+        first.map_or(Answer::Silence, |message| message.map_or_else(Answer::from, |_| Answer::Snapshot))
+    }
+
+    /// Opens a watch stream, for which the server uses the present token until its end.
+    async fn open(&mut self, first: RequestUnion) -> Result<WatchStream, Failure> {
+        let token = self.token();
+        WatchStream::open(&mut self.transport, first, token.as_deref()).await
     }
 
     async fn watch(&mut self, stream: StreamIndex, create: pb::WatchCreateRequest) -> Answer {
         let request = RequestUnion::CreateRequest(create);
         let sent = match self.streams.get_mut(&stream) {
             Some(open) => open.send(request).await,
-            None => WatchStream::open(self.channel.clone(), request).await.map(|open| {
+            None => self.open(request).await.map(|open| {
                 self.streams.insert(stream, open);
             }),
         };
         match (sent, self.streams.get_mut(&stream)) {
-            (Err(status), _) => refused(&status),
+            (Err(failure), _) => failure.into(),
             (Ok(()), None) => Answer::Silence,
             (Ok(()), Some(open)) => match open.creation().await {
                 // The id of a created watcher is part of the answer, and later requests refer to it.
@@ -202,9 +257,9 @@ impl Client {
     /// everything that the server sent.
     async fn watch_in_vain(&mut self, stream: StreamIndex, create: pb::WatchCreateRequest) -> Answer {
         let request = RequestUnion::CreateRequest(create);
-        let mut open = match WatchStream::open(self.channel.clone(), request).await {
+        let mut open = match self.open(request).await {
             Ok(open) => open,
-            Err(status) => return refused(&status),
+            Err(failure) => return failure.into(),
         };
         if let Some((watch_id, item)) = open.creation().await
             && is_created(&item)
@@ -218,8 +273,8 @@ impl Client {
     async fn cancel(&mut self, stream: StreamIndex, watch_id: i64) -> Answer {
         let Some(open) = self.streams.get_mut(&stream) else { return Answer::Skipped };
         let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
-        if let Err(status) = open.send(request).await {
-            return refused(&status);
+        if let Err(failure) = open.send(request).await {
+            return failure.into();
         }
         open.cancellation(watch_id).await.map_or(Answer::Silence, |item| Answer::Control(vec![item]))
     }
@@ -230,15 +285,15 @@ impl Client {
         let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
         match open.send(request).await {
             Ok(()) => Answer::Control(Vec::new()),
-            Err(status) => refused(&status),
+            Err(failure) => failure.into(),
         }
     }
 
     async fn progress(&mut self, stream: StreamIndex) -> Answer {
         let Some(open) = self.streams.get_mut(&stream) else { return Answer::Skipped };
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-        if let Err(status) = open.send(request).await {
-            return refused(&status);
+        if let Err(failure) = open.send(request).await {
+            return failure.into();
         }
         open.progress().await.map_or(Answer::Silence, |item| Answer::Control(vec![item]))
     }
@@ -268,14 +323,16 @@ impl Client {
         logs
     }
 
-    /// Closes all watch streams.
-    pub fn close_streams(&mut self) {
+    /// Closes all watch streams and forgets all tokens.
+    pub fn reset(&mut self) {
         self.streams.clear();
+        self.tokens.clear();
+        self.caller = Caller::Nobody;
     }
 
     /// Checks that the server reports a leader in `Status`.
     pub async fn leads(url: &str) -> Result<(), String> {
-        let mut client = MaintenanceClient::new(connect(url).await?);
+        let mut client = pb::maintenance_client::MaintenanceClient::new(connect(url).await?);
         match client.status(pb::StatusRequest {}).await {
             Ok(status) if status.get_ref().leader != 0 => Ok(()),
             Ok(_) => Err("no leader yet".into()),

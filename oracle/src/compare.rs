@@ -51,7 +51,7 @@ fn is_broken(answer: &Answer) -> bool {
         Answer::Watched(logs) => logs.iter().flat_map(|log| &log.items).any(broken),
         Answer::Control(items) => items.iter().any(broken),
         // If neither server answers, nothing was compared.
-        Answer::Silence => true,
+        Answer::Silence | Answer::Malformed(_) => true,
         _ => false,
     }
 }
@@ -75,6 +75,7 @@ fn canonical(request: &Request, answer: &Answer) -> Answer {
                 ttl.ttl = 0;
             }
         }
+        Answer::Admin(response) => response.anonymise(),
         Answer::Leases(leases) => leases.leases.sort_by_key(|lease| lease.id),
         _ => {}
     }

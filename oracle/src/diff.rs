@@ -20,6 +20,7 @@ use crate::driver::{self, Exchange, Pair, Run};
 use crate::generator;
 use crate::known;
 use crate::mutate::Mutation;
+use crate::profile::Profile;
 use crate::request::Request;
 use crate::servers::{self, Target};
 use crate::text;
@@ -31,6 +32,8 @@ pub struct DiffConfig {
     pub left: Target,
     /// The server under test.
     pub right: Target,
+    /// The kind of scripts, and the way to the servers.
+    pub profile: Profile,
     /// First seed.
     pub start: u64,
     /// Number of seeds.
@@ -167,7 +170,7 @@ impl<'a> Lane<'a> {
     }
 
     async fn run(&mut self, script: &[Request]) -> Run {
-        driver::run(&mut self.pair, script, self.config.mutation).await
+        driver::run(&mut self.pair, script, self.config).await
     }
 
     /// Replays a failing script on fresh servers and shortens it. Returns whether the difference recurred.
@@ -233,6 +236,7 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
             Target::Url(url) => Ok((url.clone(), None)),
             Target::Program(program) => {
                 let mut server = Member::alone(program.clone(), "default", directory.path().join(name))?;
+                server.settings.flags = config.profile.flags();
                 servers::start(&mut server).await?;
                 Ok((server.settings.client_url(), Some(server)))
             }
@@ -240,7 +244,11 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
     };
     let (left, right) = tokio::join!(side(&config.left, "left"), side(&config.right, "right"));
     let ((left_url, left), (right_url, right)) = (left?, right?);
-    let pair = Pair { left: Client::connect(&left_url).await?, right: Client::connect(&right_url).await? };
+    let gateway = config.profile.uses_gateway();
+    let pair = Pair {
+        left: Client::connect(&left_url, gateway).await?,
+        right: Client::connect(&right_url, gateway).await?,
+    };
     Ok((pair, left.into_iter().chain(right).collect(), directory))
 }
 
@@ -309,7 +317,7 @@ async fn lane(config: &DiffConfig, next: &AtomicU64, report: &Mutex<Report>) -> 
             age = 0;
         }
         age += 1;
-        let script = generator::script(seed, config.steps);
+        let script = config.profile.script(seed, config.steps);
         let run = lane.run(&script).await;
         locked().add(&run);
         if config.verbose {

@@ -15,11 +15,14 @@ use folkmoot_proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 use pb::watch_create_request::FilterType;
 
+use crate::admin::{AdminAnswer, AdminRequest};
 use crate::answer::Answer;
 use crate::client::{Client, is_created};
 use crate::compare::{self, Verdict};
+use crate::diff::DiffConfig;
+use crate::generator::users::{PASSWORD, ROOT};
 use crate::mutate::Mutation;
-use crate::request::{Context, Request, StreamIndex, op};
+use crate::request::{Caller, Context, Request, StreamIndex, op};
 
 /// Connections to the two compared servers.
 pub struct Pair {
@@ -91,25 +94,31 @@ struct Driver<'a> {
     taken: BTreeSet<(StreamIndex, i64)>,
     /// Whether a compaction may still be deleting revisions, possibly one of an earlier script.
     sweeping: bool,
+    /// Sender of the next request.
+    caller: Caller,
+    /// Whether the servers require a login.
+    auth_enabled: bool,
     run: Run,
 }
 
 /// Runs a script, at most up to the first difference.
-pub async fn run(pair: &mut Pair, script: &[Request], mutation: Option<Mutation>) -> Run {
+pub async fn run(pair: &mut Pair, script: &[Request], config: &DiffConfig) -> Run {
     let context = Context { reference: pair.left.version(), ..Context::default() };
     let mut driver = Driver {
         pair,
-        mutation,
+        mutation: config.mutation,
         context,
         watchers: BTreeMap::new(),
         taken: BTreeSet::new(),
         sweeping: true,
+        caller: Caller::Nobody,
+        auth_enabled: false,
         run: Run::default(),
     };
-    let differs = driver.script(script).await.is_err();
+    let differs = driver.script(script, config.profile.has_users()).await.is_err();
     let Driver { pair, run, .. } = driver;
-    pair.left.close_streams();
-    pair.right.close_streams();
+    pair.left.reset();
+    pair.right.reset();
     Run { differs, ..run }
 }
 
@@ -139,17 +148,70 @@ fn everything() -> (Bytes, Bytes) {
 }
 
 impl Driver<'_> {
-    async fn script(&mut self, script: &[Request]) -> Result<(), Differs> {
+    async fn script(&mut self, script: &[Request], has_users: bool) -> Result<(), Differs> {
+        if has_users {
+            self.remove_users().await?;
+        }
         self.clean().await?;
         for request in script {
             let request = request.resolve(&self.context);
             self.step(request).await?;
         }
         self.settle().await?;
+        self.become_root().await?;
         let (key, range_end) = everything();
         self.exchange(Request::Range(pb::RangeRequest { key, range_end, ..Default::default() })).await?;
         self.exchange(Request::Leases).await?;
+        if has_users {
+            self.admin(AdminRequest::AuthStatus(pb::AuthStatusRequest {})).await?;
+        }
         self.step(Request::HashKv(pb::HashKvRequest { revision: 0 })).await
+    }
+
+    async fn admin(&mut self, request: AdminRequest) -> Result<Answer, Differs> {
+        self.exchange(Request::Admin(request)).await
+    }
+
+    fn call_as(&mut self, caller: Caller) {
+        self.caller = caller;
+        self.pair.left.call_as(caller);
+        self.pair.right.call_as(caller);
+    }
+
+    /// Sends the following requests as root, after a login if the servers require one. Returns the previous caller.
+    async fn become_root(&mut self) -> Result<Caller, Differs> {
+        let caller = self.caller;
+        if self.auth_enabled {
+            let (name, password) = (ROOT.into(), PASSWORD.into());
+            self.admin(AdminRequest::Authenticate(pb::AuthenticateRequest { name, password })).await?;
+            self.call_as(Caller::User(ROOT));
+        }
+        Ok(caller)
+    }
+
+    /// Disables authentication, and deletes the users and roles of earlier scripts.
+    async fn remove_users(&mut self) -> Result<(), Differs> {
+        self.admin(AdminRequest::AuthStatus(pb::AuthStatusRequest {})).await?;
+        if self.auth_enabled {
+            self.become_root().await?;
+            self.admin(AdminRequest::AuthDisable(pb::AuthDisableRequest {})).await?;
+            self.call_as(Caller::Nobody);
+        }
+        if let Answer::Admin(answer) = self.admin(AdminRequest::UserList(pb::AuthUserListRequest {})).await?
+            && let AdminAnswer::UserList(list) = *answer
+        {
+            for name in list.users {
+                self.admin(AdminRequest::UserDelete(pb::AuthUserDeleteRequest { name })).await?;
+            }
+        }
+        if let Answer::Admin(answer) = self.admin(AdminRequest::RoleList(pb::AuthRoleListRequest {})).await?
+            && let AdminAnswer::RoleList(list) = *answer
+        {
+            for role in list.roles {
+                self.admin(AdminRequest::RoleDelete(pb::AuthRoleDeleteRequest { role })).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes all keys and leases on both servers, and checks that their states are equal.
@@ -171,7 +233,9 @@ impl Driver<'_> {
     /// physical compaction waits for the running ones, even if it is rejected itself.
     async fn swept(&mut self) -> Result<(), Differs> {
         if std::mem::take(&mut self.sweeping) {
+            let caller = self.become_root().await?;
             self.exchange(Request::Compact(pb::CompactionRequest { revision: -1, physical: true })).await?;
+            self.call_as(caller);
         }
         Ok(())
     }
@@ -180,6 +244,10 @@ impl Driver<'_> {
     async fn step(&mut self, request: Request) -> Result<(), Differs> {
         match &request {
             Request::Settle => return self.settle().await,
+            Request::CallAs(caller) => {
+                self.call_as(*caller);
+                return self.record(request, Answer::Skipped, Answer::Skipped).map(|_| ());
+            }
             Request::RangeStream(_) if self.context.reference < [3, 7, 0] => return Ok(()),
             // etcd 3.4 cancels such a watcher only if there was a compaction; without one, the watcher stays.
             Request::Watch { create, .. } if create.start_revision < 0 => {
@@ -264,6 +332,7 @@ impl Driver<'_> {
         if self.watchers.is_empty() {
             return Ok(());
         }
+        let caller = self.become_root().await?;
         let keys: BTreeSet<Bytes> = self.watchers.values().map(|watcher| watcher.key.clone()).collect();
         let put = |key: Bytes| {
             op(Op::RequestPut(pb::PutRequest { key, value: "settle".into(), ..Default::default() }))
@@ -276,6 +345,8 @@ impl Driver<'_> {
         let delete =
             |key: Bytes| op(Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }));
         let after_delete = self.poke(deleted.iter().cloned().map(delete).collect()).await?;
+
+        self.call_as(caller);
 
         let target = |watcher: &Watcher| match (watcher.no_put, watcher.no_delete) {
             (true, true) => 0,
@@ -363,6 +434,12 @@ impl Driver<'_> {
                     context.campaigned.insert(leader.key.to_vec(), leader.rev);
                 }
             }
+            (_, Answer::Admin(answer)) => match &**answer {
+                AdminAnswer::AuthStatus(status) => self.auth_enabled = status.enabled,
+                AdminAnswer::AuthEnable(_) => self.auth_enabled = true,
+                AdminAnswer::AuthDisable(_) => self.auth_enabled = false,
+                _ => {}
+            },
             _ => {}
         }
     }

@@ -39,6 +39,39 @@ pub const TABLE: &[Known] = &[
         },
     },
     Known {
+        name: "caller-first",
+        reason: "Folkmoot checks the caller before the request, and etcd sometimes after it",
+        until: EVER,
+        forgive: |_, _, left, right| {
+            let are_errors = matches!((&*left, &*right), (Answer::Error { .. }, Answer::Error { .. }));
+            if are_errors && (says(right, &[INVALID_TOKEN]) || says(left, &[LONG_PASSWORD])) {
+                *left = right.clone();
+            }
+        },
+    },
+    Known {
+        name: "empty-txn",
+        reason: "Folkmoot requires a user for every transaction, and etcd none for one that does nothing",
+        until: EVER,
+        forgive: |request, _, left, right| {
+            if matches!(request, Request::Txn(txn) if *txn == pb::TxnRequest::default())
+                && says(right, &[NO_USER])
+            {
+                *left = right.clone();
+            }
+        },
+    },
+    Known {
+        name: "login-limit",
+        reason: "Folkmoot answers more than a few failed logins a second without reading the password",
+        until: EVER,
+        forgive: |_, _, left, right| {
+            if says(left, &[WRONG_PASSWORD]) && says(right, &[TOO_MANY]) {
+                *left = right.clone();
+            }
+        },
+    },
+    Known {
         name: "keys-only-lease",
         reason: "newer etcd serves keys_only from its index, which does not contain the lease (except when it sorts by value)",
         until: [3, 7, 0],
@@ -68,15 +101,11 @@ pub const TABLE: &[Known] = &[
     },
     Known {
         name: "hash-at-compacted",
-        reason: "etcd 3.4 rejects HashKV at exactly the compacted revision; newer etcd returns the hashes of its last compactions, unless it was restarted since; Folkmoot hashes the present history",
+        reason: "etcd 3.4 rejects HashKV at exactly the compacted revision; newer etcd also returns the hashes of earlier compactions, until it is restarted",
         until: EVER,
         forgive: |request, context, left, right| {
             let Request::HashKv(hash) = request else { return };
             let known = match (&*left, &*right) {
-                (Answer::HashKv(left), Answer::HashKv(right)) => {
-                    left.compact_revision < right.compact_revision
-                        && left.hash_revision == right.hash_revision
-                }
                 (Answer::HashKv(_), right) => says(right, &[COMPACTED]),
                 (left, Answer::HashKv(_)) => says(left, &[COMPACTED]) && hash.revision == context.compacted,
                 _ => false,
@@ -169,6 +198,11 @@ pub const TABLE: &[Known] = &[
 const SORT_OPTION: &str = "etcdserver: invalid sort option";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+const LONG_PASSWORD: &str = "bcrypt: password length exceeds 72 bytes";
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
+const TOO_MANY: &str = "etcdserver: too many requests";
+const NO_USER: &str = "etcdserver: user name is empty";
 const KEY_NOT_FOUND: &str = "etcdserver: key not found";
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 

@@ -1,22 +1,26 @@
-//! `folkmoot-oracle`: black-box tests of Folkmoot as real processes, over the public gRPC API only.
+//! `folkmoot-oracle`: black-box tests of Folkmoot as real processes, over the public API only.
 //!
 //! `diff` sends the same random requests to a real etcd and to Folkmoot and compares every answer. `crash` kills a
 //! server repeatedly under load and checks that no acknowledged write is lost. Both also accept etcd as the server
 //! under test: a failure there points to the tool, not to Folkmoot.
 
+mod admin;
 mod answer;
 mod client;
 mod compare;
 mod crash;
 mod diff;
 mod driver;
+mod gateway;
 mod generator;
 mod known;
 mod mutate;
+mod profile;
 mod request;
 mod servers;
 mod shrink;
 mod text;
+mod transport;
 mod watching;
 
 use std::io::Write;
@@ -48,6 +52,9 @@ enum Command {
 
 #[derive(Args)]
 struct DiffArgs {
+    /// Requests to send, and the way to send them.
+    #[arg(long, value_enum, default_value_t)]
+    profile: profile::Profile,
     /// First seed.
     #[arg(long, default_value_t = 0)]
     start: u64,
@@ -138,6 +145,7 @@ fn diff_command(args: DiffArgs) -> Result<bool, String> {
     let config = diff::DiffConfig {
         left,
         right,
+        profile: args.profile,
         start: args.start,
         seeds: args.seeds,
         steps: args.steps,

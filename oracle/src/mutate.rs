@@ -3,6 +3,7 @@
 use folkmoot_proto::etcdserverpb as pb;
 use pb::response_op::Response as OpAnswer;
 
+use crate::admin::AdminAnswer;
 use crate::answer::{Answer, WatchItem};
 
 /// One way to corrupt an answer.
@@ -34,6 +35,8 @@ pub enum Mutation {
     Hash,
     /// The reason of a rejected watcher is missing.
     CancelReason,
+    /// A user loses one of the roles.
+    DropRole,
 }
 
 impl Mutation {
@@ -79,6 +82,11 @@ impl Mutation {
                 ttl.keys.pop();
             }
             (Mutation::Hash, Answer::HashKv(hash)) => hash.hash ^= 1,
+            (Mutation::DropRole, Answer::Admin(answer)) => {
+                if let AdminAnswer::UserGet(user) = &mut **answer {
+                    user.roles.pop();
+                }
+            }
             (Mutation::CancelReason, Answer::Watched(logs)) => {
                 for item in logs.iter_mut().flat_map(|log| &mut log.items) {
                     if let WatchItem::Rejected { reason, .. } = item {
@@ -104,6 +112,7 @@ fn each_inner_range(txn: &mut pb::TxnResponse, visit: &mut dyn FnMut(&mut pb::Ra
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::AdminRequest;
     use crate::answer::WatcherLog;
     use crate::compare::{Verdict, judge};
     use crate::request::{Context, Request, op};
@@ -138,6 +147,7 @@ mod tests {
         let log = |watch_id, items| WatcherLog { stream: 0, watch_id, items };
         let lease =
             pb::LeaseTimeToLiveResponse { header, id: 7, ttl: 5, granted_ttl: 9, keys: vec!["a".into()] };
+        let user = pb::AuthUserGetResponse { header, roles: vec!["reader".into()] };
         let error = Answer::Error {
             code: tonic::Code::NotFound,
             message: "etcdserver: requested lease not found".into(),
@@ -155,6 +165,10 @@ mod tests {
                 Answer::HashKv(pb::HashKvResponse { header, hash: 4, ..Default::default() }),
             ),
             (Request::Revoke(Default::default()), error),
+            (
+                Request::Admin(AdminRequest::UserGet(Default::default())),
+                Answer::Admin(Box::new(AdminAnswer::UserGet(user))),
+            ),
             (Request::Settle, Answer::Watched(vec![log(-1, vec![rejected]), log(0, items)])),
         ]
     }

@@ -11,8 +11,24 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
 
+use crate::admin::AdminRequest;
+
 /// Number of a watch stream within one script. Watcher ids are unique only within a stream.
-pub type StreamIndex = u8;
+pub type StreamIndex = u32;
+
+/// Peer URL in a script that stands for the one of the server itself.
+pub const OWN_URL: &str = "own";
+
+/// Identity with which a client sends requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// No token.
+    Nobody,
+    /// The token of this user's last login; before the first one, no token.
+    User(&'static str),
+    /// A token that no server has issued.
+    Forged,
+}
 
 /// One request of a script.
 #[derive(Clone, Debug, PartialEq)]
@@ -72,6 +88,12 @@ pub enum Request {
         /// Number of the stream.
         stream: StreamIndex,
     },
+    /// A call for users, roles, members or the state of a member.
+    Admin(AdminRequest),
+    /// The first message of `Maintenance.Snapshot`.
+    Snapshot,
+    /// Sends the following requests as this caller.
+    CallAs(Caller),
     /// Waits until every live watcher has received all events, then compares everything received since the last
     /// comparison.
     Settle,
@@ -208,6 +230,9 @@ impl Request {
             Request::Watch { .. } => "watch",
             Request::Cancel { .. } => "watch_cancel",
             Request::Progress { .. } => "watch_progress",
+            Request::Admin(request) => request.kind(),
+            Request::Snapshot => "snapshot",
+            Request::CallAs(_) => "call_as",
             Request::Settle => "settle",
         }
     }

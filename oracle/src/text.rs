@@ -187,7 +187,9 @@ pub fn request(request: &Request) -> String {
             Text::new(name).child(format!("stream: {stream} watch_id: {watch_id}")).end()
         }
         Request::Progress { stream } => Text::new(name).child(format!("stream: {stream}")).end(),
-        Request::Settle => Text::new(name).end(),
+        Request::Admin(r) => format!("{r:?}"),
+        Request::CallAs(caller) => format!("call as {caller:?}"),
+        Request::Snapshot | Request::Settle => Text::new(name).end(),
     }
 }
 
@@ -325,6 +327,9 @@ pub fn answer(answer: &Answer) -> String {
             .child(header(r.header.as_ref()))
             .children(r.kv.iter().map(|kv| key_value("kv", kv)))
             .end(),
+        Answer::Admin(r) => format!("ok {r:?}"),
+        Answer::Snapshot => "ok".into(),
+        Answer::Malformed(problem) => format!("malformed response: {problem}"),
         Answer::Error { code, message } => format!("error {code:?}: \"{message}\""),
         Answer::Silence => "no response in time".into(),
         Answer::Skipped => "not sent".into(),

@@ -9,13 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
-use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 use crate::answer::WatchItem;
+use crate::transport::{Exchange, Failure, Transport, rpc, service};
 
 /// Timeout of an expected watch response. etcd serves watchers that need history ten times a second, so a response
 /// that takes this long will not arrive.
@@ -117,42 +114,41 @@ impl WatchLog {
 
 /// An open watch stream.
 pub struct WatchStream {
-    requests: mpsc::Sender<pb::WatchRequest>,
-    responses: tonic::Streaming<pb::WatchResponse>,
+    exchange: Exchange<pb::WatchRequest, pb::WatchResponse>,
     /// Received items.
     pub log: WatchLog,
 }
 
 impl WatchStream {
-    /// Opens a stream with a first request. etcd sends the response headers only with the first response, so
-    /// opening a stream without a request would never complete.
-    pub async fn open(channel: Channel, first: RequestUnion) -> Result<WatchStream, tonic::Status> {
-        let (requests, inbound) = mpsc::channel(64);
+    /// Opens a stream with a first request.
+    pub async fn open(
+        transport: &mut Transport,
+        first: RequestUnion,
+        token: Option<&str>,
+    ) -> Result<WatchStream, Failure> {
+        let call = rpc(service::WATCH, "Watch", "/v3/watch");
         let first = pb::WatchRequest { request_union: Some(first) };
-        requests.try_send(first).map_err(|_| tonic::Status::internal("fresh queue is full"))?;
-        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-        let responses = client.watch(ReceiverStream::new(inbound)).await?.into_inner();
-        Ok(WatchStream { requests, responses, log: WatchLog::default() })
+        let exchange = transport.duplex(call, first, token).await?;
+        Ok(WatchStream { exchange, log: WatchLog::default() })
     }
 
     /// Sends one more request on the stream.
-    pub async fn send(&mut self, request: RequestUnion) -> Result<(), tonic::Status> {
-        let request = pb::WatchRequest { request_union: Some(request) };
-        self.requests.send(request).await.map_err(|_| tonic::Status::unavailable("watch stream is closed"))
+    pub async fn send(&mut self, request: RequestUnion) -> Result<(), Failure> {
+        self.exchange.send(pb::WatchRequest { request_union: Some(request) }).await
     }
 
     /// Reads responses until `done` holds. Returns `false` if the timeout expires or the stream ends first.
     async fn pump(&mut self, done: impl Fn(&WatchLog) -> bool) -> bool {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         while !done(&self.log) {
-            match tokio::time::timeout_at(deadline, self.responses.message()).await {
-                Ok(Ok(Some(response))) => self.log.absorb(response),
-                Ok(Ok(None)) => {
+            match tokio::time::timeout_at(deadline, self.exchange.next()).await {
+                Ok(Some(Ok(response))) => self.log.absorb(response),
+                Ok(None) => {
                     self.log.push(-1, WatchItem::Broken("stream ended by the server".into()));
                     return false;
                 }
-                Ok(Err(status)) => {
-                    self.log.push(-1, WatchItem::Broken(format!("stream failed: {}", status.message())));
+                Ok(Some(Err(failure))) => {
+                    self.log.push(-1, WatchItem::Broken(format!("stream failed: {}", failure.message)));
                     return false;
                 }
                 Err(_) => return false,

@@ -28,6 +28,43 @@ fn two_etcds_do_not_differ() {
     assert!(text.contains(": 0 differences, 0 flaky"), "{text}");
 }
 
+/// Returns the newest etcd that is installed. Older ones have other errors and another gateway.
+fn newest_etcd() -> String {
+    let setup = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/setup");
+    let output = Command::new(setup).arg("which-etcd").output().expect("the script runs");
+    format!("etcd:{}", String::from_utf8_lossy(&output.stdout).trim())
+}
+
+#[test]
+fn two_etcds_do_not_differ_with_users_and_through_the_gateway() {
+    let etcd = newest_etcd();
+    for profile in ["auth", "gateway"] {
+        let (output, text) =
+            oracle(&["diff", "--profile", profile, "--left", &etcd, "--right", &etcd, "--seeds", "60"]);
+        assert!(output.status.success(), "{profile}: {text}");
+    }
+}
+
+#[test]
+fn a_lost_role_is_detected() {
+    let etcd = newest_etcd();
+    let (output, text) = oracle(&[
+        "diff",
+        "--profile",
+        "auth",
+        "--left",
+        &etcd,
+        "--right",
+        &etcd,
+        "--findings-max",
+        "1",
+        "--mutate",
+        "drop-role",
+    ]);
+    assert!(!output.status.success(), "{text}");
+    assert!(text.contains("UserGet"), "{text}");
+}
+
 #[test]
 fn every_mutation_of_a_response_is_detected_and_shortened() {
     let mutations = [

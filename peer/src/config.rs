@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use folkmoot_core::types::{ClusterId, MemberId};
 
+use crate::stream::PeerTls;
+
 /// Allowed values of `frame_bytes_max`: a snapshot chunk must fit, and frame lengths are 32 bits wide.
 const FRAME_BYTES: std::ops::RangeInclusive<usize> = (1 << 20)..=(1 << 30);
 
@@ -21,9 +23,11 @@ pub struct Identity {
     pub disk_id: u64,
 }
 
-/// Limits and timeouts. The defaults suit members in one data centre or in neighbouring ones.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Certificates, limits and timeouts. The defaults suit members in one data centre or in neighbouring ones.
+#[derive(Clone, Debug)]
 pub struct PeerConfig {
+    /// Certificates for connections to and from other members.
+    pub tls: PeerTls,
     /// Largest message in bytes; a larger one that arrives closes its connection.
     pub frame_bytes_max: usize,
     /// Bytes of messages that may wait for one peer; further messages are dropped and reported.
@@ -65,9 +69,10 @@ pub struct PeerConfig {
 }
 
 impl PeerConfig {
-    /// Returns the defaults, with `staging_dir` as the directory for received snapshots.
+    /// Returns the defaults, without certificates, and with `staging_dir` as the directory for received snapshots.
     pub fn new(staging_dir: PathBuf) -> Self {
         Self {
+            tls: PeerTls::default(),
             frame_bytes_max: 64 << 20,
             queue_bytes_max: 64 << 20,
             queue_frames_max: 4096,

@@ -9,12 +9,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use folkmoot_tls::{AcceptError, explain};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::codec::Malformed;
 use crate::frame::{Decoder, Encoder, Frame, FrameError, HEADER_BYTES, Kind, Salt};
-use crate::handshake::{Block, BlockError, BlockKind, Refusal};
+use crate::handshake::{Block, BlockError, BlockKind, Refusal, Versions};
 use crate::stream::{ReadHalf, WriteHalf};
 
 /// Bounds of the space that is reserved for one read, in bytes.
@@ -25,6 +27,9 @@ const GATHER_BYTES_MAX: usize = 32 * 1024;
 /// Time to send the last frame, and time for the peer to close its side after it.
 const LINGER: Duration = Duration::from_millis(500);
 
+/// Content of a ping that measures the round trip: the peer sends it back.
+pub(crate) type PingContent = [u8; 8];
+
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
@@ -34,8 +39,10 @@ pub(crate) enum ConnectionError {
     Left,
     #[error("no data received within {0:?}")]
     TimedOut(Duration),
-    #[error("connection failed: {0}")]
+    #[error("connection failed: {}", explain(.0))]
     Io(#[from] io::Error),
+    #[error("{0}")]
+    Tls(#[from] AcceptError),
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("{0}")]
@@ -53,7 +60,10 @@ pub(crate) enum ConnectionError {
 impl ConnectionError {
     /// Returns whether the peer or the network violated the protocol, which deserves a warning.
     pub fn is_violation(&self) -> bool {
-        matches!(self, Self::Frame(_) | Self::Block(_) | Self::Malformed(_) | Self::Unexpected(_))
+        match self {
+            Self::Tls(error) => error.is_notable(),
+            _ => matches!(self, Self::Frame(_) | Self::Block(_) | Self::Malformed(_) | Self::Unexpected(_)),
+        }
     }
 }
 
@@ -75,9 +85,15 @@ pub(crate) async fn read_block(
 }
 
 /// Writes a handshake block and returns its checksum, which becomes part of the salt. The caller sets the timeout.
-pub(crate) async fn write_block(half: &mut WriteHalf, kind: BlockKind, body: &[u8]) -> io::Result<u32> {
-    let (bytes, crc) = Block::encode(kind, body);
+pub(crate) async fn write_block(
+    half: &mut WriteHalf,
+    versions: Versions,
+    kind: BlockKind,
+    body: &[u8],
+) -> io::Result<u32> {
+    let (bytes, crc) = Block::encode(versions, kind, body);
     half.write_all(&bytes).await?;
+    half.flush().await?;
     Ok(crc)
 }
 
@@ -87,6 +103,7 @@ pub(crate) struct FrameReader {
     buffer: BytesMut,
     decoder: Decoder,
     read_timeout: Duration,
+    pings: watch::Sender<PingContent>,
 }
 
 impl FrameReader {
@@ -98,7 +115,13 @@ impl FrameReader {
         frame_bytes_max: usize,
         read_timeout: Duration,
     ) -> Self {
-        Self { half, buffer, decoder: Decoder::new(salt, frame_bytes_max), read_timeout }
+        let decoder = Decoder::new(salt, frame_bytes_max);
+        Self { half, buffer, decoder, read_timeout, pings: watch::Sender::default() }
+    }
+
+    /// Returns the content of the last ping that had one, and later ones.
+    pub fn pings(&self) -> watch::Receiver<PingContent> {
+        self.pings.subscribe()
     }
 
     /// Returns the next frame, pings included. Cancel safe: no bytes are lost when the future is dropped.
@@ -122,7 +145,11 @@ impl FrameReader {
         loop {
             let frame = self.next().await?;
             match frame.kind {
-                Kind::Ping => {}
+                Kind::Ping => {
+                    if let Ok(content) = PingContent::try_from(&frame.payload[..]) {
+                        self.pings.send_replace(content);
+                    }
+                }
                 Kind::Refused => return Err(ConnectionError::Refused(Refusal::decode(&frame.payload)?)),
                 _ => return Ok(frame),
             }
@@ -186,6 +213,24 @@ impl FrameWriter {
         }
     }
 
+    /// Like [`Self::keep_alive`], and also sends the content of received pings back.
+    pub async fn keep_alive_and_return(&mut self, mut pings: watch::Receiver<PingContent>) -> Infallible {
+        loop {
+            let sent = match timeout(self.ping_interval, pings.changed()).await {
+                Ok(Ok(())) => {
+                    let content = *pings.borrow_and_update();
+                    self.send(Kind::Ping, &content).await
+                }
+                Err(_) => self.ping().await,
+                // The reading side is gone, and the connection with it.
+                Ok(Err(_)) => return std::future::pending().await,
+            };
+            if sent.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Waits for `work` and sends pings meanwhile.
     pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
@@ -209,7 +254,8 @@ impl FrameWriter {
 
     /// Cancel safe: bytes that are not written when the future is dropped stay in the buffer.
     async fn flush(&mut self) -> io::Result<()> {
-        self.half.write_all_buf(&mut self.gathered).await
+        self.half.write_all_buf(&mut self.gathered).await?;
+        self.half.flush().await
     }
 }
 

@@ -10,9 +10,9 @@ use crate::codec::Malformed;
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, read_block, write_block};
 use crate::event::PeerMember;
 use crate::frame::Salt;
-use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Refusal, VERSION, Welcome};
+use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Refusal, Versions, Welcome};
 use crate::shared::{Purpose, Shared};
-use crate::stream::{self, ReadHalf, WriteHalf};
+use crate::stream::{PeerTls, ReadHalf, WriteHalf};
 use crate::url::{PeerUrl, UrlError};
 
 /// Why a connection or a request to a member failed.
@@ -31,6 +31,14 @@ pub enum DialError {
         url: PeerUrl,
         /// The underlying I/O error.
         source: io::Error,
+    },
+    /// The handshake of TLS failed: one side refused the certificate of the other one.
+    #[error("TLS handshake failed: {reason}: url={url}")]
+    Tls {
+        /// The URL.
+        url: PeerUrl,
+        /// The reason.
+        reason: String,
     },
     /// The member did not answer in time.
     #[error("no response within {within:?}, check the network and the URL: url={url}")]
@@ -93,6 +101,7 @@ struct Answered {
 
 /// Connects, sends a request without a body, and returns the answer if it is of the expected kind.
 pub(crate) async fn ask(
+    tls: &PeerTls,
     url: &PeerUrl,
     question: BlockKind,
     answer: BlockKind,
@@ -100,7 +109,7 @@ pub(crate) async fn ask(
     within: Duration,
 ) -> Result<Block, DialError> {
     let asked = async {
-        let (read, write) = connect(url).await?;
+        let (read, write) = tls.dial(url, within, within).await?;
         greet(url, read, write, (question, &[]), answer, answer_bytes_max).await
     };
     let timed_out = || DialError::TimedOut { url: url.clone(), within };
@@ -138,18 +147,16 @@ async fn dial_url(
 ) -> Result<Link, DialError> {
     let url = &PeerUrl::parse(url)?;
     let config = &shared.config;
-    let timed_out = |within| DialError::TimedOut { url: url.clone(), within };
-    let (read, write) =
-        timeout(config.dial_timeout, connect(url)).await.map_err(|_| timed_out(config.dial_timeout))??;
+    let (read, write) = config.tls.dial(url, config.dial_timeout, config.handshake_timeout).await?;
     let question = match purpose {
         Purpose::Messages => BlockKind::Messages,
         Purpose::Snapshot => BlockKind::Snapshot,
     };
     let hello = shared.hello(target.id).encode();
     let greeted = greet(url, read, write, (question, &hello), BlockKind::Welcome, HANDSHAKE_BYTES_MAX);
-    let answered = timeout(config.handshake_timeout, greeted)
-        .await
-        .map_err(|_| timed_out(config.handshake_timeout))??;
+    let within = config.handshake_timeout;
+    let timed_out = |_| DialError::TimedOut { url: url.clone(), within };
+    let answered = timeout(within, greeted).await.map_err(timed_out)??;
     let Answered { read, write, buffer, asked_crc, answer } = answered;
     let welcome = Welcome::decode(&answer.body).map_err(|error| malformed(url, error))?;
     let checked = shared.state.lock().roster.check_answer(target, &welcome);
@@ -162,10 +169,6 @@ async fn dial_url(
     })
 }
 
-async fn connect(url: &PeerUrl) -> Result<(ReadHalf, WriteHalf), DialError> {
-    stream::dial(url).await.map_err(|source| DialError::Connect { url: url.clone(), source })
-}
-
 async fn greet(
     url: &PeerUrl,
     mut read: ReadHalf,
@@ -176,12 +179,12 @@ async fn greet(
 ) -> Result<Answered, DialError> {
     let broken = |reason: String| DialError::Broken { url: url.clone(), reason };
     // A busy member answers and closes without reading: its answer counts, not the failed write.
-    let written = write_block(&mut write, question, body).await;
+    let written = write_block(&mut write, Versions::OURS, question, body).await;
     let mut buffer = BytesMut::new();
     let answer = match read_block(&mut read, &mut buffer, answer_bytes_max).await {
         Ok(answer) => answer,
         Err(ConnectionError::Block(BlockError::Version(acceptor))) => {
-            let refusal = Refusal::Version { acceptor, dialler: VERSION };
+            let refusal = Refusal::Version { acceptor, dialler: Versions::OURS.newest() };
             return Err(DialError::Refused { url: url.clone(), refusal });
         }
         Err(ConnectionError::Block(source)) => {

@@ -29,7 +29,7 @@ const COPY_BYTES_MAX: usize = 4 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// Keep-alive, without a payload.
+    /// Keep-alive. Without a payload, or with 8 bytes that the acceptor of a connection for messages sends back.
     Ping = 0,
     /// Opaque message of the transport's user.
     Message = 1,

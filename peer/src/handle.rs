@@ -1,9 +1,8 @@
 //! Starts the transport and provides the handle to it.
 
 use std::fmt;
-use std::net::TcpListener;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_core::types::MemberId;
@@ -12,6 +11,7 @@ use tokio::runtime::Handle;
 use crate::config::{Identity, PeerConfig, StartError};
 use crate::event::{Event, Flow, PeerMember, SnapshotToSend};
 use crate::handshake::ClusterInfo;
+use crate::listener::PeerListener;
 use crate::shared::{Peer, Shared};
 use crate::snapshot::{SnapshotError, clear_stale, discard};
 use crate::warnings::About;
@@ -38,7 +38,7 @@ impl PeerHandle {
     pub fn start(
         config: PeerConfig,
         me: Identity,
-        listeners: Vec<TcpListener>,
+        listeners: Vec<PeerListener>,
         runtime: Handle,
         on_event: impl Fn(Event) -> Flow + Send + Sync + 'static,
         cluster_info: impl Fn() -> ClusterInfo + Send + Sync + 'static,
@@ -48,12 +48,12 @@ impl PeerHandle {
             .map_err(|source| StartError::Staging { dir: config.staging_dir.clone(), source })?;
         let listeners = {
             let _on_runtime = runtime.enter();
-            let listeners: Result<Vec<_>, _> = listeners.into_iter().map(listener::listen).collect();
+            let listeners: Result<Vec<_>, _> = listeners.into_iter().map(PeerListener::register).collect();
             listeners.map_err(StartError::Listener)?
         };
         let shared = Arc::new(Shared::new(config, me, runtime, Box::new(on_event), Box::new(cluster_info)));
-        for listener in listeners {
-            shared.tasks.spawn(listener::run(Arc::clone(&shared), listener));
+        for (listener, acceptor) in listeners {
+            shared.tasks.spawn(listener::run(Arc::clone(&shared), listener, acceptor));
         }
         shared.tasks.spawn(Arc::clone(&shared).tell_unreachable());
         Ok(Self { shared })
@@ -132,6 +132,12 @@ impl PeerHandle {
     /// Returns when the current connection to a peer was established; `None` without a connection.
     pub fn connected(&self, peer: MemberId) -> Option<Instant> {
         self.shared.peer(peer)?.connected()
+    }
+
+    /// Returns the round trips to a peer that were measured since the last call, about one in a second: the time until
+    /// the peer returned a ping. The oldest are dropped if there are more than 128.
+    pub fn take_round_trips(&self, peer: MemberId) -> Vec<Duration> {
+        self.shared.peer(peer).map(|peer| peer.take_round_trips().into()).unwrap_or_default()
     }
 
     /// Returns why the last connection, or attempt to connect, to a peer ended; `None` while connected and before the

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use folkmoot_core::types::{ClusterId, MemberId};
+use folkmoot_tls::Acceptor;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Handle;
@@ -14,15 +15,21 @@ use tokio::time::timeout;
 
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, read_block, write_block};
 use crate::frame::{Encoder, Kind, Salt};
-use crate::handshake::{BlockKind, HANDSHAKE_BYTES_MAX, Hello};
-use crate::stream::{self, WriteHalf};
+use crate::handshake::{BlockKind, HANDSHAKE_BYTES_MAX, Hello, Versions};
+use crate::stream::WriteHalf;
 use crate::url::PeerUrl;
-use crate::{ClusterInfo, Event, Flow, Identity, PeerConfig, PeerHandle, PeerMember, Refusal};
+use crate::{
+    ClusterInfo, Event, Flow, Identity, PeerConfig, PeerHandle, PeerListener, PeerMember, PeerTls, Refusal,
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const BOUND: usize = 1 << 20;
 /// Message of the snapshots that the victim's callback rejects.
 const USELESS: &[u8] = b"useless";
+
+fn plain(listener: TcpListener) -> PeerListener {
+    PeerListener { listener, acceptor: Acceptor::plain() }
+}
 
 struct Victim {
     address: SocketAddr,
@@ -55,7 +62,7 @@ impl Victim {
         };
         let me = Identity { cluster: ClusterId(9), member: MemberId(1), boot: 1, disk_id: 1 };
         let handle =
-            PeerHandle::start(config, me, vec![listener], Handle::current(), on_event, info).unwrap();
+            PeerHandle::start(config, me, vec![plain(listener)], Handle::current(), on_event, info).unwrap();
         handle.set_members(vec![PeerMember { id: MemberId(2), urls: vec![], disk_id: None }], &[]);
         Self { address, handle, events, dir }
     }
@@ -73,8 +80,8 @@ impl Victim {
 
     /// Performs a valid handshake.
     async fn greet(&self, kind: BlockKind) -> (FrameReader, WriteHalf, Salt) {
-        let url = PeerUrl { host: self.address.ip().to_string(), port: self.address.port() };
-        let (mut read, mut write) = stream::dial(&url).await.unwrap();
+        let url = PeerUrl { tls: false, host: self.address.ip().to_string(), port: self.address.port() };
+        let (mut read, mut write) = PeerTls::default().dial(&url, PATIENCE, PATIENCE).await.unwrap();
         let hello = Hello {
             cluster: ClusterId(9),
             from: MemberId(2),
@@ -83,7 +90,7 @@ impl Victim {
             disk_id: 2,
             nonce: 3,
         };
-        let asked = write_block(&mut write, kind, &hello.encode()).await.unwrap();
+        let asked = write_block(&mut write, Versions::OURS, kind, &hello.encode()).await.unwrap();
         let mut buffer = BytesMut::new();
         let answer = read_block(&mut read, &mut buffer, HANDSHAKE_BYTES_MAX).await.unwrap();
         assert_eq!(answer.kind, BlockKind::Welcome);

@@ -16,13 +16,13 @@ use crate::warnings::About;
 /// Passes messages to the event callback until the connection ends.
 pub(crate) async fn run(shared: Arc<Shared>, accepted: Accepted) {
     let Accepted { hello, mut registered, mut reader, mut writer } = accepted;
-    let current = registered.current();
+    let (current, pings) = (registered.current(), reader.pings());
     let ended = tokio::select! {
         biased;
         // The sender cannot be dropped while the connection is registered.
         refusal = &mut registered.close => Ok(refusal.ok().flatten()),
         // Polled before delivery, which uses up the task's cooperative budget while messages keep arriving.
-        never = writer.keep_alive() => match never {},
+        never = writer.keep_alive_and_return(pings) => match never {},
         error = deliver(&shared, hello.from, &current, &mut reader) => Err(error),
     };
     match ended {

@@ -10,7 +10,8 @@
 //! Invariants:
 //! - Messages of one connection arrive in order, each at most once and unchanged. A message may be lost with its
 //!   connection; it is never repeated.
-//! - Messages are exchanged only with current members that still have their own disk.
+//! - Messages are exchanged only with current members that still have their own disk, and with TLS their own
+//!   certificate.
 //! - No input causes a panic. Memory grows only with bytes that arrived, up to a bound.
 //! - Sending never blocks. A message that does not fit into the queue is dropped and reported.
 
@@ -44,6 +45,8 @@ pub use dial::DialError;
 pub use event::{Event, Flow, PeerMember, SnapshotToSend};
 pub use handle::PeerHandle;
 pub use handshake::{BlockError, ClusterInfo, MemberInfo, ProbeAnswer, Refusal};
+pub use listener::PeerListener;
 pub use request::{FetchError, fetch_cluster, probe};
 pub use snapshot::SnapshotError;
+pub use stream::PeerTls;
 pub use url::{PeerUrl, UrlError};

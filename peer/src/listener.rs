@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use folkmoot_core::types::MemberId;
+use folkmoot_tls::Acceptor;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -14,8 +15,9 @@ use tokio::time::{sleep, timeout};
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, read_block, write_block};
 use crate::event::Event;
 use crate::frame::Salt;
-use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Hello, Refusal, VERSION};
+use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Hello, Refusal, Versions};
 use crate::shared::{Purpose, Registered, Shared};
+use crate::stream::WriteHalf;
 use crate::warnings::About;
 use crate::{inbound, snapshot, stream};
 
@@ -30,17 +32,27 @@ pub(crate) struct Accepted {
     pub writer: FrameWriter,
 }
 
-/// Registers a bound listener with tokio. The caller must have entered the runtime's context.
-pub(crate) fn listen(listener: StdListener) -> io::Result<TcpListener> {
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
+/// A bound listener for connections from other members.
+pub struct PeerListener {
+    /// The listener.
+    pub listener: StdListener,
+    /// Prepares its connections: with TLS, without, or both.
+    pub acceptor: Acceptor,
+}
+
+impl PeerListener {
+    /// Registers the listener with tokio. The caller must have entered the runtime's context.
+    pub(crate) fn register(self) -> io::Result<(TcpListener, Acceptor)> {
+        self.listener.set_nonblocking(true)?;
+        Ok((TcpListener::from_std(self.listener)?, self.acceptor))
+    }
 }
 
 /// Accepts connections until the task is aborted.
-pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener) {
+pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, acceptor: Acceptor) {
     loop {
         match listener.accept().await {
-            Ok((tcp, address)) => accept(&shared, tcp, address.ip()),
+            Ok((tcp, address)) => accept(&shared, &acceptor, tcp, address.ip()),
             Err(error) => {
                 if let Some(suppressed) = shared.warnings.admit(About::Anybody, "accept") {
                     tracing::warn!(%error, suppressed, "cannot accept a peer connection");
@@ -51,17 +63,21 @@ pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-fn accept(shared: &Arc<Shared>, tcp: TcpStream, from: IpAddr) {
+fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAddr) {
     let Ok(permit) = Arc::clone(&shared.handshakes).try_acquire_owned() else {
         warn_refused(shared, from, None, &Refusal::Busy);
-        stream::turn_away(&tcp, &Block::encode(BlockKind::Refused, &Refusal::Busy.encode()).0);
+        // A dialler that uses TLS cannot read it.
+        if !acceptor.accepts_tls() {
+            let refusal = Refusal::Busy.encode();
+            stream::turn_away(&tcp, &Block::encode(Versions::OURS, BlockKind::Refused, &refusal).0);
+        }
         return;
     };
     let task = {
-        let shared = Arc::clone(shared);
+        let (shared, acceptor) = (Arc::clone(shared), acceptor.clone());
         async move {
             let within = shared.config.handshake_timeout;
-            let greeted = timeout(within, greet(&shared, tcp, from)).await;
+            let greeted = timeout(within, greet(&shared, &acceptor, tcp, from)).await;
             drop(permit);
             match greeted {
                 Ok(Ok(Some((Purpose::Messages, accepted)))) => inbound::run(shared, accepted).await,
@@ -78,34 +94,40 @@ fn accept(shared: &Arc<Shared>, tcp: TcpStream, from: IpAddr) {
 /// Answers the handshake. Returns the connection if frames may follow.
 async fn greet(
     shared: &Arc<Shared>,
+    acceptor: &Acceptor,
     tcp: TcpStream,
     from: IpAddr,
 ) -> Result<Option<(Purpose, Accepted)>, ConnectionError> {
-    let (mut read, mut write) = stream::accepted(tcp).await?;
+    let (mut read, mut write, certificate) = stream::accepted(acceptor, tcp).await?;
     let mut buffer = BytesMut::new();
     let asked = match read_block(&mut read, &mut buffer, HANDSHAKE_BYTES_MAX).await {
         Ok(asked) => asked,
         Err(ConnectionError::Block(BlockError::Version(dialler))) => {
-            let refusal = Refusal::Version { acceptor: VERSION, dialler };
+            let refusal = Refusal::Version { acceptor: Versions::OURS.newest(), dialler };
             warn_refused(shared, from, None, &refusal);
-            write_block(&mut write, BlockKind::Refused, &refusal.encode()).await?;
-            write.shutdown().await?;
+            refuse(&mut write, Versions::OURS, &refusal).await?;
             return Ok(None);
         }
         Err(error) => return Err(error),
     };
+    let version = Versions::only(asked.version);
+    if let Err(refusal) = shared.config.tls.check_name(certificate.as_ref()) {
+        warn_refused(shared, from, None, &refusal);
+        refuse(&mut write, version, &refusal).await?;
+        return Ok(None);
+    }
     let purpose = match asked.kind {
         BlockKind::Messages => Purpose::Messages,
         BlockKind::Snapshot => Purpose::Snapshot,
         BlockKind::Probe => {
-            write_block(&mut write, BlockKind::ProbeAnswer, &shared.probe_answer().encode()).await?;
+            write_block(&mut write, version, BlockKind::ProbeAnswer, &shared.probe_answer().encode()).await?;
             write.shutdown().await?;
             return Ok(None);
         }
         BlockKind::ClusterInfo => {
             match shared.cluster_info().encode() {
                 Some(body) => {
-                    write_block(&mut write, BlockKind::ClusterInfoAnswer, &body).await?;
+                    write_block(&mut write, version, BlockKind::ClusterInfoAnswer, &body).await?;
                     write.shutdown().await?;
                 }
                 None => tracing::error!("member list is too large to be sent to a joining member"),
@@ -115,24 +137,30 @@ async fn greet(
         other => return Err(BlockError::Kind(other as u8).into()),
     };
     let hello = Hello::decode(&asked.body)?;
-    let registered = match shared.register(&hello, purpose) {
+    let admitted = shared.check_certificate(&hello, certificate.as_ref());
+    let registered = match admitted.and_then(|()| shared.register(&hello, purpose)) {
         Ok(registered) => registered,
         Err(refusal) => {
             warn_refused(shared, from, Some(hello.from), &refusal);
             if let Refusal::UnknownMember { member } = refusal {
                 shared.emit(Event::Stranger { member });
             }
-            write_block(&mut write, BlockKind::Refused, &refusal.encode()).await?;
-            write.shutdown().await?;
+            refuse(&mut write, version, &refusal).await?;
             return Ok(None);
         }
     };
-    let answer_crc = write_block(&mut write, BlockKind::Welcome, &shared.welcome().encode()).await?;
+    let answer_crc = write_block(&mut write, version, BlockKind::Welcome, &shared.welcome().encode()).await?;
     let (theirs, ours) = Salt::of_handshake(asked.crc, answer_crc);
     let config = &shared.config;
     let reader = FrameReader::new(read, buffer, theirs, config.frame_bytes_max, config.read_timeout);
     let writer = FrameWriter::new(write, ours, config.ping_interval);
     Ok(Some((purpose, Accepted { hello, registered, reader, writer })))
+}
+
+/// Sends a refusal and closes this side of the connection.
+async fn refuse(write: &mut WriteHalf, versions: Versions, refusal: &Refusal) -> io::Result<()> {
+    write_block(write, versions, BlockKind::Refused, &refusal.encode()).await?;
+    write.shutdown().await
 }
 
 /// `member` is the id that the dialler sent; it is not verified.
@@ -148,6 +176,10 @@ fn warn_broken(shared: &Shared, from: IpAddr, error: &ConnectionError) {
     // A client that connects and closes again, such as a health check of the port, deserves no warning.
     if !error.is_violation() {
         tracing::debug!(%from, %error, "connection ended before its handshake");
+    } else if let ConnectionError::Tls(error) = error {
+        if let Some(suppressed) = shared.warnings.admit(About::Address(from), "tls") {
+            tracing::warn!("remote-addr" = %from, %error, suppressed, "rejected connection on peer endpoint");
+        }
     } else if let Some(suppressed) = shared.warnings.admit(About::Address(from), "handshake") {
         tracing::warn!(
             %from, %error, suppressed,

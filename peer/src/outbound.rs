@@ -1,12 +1,14 @@
 //! Sends messages to another member and reconnects whenever the connection is lost.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
-use crate::connection::{ConnectionError, FrameReader, FrameWriter};
+use crate::connection::{ConnectionError, FrameReader, FrameWriter, PingContent};
 use crate::dial::{DialError, Link, dial_member};
 use crate::event::Event;
 use crate::frame::Kind;
@@ -18,6 +20,8 @@ use crate::warnings::About;
 
 /// Bytes of messages that are written in one batch.
 const BATCH_BYTES: usize = 256 * 1024;
+/// Interval between measurements of the round trip.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time to send the remaining messages to a peer that has left the membership.
 const FAREWELL: Duration = Duration::from_secs(1);
 
@@ -108,12 +112,14 @@ impl Drop for Open<'_> {
 async fn talk(shared: &Shared, peer: &Peer, link: Link) -> ConnectionError {
     let Link { mut reader, mut writer, welcome } = link;
     let _open = Open::new(shared, peer, &welcome);
+    let (start, pings) = (Instant::now(), reader.pings());
     tokio::select! {
         // Writing is polled last: with a full queue it would use up the task's cooperative budget first.
         biased;
         refusal = wrong_disk(peer, welcome.disk_id) => ConnectionError::Refusing(refusal),
         error = listen(&mut reader) => error,
-        error = write(shared, peer, &mut writer) => error,
+        never = measure(peer, start, pings) => match never {},
+        error = write(shared, peer, &mut writer, start) => error,
     }
 }
 
@@ -125,8 +131,27 @@ async fn listen(reader: &mut FrameReader) -> ConnectionError {
     }
 }
 
-async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter) -> ConnectionError {
+/// Records the time until the peer returns a ping. Its content is the time since `start` at which it was sent.
+async fn measure(peer: &Peer, start: Instant, mut pings: watch::Receiver<PingContent>) -> Infallible {
+    while pings.changed().await.is_ok() {
+        let sent = Duration::from_nanos(u64::from_le_bytes(*pings.borrow_and_update()));
+        if let Some(round_trip) = start.elapsed().checked_sub(sent) {
+            peer.add_round_trip(round_trip);
+        }
+    }
+    std::future::pending().await
+}
+
+async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter, start: Instant) -> ConnectionError {
+    let mut measured = start;
     loop {
+        if measured.elapsed() >= MEASURE_INTERVAL {
+            measured = Instant::now();
+            let sent = u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+            if let Err(error) = writer.send(Kind::Ping, &sent.to_le_bytes()).await {
+                return error.into();
+            }
+        }
         // Read before the queue: a peer is marked as left only after its last message was queued.
         let has_left = peer.has_left();
         let batch = peer.outbox.lock().take(BATCH_BYTES);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::dial::{DialError, ask, malformed};
 use crate::handshake::{BlockKind, ClusterInfo, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, ProbeAnswer};
+use crate::stream::PeerTls;
 use crate::url::PeerUrl;
 
 /// None of the members returned a description of the cluster.
@@ -23,10 +24,14 @@ fn list(tried: &[(String, DialError)]) -> String {
 
 /// Requests a description of the cluster from the members at these URLs, in turn, until one answers. `within` is the
 /// timeout of each request.
-pub async fn fetch_cluster(urls: &[String], within: Duration) -> Result<ClusterInfo, FetchError> {
+pub async fn fetch_cluster(
+    tls: &PeerTls,
+    urls: &[String],
+    within: Duration,
+) -> Result<ClusterInfo, FetchError> {
     let mut tried = Vec::new();
     for url in urls {
-        match fetch_from(url, within).await {
+        match fetch_from(tls, url, within).await {
             Ok(info) => return Ok(info),
             Err(error) => tried.push((url.clone(), error)),
         }
@@ -34,17 +39,17 @@ pub async fn fetch_cluster(urls: &[String], within: Duration) -> Result<ClusterI
     Err(FetchError { tried })
 }
 
-async fn fetch_from(url: &str, within: Duration) -> Result<ClusterInfo, DialError> {
+async fn fetch_from(tls: &PeerTls, url: &str, within: Duration) -> Result<ClusterInfo, DialError> {
     let url = PeerUrl::parse(url)?;
     let (question, answer) = (BlockKind::ClusterInfo, BlockKind::ClusterInfoAnswer);
-    let block = ask(&url, question, answer, INFO_BYTES_MAX, within).await?;
+    let block = ask(tls, &url, question, answer, INFO_BYTES_MAX, within).await?;
     ClusterInfo::decode(&block.body).map_err(|error| malformed(&url, error))
 }
 
 /// Requests the identity of the member that listens at a URL.
-pub async fn probe(url: &str, within: Duration) -> Result<ProbeAnswer, DialError> {
+pub async fn probe(tls: &PeerTls, url: &str, within: Duration) -> Result<ProbeAnswer, DialError> {
     let url = PeerUrl::parse(url)?;
     let (question, answer) = (BlockKind::Probe, BlockKind::ProbeAnswer);
-    let block = ask(&url, question, answer, HANDSHAKE_BYTES_MAX, within).await?;
+    let block = ask(tls, &url, question, answer, HANDSHAKE_BYTES_MAX, within).await?;
     ProbeAnswer::decode(&block.body).map_err(|error| malformed(&url, error))
 }

@@ -2,12 +2,13 @@
 //!
 //! The lock of [`State`] is held for short look-ups only: never across an await point, and never during a callback.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use folkmoot_core::types::MemberId;
+use folkmoot_tls::Certificate;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -21,6 +22,9 @@ use crate::roster::Roster;
 use crate::snapshot::{Outgoing, Slot};
 use crate::tasks::Tasks;
 use crate::warnings::Warnings;
+
+/// Round trips that are kept for each peer. There is about one in a second.
+const ROUND_TRIPS_MAX: usize = 128;
 
 /// Purpose of a connection between members. Each pair has one connection per purpose and direction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -44,6 +48,8 @@ pub(crate) struct Peer {
     pub gone: Notify,
     left: AtomicBool,
     pub problem: Mutex<Problem>,
+    /// Measured round trips that were not taken yet, oldest first.
+    round_trips: Mutex<VecDeque<Duration>>,
 }
 
 /// Why a peer is not connected.
@@ -67,7 +73,22 @@ impl Peer {
             gone: Notify::new(),
             left: AtomicBool::new(false),
             problem: Mutex::default(),
+            round_trips: Mutex::default(),
         }
+    }
+
+    /// Adds a measured round trip. The oldest one makes room for it.
+    pub fn add_round_trip(&self, round_trip: Duration) {
+        let mut round_trips = self.round_trips.lock();
+        if round_trips.len() == ROUND_TRIPS_MAX {
+            round_trips.pop_front();
+        }
+        round_trips.push_back(round_trip);
+    }
+
+    /// Takes the measured round trips.
+    pub fn take_round_trips(&self) -> VecDeque<Duration> {
+        std::mem::take(&mut self.round_trips.lock())
     }
 
     pub fn connected(&self) -> Option<Instant> {
@@ -245,6 +266,14 @@ impl Shared {
             disk_id: self.me.disk_id,
             boot: self.me.boot,
         }
+    }
+
+    /// Checks the certificate that another member has sent. A server that is no member is refused by
+    /// [`Self::register`].
+    pub fn check_certificate(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
+        let Some(peer) = self.peer(hello.from) else { return Ok(()) };
+        let member = peer.target.lock().clone();
+        self.config.tls.check_member(certificate, &member)
     }
 
     /// Registers a connection from another member, which replaces its previous one for the same purpose.

@@ -1,33 +1,119 @@
-//! Byte streams between members: plain TCP. Only this module depends on TCP, so that TLS can be added here alone.
+//! Byte streams between members: TCP, with or without TLS. Only this module depends on them.
+//!
+//! A member that connects with a certificate must have one that covers a host of its own peer URLs, so that a member
+//! cannot pose as another one.
 
-use std::io;
+use std::time::Duration;
 
+use folkmoot_core::types::MemberId;
+use folkmoot_tls::{
+    AcceptError, Acceptor, Certificate, Connector, Stream, TlsError, TlsOptions, TlsProtocol, explain,
+};
+use tokio::io::split;
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::timeout;
 
+use crate::dial::DialError;
+use crate::event::PeerMember;
+use crate::handshake::Refusal;
 use crate::url::PeerUrl;
 
-pub(crate) type ReadHalf = OwnedReadHalf;
-pub(crate) type WriteHalf = OwnedWriteHalf;
+pub(crate) type ReadHalf = tokio::io::ReadHalf<Stream>;
+pub(crate) type WriteHalf = tokio::io::WriteHalf<Stream>;
 
-/// Connects to a peer URL. The caller sets the timeout.
-pub(crate) async fn dial(url: &PeerUrl) -> io::Result<(ReadHalf, WriteHalf)> {
-    let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
-    wrap(tcp)
+/// Certificates for connections between members, and the rules for them. The default can only connect without TLS.
+#[derive(Clone, Debug, Default)]
+pub struct PeerTls {
+    options: TlsOptions,
+    connector: Connector,
 }
 
-/// Prepares an accepted connection. The caller sets the timeout.
-pub(crate) async fn accepted(tcp: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
-    wrap(tcp)
+impl PeerTls {
+    /// Reads the files for connections that this member opens.
+    ///
+    /// # Errors
+    /// A setting is invalid, or a file cannot be used. The error names it.
+    pub fn new(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Self, TlsError> {
+        Ok(Self { options: options.clone(), connector: Connector::new(options, protocol)? })
+    }
+
+    /// Returns the acceptor for the connections of other members. `options` may name a certificate that this member has
+    /// made meanwhile.
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn acceptor(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Acceptor, TlsError> {
+        // The names are checked later, so that the other member receives the reason.
+        let (allowed_cn, allowed_hostname) = (Vec::new(), Vec::new());
+        Acceptor::new(&TlsOptions { allowed_cn, allowed_hostname, ..options.clone() }, protocol, &[])
+    }
+
+    /// Checks the name in the certificate of a server that has connected, which need not be a member yet.
+    pub(crate) fn check_name(&self, certificate: Option<&Certificate>) -> Result<(), Refusal> {
+        match certificate {
+            Some(certificate) => self.options.check_name(certificate).map_err(Refusal::Certificate),
+            // The acceptor requires none, or its port also accepts connections without TLS.
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the certificate with which `member` has connected, after [`Self::check_name`].
+    pub(crate) fn check_member(
+        &self,
+        certificate: Option<&Certificate>,
+        member: &PeerMember,
+    ) -> Result<(), Refusal> {
+        let Some(certificate) = certificate else { return Ok(()) };
+        let covers = |url: &String| PeerUrl::parse(url).is_ok_and(|url| certificate.covers(&url.host));
+        if self.options.skip_client_san_verification || member.urls.iter().any(covers) {
+            return Ok(());
+        }
+        Err(Refusal::Certificate(not_covered(certificate, member.id, &member.urls)))
+    }
+
+    /// Connects to a peer URL, with a timeout for the connection and one for the handshake of TLS.
+    pub(crate) async fn dial(
+        &self,
+        url: &PeerUrl,
+        dial_timeout: Duration,
+        tls_timeout: Duration,
+    ) -> Result<(ReadHalf, WriteHalf), DialError> {
+        let timed_out = |within| DialError::TimedOut { url: url.clone(), within };
+        let failed = |source| DialError::Connect { url: url.clone(), source };
+        let connected = TcpStream::connect((url.host.as_str(), url.port));
+        let tcp = timeout(dial_timeout, connected).await.map_err(|_| timed_out(dial_timeout))?;
+        let tcp = tcp.map_err(failed)?;
+        if !url.tls {
+            return Stream::plain(tcp).map(split).map_err(failed);
+        }
+        let secured = timeout(tls_timeout, self.connector.connect(tcp, &url.host)).await;
+        let secured = secured.map_err(|_| timed_out(tls_timeout))?;
+        secured.map(split).map_err(|error| DialError::Tls { url: url.clone(), reason: explain(&error) })
+    }
+}
+
+fn not_covered(certificate: &Certificate, member: MemberId, urls: &[String]) -> String {
+    let urls = urls.join(",");
+    format!(
+        "certificate covers no host of the member's peer URLs: member={member} peer-urls={urls} \
+         certificate=\"{certificate}\""
+    )
+}
+
+/// Prepares an accepted connection. Returns its halves, and the certificate of the other side. The caller sets the
+/// timeout.
+pub(crate) async fn accepted(
+    acceptor: &Acceptor,
+    tcp: TcpStream,
+) -> Result<(ReadHalf, WriteHalf, Option<Certificate>), AcceptError> {
+    let stream = acceptor.accept(tcp).await?;
+    let certificate = stream.certificate().cloned();
+    let (read, write) = split(stream);
+    Ok((read, write, certificate))
 }
 
 /// Writes `last_words` without blocking. The caller closes the connection.
 pub(crate) fn turn_away(tcp: &TcpStream, last_words: &[u8]) {
     // After a failed write the dialler sees only the closed connection.
     let _ = tcp.try_write(last_words);
-}
-
-fn wrap(tcp: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
-    tcp.set_nodelay(true)?;
-    Ok(tcp.into_split())
 }

@@ -1,36 +1,32 @@
-//! Peer URLs: `http://host:port`. TLS between members is not supported.
+//! Peer URLs: `http://host:port`, or with `https` for TLS.
 
 use std::fmt;
 
 /// Address at which a member listens for its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerUrl {
+    /// Whether connections use TLS.
+    pub tls: bool,
     /// Host name, or address without brackets.
     pub host: String,
     /// TCP port.
     pub port: u16,
 }
 
-/// Why a text is not a peer URL.
+/// The text is not a peer URL.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum UrlError {
-    /// The text does not have the form `http://host:port`.
-    #[error("peer URL must have the form http://host:port: url={0:?}")]
-    Form(String),
-    /// The scheme is `https`.
-    #[error("peer URLs with https are not supported yet, use http: url={0:?}")]
-    Tls(String),
-}
+#[error("peer URL must have the form http://host:port or https://host:port: url={0:?}")]
+pub struct UrlError(pub String);
 
 impl PeerUrl {
-    /// Parses `http://host:port`.
+    /// Parses `http://host:port` or `https://host:port`.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
-        let malformed = || UrlError::Form(text.to_owned());
-        if text.starts_with("https://") {
-            return Err(UrlError::Tls(text.to_owned()));
-        }
-        let (host, port) =
-            text.strip_prefix("http://").and_then(|rest| rest.rsplit_once(':')).ok_or_else(malformed)?;
+        let malformed = || UrlError(text.to_owned());
+        let (tls, rest) = match text.strip_prefix("https://") {
+            Some(rest) => (true, rest),
+            None => (false, text.strip_prefix("http://").ok_or_else(malformed)?),
+        };
+        let (host, port) = rest.rsplit_once(':').ok_or_else(malformed)?;
         let (host, bracketed) = match host.strip_prefix('[') {
             Some(v6) => (v6.strip_suffix(']').ok_or_else(malformed)?, true),
             None => (host, false),
@@ -40,16 +36,17 @@ impl PeerUrl {
             return Err(malformed());
         }
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(malformed)?;
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self { tls, host: host.to_owned(), port })
     }
 }
 
 impl fmt::Display for PeerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.tls { "https" } else { "http" };
         if self.host.contains(':') {
-            write!(f, "http://[{}]:{}", self.host, self.port)
+            write!(f, "{scheme}://[{}]:{}", self.host, self.port)
         } else {
-            write!(f, "http://{}:{}", self.host, self.port)
+            write!(f, "{scheme}://{}:{}", self.host, self.port)
         }
     }
 }
@@ -60,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_url_reads_back_as_it_was_written() {
-        for text in ["http://localhost:2380", "http://10.0.0.1:1", "http://[::1]:2380"] {
+        for text in ["http://localhost:2380", "https://10.0.0.1:1", "http://[::1]:2380", "https://[::1]:2380"]
+        {
             assert_eq!(PeerUrl::parse(text).expect(text).to_string(), text);
         }
     }
@@ -69,9 +67,8 @@ mod tests {
     fn what_is_no_peer_url_is_refused() {
         let odd =
             ["http://a", "http://a:1/", "ftp://a:1", "a:1", "http://::1:5", "", "http://:1", "http://[a]:1"];
-        for text in odd.into_iter().chain(["http://a:0", "http://a:65536", "http://a b:1", "http://u@a:1"]) {
-            assert_eq!(PeerUrl::parse(text), Err(UrlError::Form(text.to_owned())), "{text}");
+        for text in odd.into_iter().chain(["http://a:0", "https://a:65536", "http://a b:1", "http://u@a:1"]) {
+            assert_eq!(PeerUrl::parse(text), Err(UrlError(text.to_owned())), "{text}");
         }
-        assert!(matches!(PeerUrl::parse("https://a:1"), Err(UrlError::Tls(_))));
     }
 }

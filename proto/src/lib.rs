@@ -45,5 +45,8 @@ pub mod health {
     include!("gen/grpc.health.v1.rs");
 }
 
+/// Encoded `google.protobuf.FileDescriptorSet` of all messages and services, for conversions at run time.
+pub const DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptor.bin");
+
 #[cfg(test)]
 mod tests;

@@ -169,6 +169,7 @@ const operations = {
   hello: async (args) => {
     const options = { endpoints: args.endpoints }
     if (args.user) options.auth = { user: args.user, password: text(args.password) }
+    if (args.tls) options.tls = args.tls
     client = args.lazy ? Client.create(options) : await Client.connect(options)
     folder = args.folder
     if (args.ttl !== undefined && args.ttl !== null) {

@@ -169,7 +169,8 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
 
 
 async def hello(actor: Actor, a: Args) -> Args:
-    client = folkmoot.Client(a["endpoints"], user=a.get("user"), password=a.get("password"))
+    tls = folkmoot.Tls(**a["tls"]) if a.get("tls") else None
+    client = folkmoot.Client(a["endpoints"], user=a.get("user"), password=a.get("password"), tls=tls)
     if not a.get("lazy"):
         await client.verify()
     actor.client = client

@@ -9,6 +9,7 @@ use tonic::transport::Channel;
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::Keys;
+use crate::maintenance::Messages;
 use crate::transport::Call;
 
 fn stub(channel: Channel) -> AuthClient<Channel> {
@@ -48,11 +49,37 @@ impl From<authpb::Permission> for Permission {
     }
 }
 
-macro_rules! rpc {
-    ($self:ident, $method:ident, $message:expr) => {{
-        let rpc = |channel, request| async move { stub(channel).$method(request).await };
-        $self.connections()?.unary(Call::once(), $message, rpc).await
-    }};
+macro_rules! messages {
+    ($($safety:ident $method:ident($request:ident) -> $response:ident;)*) => {
+        impl Messages {
+            $(
+                /// See [`Auth`].
+                pub async fn $method(&self, message: pb::$request) -> Result<pb::$response> {
+                    let rpc = |channel, request| async move { stub(channel).$method(request).await };
+                    self.connections()?.unary(Call::$safety(), message, rpc).await
+                }
+            )*
+        }
+    };
+}
+
+messages! {
+    once auth_enable(AuthEnableRequest) -> AuthEnableResponse;
+    once auth_disable(AuthDisableRequest) -> AuthDisableResponse;
+    read auth_status(AuthStatusRequest) -> AuthStatusResponse;
+    once user_add(AuthUserAddRequest) -> AuthUserAddResponse;
+    read user_get(AuthUserGetRequest) -> AuthUserGetResponse;
+    read user_list(AuthUserListRequest) -> AuthUserListResponse;
+    once user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
+    once user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
+    once user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
+    once user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
+    once role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
+    read role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
+    read role_list(AuthRoleListRequest) -> AuthRoleListResponse;
+    once role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
+    once role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
+    once role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
 }
 
 /// Manages the users, roles and permissions of the store.
@@ -74,8 +101,8 @@ impl Client {
 }
 
 impl Auth {
-    fn connections(&self) -> Result<std::sync::Arc<crate::transport::Connections>> {
-        self.0.connections()
+    fn messages(&self) -> Messages {
+        self.0.messages()
     }
 
     /// Enables authentication.
@@ -83,17 +110,17 @@ impl Auth {
     /// # Errors
     /// [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition) if there is no user `root` with the role `root`.
     pub async fn enable(&self) -> Result<()> {
-        rpc!(self, auth_enable, pb::AuthEnableRequest {}).map(drop)
+        self.messages().auth_enable(pb::AuthEnableRequest {}).await.map(drop)
     }
 
     /// Disables authentication.
     pub async fn disable(&self) -> Result<()> {
-        rpc!(self, auth_disable, pb::AuthDisableRequest {}).map(drop)
+        self.messages().auth_disable(pb::AuthDisableRequest {}).await.map(drop)
     }
 
     /// Returns whether authentication is enabled.
     pub async fn is_enabled(&self) -> Result<bool> {
-        rpc!(self, auth_status, pb::AuthStatusRequest {}).map(|answer: pb::AuthStatusResponse| answer.enabled)
+        self.messages().auth_status(pb::AuthStatusRequest {}).await.map(|answer| answer.enabled)
     }
 
     /// Adds a user. Without a password, the user can authenticate only with a client certificate.
@@ -104,12 +131,12 @@ impl Auth {
             options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };
-        rpc!(self, user_add, message).map(drop)
+        self.messages().user_add(message).await.map(drop)
     }
 
     /// Deletes a user.
     pub async fn user_delete(&self, name: &str) -> Result<()> {
-        rpc!(self, user_delete, pb::AuthUserDeleteRequest { name: name.to_owned() }).map(drop)
+        self.messages().user_delete(pb::AuthUserDeleteRequest { name: name.to_owned() }).await.map(drop)
     }
 
     /// Sets a user's password.
@@ -119,52 +146,54 @@ impl Auth {
             password: password.to_owned(),
             hashed_password: String::new(),
         };
-        rpc!(self, user_change_password, message).map(drop)
+        self.messages().user_change_password(message).await.map(drop)
     }
 
     /// Returns the roles of a user.
     pub async fn user_roles(&self, name: &str) -> Result<Vec<String>> {
-        rpc!(self, user_get, pb::AuthUserGetRequest { name: name.to_owned() })
-            .map(|answer: pb::AuthUserGetResponse| answer.roles)
+        self.messages()
+            .user_get(pb::AuthUserGetRequest { name: name.to_owned() })
+            .await
+            .map(|answer| answer.roles)
     }
 
     /// Returns the names of all users.
     pub async fn users(&self) -> Result<Vec<String>> {
-        rpc!(self, user_list, pb::AuthUserListRequest {}).map(|answer: pb::AuthUserListResponse| answer.users)
+        self.messages().user_list(pb::AuthUserListRequest {}).await.map(|answer| answer.users)
     }
 
     /// Grants a role to a user.
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<()> {
         let message = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-        rpc!(self, user_grant_role, message).map(drop)
+        self.messages().user_grant_role(message).await.map(drop)
     }
 
     /// Revokes a role from a user.
     pub async fn user_revoke_role(&self, user: &str, role: &str) -> Result<()> {
         let message = pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
-        rpc!(self, user_revoke_role, message).map(drop)
+        self.messages().user_revoke_role(message).await.map(drop)
     }
 
     /// Adds a role.
     pub async fn role_add(&self, name: &str) -> Result<()> {
-        rpc!(self, role_add, pb::AuthRoleAddRequest { name: name.to_owned() }).map(drop)
+        self.messages().role_add(pb::AuthRoleAddRequest { name: name.to_owned() }).await.map(drop)
     }
 
     /// Deletes a role.
     pub async fn role_delete(&self, role: &str) -> Result<()> {
-        rpc!(self, role_delete, pb::AuthRoleDeleteRequest { role: role.to_owned() }).map(drop)
+        self.messages().role_delete(pb::AuthRoleDeleteRequest { role: role.to_owned() }).await.map(drop)
     }
 
     /// Returns the permissions of a role.
     pub async fn role_permissions(&self, role: &str) -> Result<Vec<Permission>> {
         let message = pb::AuthRoleGetRequest { role: role.to_owned() };
-        let answer: pb::AuthRoleGetResponse = rpc!(self, role_get, message)?;
+        let answer = self.messages().role_get(message).await?;
         Ok(answer.perm.into_iter().map(Permission::from).collect())
     }
 
     /// Returns the names of all roles.
     pub async fn roles(&self) -> Result<Vec<String>> {
-        rpc!(self, role_list, pb::AuthRoleListRequest {}).map(|answer: pb::AuthRoleListResponse| answer.roles)
+        self.messages().role_list(pb::AuthRoleListRequest {}).await.map(|answer| answer.roles)
     }
 
     /// Grants a role access to these keys.
@@ -177,13 +206,13 @@ impl Auth {
         };
         let perm = authpb::Permission { perm_type: perm_type.into(), key, range_end };
         let message = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(perm) };
-        rpc!(self, role_grant_permission, message).map(drop)
+        self.messages().role_grant_permission(message).await.map(drop)
     }
 
     /// Revokes the access of a role to these keys. The range must be exactly one that was granted.
     pub async fn role_revoke(&self, role: &str, keys: impl Into<Keys>) -> Result<()> {
         let (key, range_end) = keys.into().wire(&Default::default());
         let message = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-        rpc!(self, role_revoke_permission, message).map(drop)
+        self.messages().role_revoke_permission(message).await.map(drop)
     }
 }

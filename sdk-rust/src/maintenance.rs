@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
-use crate::transport::{Call, Connections, status};
+use crate::transport::{Call, Connections, RENEWALS_MAX, status};
 
 fn stub(channel: Channel) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX)
@@ -133,14 +133,24 @@ impl Messages {
     ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
         let connections = self.connections()?;
         let link = connections.link(index_of(&connections, endpoint)?);
-        let mut request = connections.stream_request(pb::SnapshotRequest {});
-        // A backup is needed most when the quorum is lost, so a member without a leader may answer too.
-        request.metadata_mut().remove("hasleader");
-        let mut client = stub(link.channel.clone());
-        let open = async move { client.snapshot(request).await };
-        let answer = crate::runtime::within(&connections.handle, open).await;
+        let open = async {
+            let mut renewals = 0;
+            loop {
+                let token = connections.current_token();
+                let mut request = connections.stream_request(pb::SnapshotRequest {}, &token);
+                // A backup is needed most when the quorum is lost, so a member without a leader may answer too.
+                request.metadata_mut().remove("hasleader");
+                match stub(link.channel.clone()).snapshot(request).await {
+                    Err(status) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
+                        renewals += 1;
+                        connections.renew_token(&token).await?;
+                    }
+                    answer => return answer.map_err(|status| status::error(status, &link.name)),
+                }
+            }
+        };
+        let pieces = crate::runtime::within(&connections.handle, open).await?.into_inner();
         let name = link.name.clone();
-        let pieces = answer.map_err(|error| status::error(error, &name))?.into_inner();
         Ok(pieces.map_err(move |error| status::error(error, &name)))
     }
 }

@@ -7,16 +7,20 @@
 //! - [`node`], the threads around the state machine
 //! - [`watch`], watch streams
 //! - [`http`], HTTP/2 connections and the routing of calls
+//! - [`gateway`], the API as JSON over HTTP
 //! - [`api`], the gRPC services
+//! - [`auth`], credentials of clients
 //! - [`read`], range reads on the published state
 //! - [`work`], limits on long-running calls
 //! - [`peer`], connections to the other members
-//! - [`observe`], logs
+//! - [`observe`], logs and metrics
 //!
 //! Storage formats belong to `folkmoot-storage`, the rules of the state machine to `folkmoot-core`.
 
 pub mod api;
+pub mod auth;
 pub mod config;
+pub mod gateway;
 pub mod http;
 pub mod node;
 pub mod observe;
@@ -27,6 +31,8 @@ pub mod watch;
 pub mod work;
 
 mod identity;
+mod listener;
+mod offline;
 mod restore;
 mod runtimes;
 mod server;
@@ -34,6 +40,8 @@ mod tasks;
 mod upkeep;
 
 pub use config::Config;
+pub use folkmoot_storage::DataDir;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
+pub use offline::defragment;
 pub use restore::{RestoreError, Restored, restore};
 pub use server::{RunError, Server, StartError, run};

@@ -1,13 +1,14 @@
 //! Creates a new member from a backup archive.
 //!
-//! Keys, history and leases are restored unchanged. The cluster is the initial cluster of the settings; each of its
-//! members is restored from the same backup. Member and cluster ids are derived from peer URLs and cluster token,
-//! so an unused token keeps the restored cluster distinct from the original one. Alarms are not restored: they
-//! refer to the original members.
+//! Keys, history and leases are restored unchanged, and so are users and roles unless they are dropped. The cluster is
+//! the initial cluster of the settings; each of its members is restored from the same backup. Member and cluster ids are
+//! derived from peer URLs and cluster token, so an unused token keeps the restored cluster distinct from the original
+//! one. Alarms are not restored: they refer to the original members.
 
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::auth::rows::{is_auth_row, remove_all};
 use folkmoot_core::cluster::rows;
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
 use folkmoot_core::node::{Bootstrap, begin_anew};
@@ -45,20 +46,20 @@ pub struct Restored {
 }
 
 /// Creates the data directory named by `config` from an archive. The directory must be empty or missing. Afterwards,
-/// a server with the same configuration can start on it.
+/// a server with the same configuration can start on it. With `drop_auth`, it starts without users and roles.
 ///
 /// # Errors
 /// Leaves nothing at the data directory.
-pub fn restore(archive: &Path, config: &Config) -> Result<Restored, RestoreError> {
+pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
     let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
     let identity = cluster.identity;
     let options = RestoreOptions { identity, log_start: LogPoint { index: LogIndex(0), term: Term(0) } };
     let found = MemoryEngine::new();
     let summary = archive::restore(archive, &config.data_dir, options, &mut |row, batch| match row {
-        RestoreRow::Row { family: Family::Meta, key, value } => {
+        RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
             let mut copy = WriteBatch::new();
-            copy.put(Family::Meta, key, value);
+            copy.put(family, key, value);
             batch.append(&copy);
             found.write(&copy).map_err(|error| error.to_string())
         }
@@ -71,6 +72,9 @@ pub fn restore(archive: &Path, config: &Config) -> Result<Restored, RestoreError
             begin_anew(batch, before, &Bootstrap { cluster_id: identity.cluster_id, members });
             rows::put_cluster_version(batch, CLUSTER_VERSION);
             rows::put_cluster_token(batch, &config.initial_cluster_token);
+            if drop_auth {
+                remove_all(&found, batch).map_err(|error| error.to_string())?;
+            }
             Ok(())
         }
     })?;

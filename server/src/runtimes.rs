@@ -4,7 +4,7 @@
 //! task accepts connections and assigns each to the runtime with the fewest.
 
 use std::future::Future;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -12,11 +12,14 @@ use std::time::Duration;
 
 use folkmoot_core::limits;
 use folkmoot_storage::{RocksOptions, machine, restrain_current_thread};
+use folkmoot_tls::{AcceptError, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
 use crate::http::{Connection, Router, ServeOptions};
+use crate::listener::{Accepted, Listener, Registered, Service};
 use crate::node::{NodeHandle, ReplyQueue};
+use crate::observe::metrics::{Limit, limited};
 use crate::tasks::{FatalHandler, spawn_task, spawn_thread};
 use crate::watch::WakeQueue;
 use crate::work::Client;
@@ -52,9 +55,12 @@ pub struct RuntimeThread {
 /// Passes connections to one runtime.
 #[derive(Clone)]
 struct Lane {
-    connections: mpsc::UnboundedSender<TcpStream>,
+    connections: mpsc::UnboundedSender<Incoming>,
     open_count: Arc<AtomicUsize>,
 }
+
+/// An accepted connection, and the listener that it belongs to.
+type Incoming = (Accepted, Arc<Service>);
 
 /// Starts a runtime on a thread of its own.
 pub fn start(
@@ -86,7 +92,7 @@ pub fn start(
 
 async fn serve(
     parts: RuntimeParts,
-    mut connections: mpsc::UnboundedReceiver<TcpStream>,
+    mut connections: mpsc::UnboundedReceiver<Incoming>,
     open_count: Arc<AtomicUsize>,
     mut stopping: watch::Receiver<bool>,
     fatal_handler: &FatalHandler,
@@ -104,25 +110,22 @@ async fn serve(
     spawn_task("watch-wakes", fatal_handler, wake_queue.deliver());
     let router = Router::new(node.clone());
     loop {
-        let stream = tokio::select! {
-            stream = connections.recv() => stream,
+        let incoming = tokio::select! {
+            incoming = connections.recv() => incoming,
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
-        let Some(stream) = stream else { break };
-        match tokio::net::TcpStream::from_std(stream) {
-            Ok(stream) => {
-                let router = router.for_client(Client::new(stream.peer_addr().ok()));
-                let connection = Connection { stream, router, options, stopping: stopping.clone() };
-                let open = OpenConnection(Arc::clone(&open_count));
+        let Some((accepted, service)) = incoming else { break };
+        let open = (OpenConnection(Arc::clone(&open_count)), node.metrics().connection());
+        match accepted.register() {
+            Ok((socket, peer)) => {
+                let served =
+                    greet_and_serve(socket, peer, service, router.clone(), options, stopping.clone());
                 tokio::spawn(async move {
-                    connection.run().await;
+                    served.await;
                     drop(open);
                 });
             }
-            Err(error) => {
-                open_count.fetch_sub(1, Ordering::Relaxed);
-                tracing::warn!(%error, "cannot serve an accepted connection");
-            }
+            Err(error) => tracing::warn!(%error, "cannot serve an accepted connection"),
         }
     }
     let ended = async {
@@ -135,6 +138,33 @@ async fn serve(
             connections = open_count.load(Ordering::Relaxed),
             "closing connections with open calls"
         );
+    }
+}
+
+/// Performs the handshake of a connection, then answers its requests.
+async fn greet_and_serve(
+    socket: Socket,
+    peer: Option<SocketAddr>,
+    service: Arc<Service>,
+    router: Router,
+    options: ServeOptions,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let handshake = tokio::select! {
+        handshake = service.acceptor.accept(socket) => handshake,
+        _ = stopping.wait_for(|stopping| *stopping) => return,
+    };
+    match handshake {
+        Ok(stream) => {
+            let router = router.for_client(Client::of_connection(peer, &stream), service.serves);
+            Connection { stream, router, options, stopping }.run().await;
+        }
+        Err(error) => {
+            if matches!(error, AcceptError::TimedOut) {
+                limited(Limit::Handshakes);
+            }
+            service.log_refused(peer, &error);
+        }
     }
 }
 
@@ -162,19 +192,18 @@ impl Runtimes {
     /// Accepts connections on a listener until the server stops.
     pub fn accept(
         &self,
-        listener: TcpListener,
+        listener: Listener,
+        service: Service,
         stopping: watch::Receiver<bool>,
-    ) -> std::io::Result<SocketAddr> {
-        listener.set_nonblocking(true)?;
-        let address = listener.local_addr()?;
+    ) -> std::io::Result<()> {
+        let listener = {
+            let _inside = self.threads[0].handle.enter();
+            listener.register()?
+        };
         let lanes: Vec<Lane> = self.threads.iter().map(|thread| thread.lane.clone()).collect();
-        self.spawn(async move {
-            match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => accept_all(&listener, &lanes, stopping).await,
-                Err(error) => tracing::error!(%error, "listener failed"),
-            }
-        });
-        Ok(address)
+        let service = Arc::new(service);
+        self.spawn(async move { accept_all(&listener, &service, &lanes, stopping).await });
+        Ok(())
     }
 
     /// Runs a task on the first runtime.
@@ -197,7 +226,12 @@ fn connections_max() -> usize {
     machine::open_files_max().saturating_sub(tables + RESERVED_FILES).max(CONNECTIONS_MIN)
 }
 
-async fn accept_all(listener: &tokio::net::TcpListener, lanes: &[Lane], mut stopping: watch::Receiver<bool>) {
+async fn accept_all(
+    listener: &Registered,
+    service: &Arc<Service>,
+    lanes: &[Lane],
+    mut stopping: watch::Receiver<bool>,
+) {
     let connections_max = connections_max();
     loop {
         let accepted = tokio::select! {
@@ -210,11 +244,12 @@ async fn accept_all(listener: &tokio::net::TcpListener, lanes: &[Lane], mut stop
                 connections = open,
                 "rejected a connection, too many are open; raise the limit of open files (ulimit -n)"
             );
+            limited(Limit::Connections);
             drop(accepted);
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         }
-        let dealt = accepted.and_then(|(stream, _)| deal(stream.into_std()?, lanes));
+        let dealt = accepted.and_then(|accepted| deal((accepted, Arc::clone(service)), lanes));
         if let Err(error) = dealt {
             tracing::warn!(%error, "cannot accept a connection");
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -222,9 +257,9 @@ async fn accept_all(listener: &tokio::net::TcpListener, lanes: &[Lane], mut stop
     }
 }
 
-fn deal(stream: TcpStream, lanes: &[Lane]) -> std::io::Result<()> {
+fn deal(incoming: Incoming, lanes: &[Lane]) -> std::io::Result<()> {
     let lane = lanes.iter().min_by_key(|lane| lane.open_count.load(Ordering::Relaxed));
     let lane = lane.expect("there is a runtime");
     lane.open_count.fetch_add(1, Ordering::Relaxed);
-    lane.connections.send(stream).map_err(|_| std::io::Error::other("server is stopping"))
+    lane.connections.send(incoming).map_err(|_| std::io::Error::other("server is stopping"))
 }

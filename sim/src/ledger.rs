@@ -24,6 +24,11 @@ pub struct Stamp {
     pub hash: u64,
 }
 
+/// Returns the hash in the [`Stamp`] of an entry.
+pub fn stamp_hash(kind: u8, data: &[u8]) -> u64 {
+    xxh3_64_with_seed(data, u64::from(kind))
+}
+
 /// One change of a log, as written by its member.
 #[derive(Clone, Copy, Debug)]
 pub enum LogChange {
@@ -40,7 +45,7 @@ pub fn log_changes(bytes: &[u8], out: &mut Vec<LogChange>) {
     for record in records(bytes) {
         match record.expect("the core encodes records") {
             Record::Entry { point, kind, data } => {
-                let hash = xxh3_64_with_seed(data, u64::from(kind));
+                let hash = stamp_hash(kind, data);
                 out.push(LogChange::Entry(point.index, Stamp { term: point.term, hash }));
             }
             Record::Reset(point) => out.push(LogChange::Reset(point)),
@@ -60,10 +65,7 @@ pub struct LogView {
 impl LogView {
     /// Creates the view of a log that recovery read.
     pub fn recovered(start: LogPoint, entries: &[LogEntry], commit: LogIndex) -> Self {
-        let stamp = |entry: &LogEntry| Stamp {
-            term: entry.term,
-            hash: xxh3_64_with_seed(&entry.data, u64::from(entry.kind)),
-        };
+        let stamp = |entry: &LogEntry| Stamp { term: entry.term, hash: stamp_hash(entry.kind, &entry.data) };
         Self { start: start.index.0, entries: entries.iter().map(stamp).collect(), commit: commit.0 }
     }
 
@@ -169,6 +171,11 @@ impl Ledger {
     /// Returns the last entry that any member has reported as committed.
     pub fn last_committed(&self) -> LogIndex {
         LogIndex(self.committed.len() as u64)
+    }
+
+    /// Returns the hashes of all committed entries, in order.
+    pub fn committed_hashes(&self) -> impl Iterator<Item = u64> {
+        self.committed.iter().flatten().map(|stamp| stamp.hash)
     }
 
     /// Checks a member's report, in `term`, that everything up to `index` is committed. `durable` fails unless a

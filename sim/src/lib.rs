@@ -11,6 +11,7 @@
 //! - [`client`], simulated clients and the history of their calls.
 //! - [`faults`], kinds of fault, their schedule and their effects.
 //! - [`ledger`], Raft invariants, checked between members.
+//! - [`permissions`], users and their permissions, checked with a model.
 //! - [`run`], one seed from start to verdict.
 
 pub mod batch;
@@ -20,6 +21,7 @@ pub mod faults;
 mod ledger;
 pub mod mutants;
 mod network;
+mod permissions;
 pub mod plan;
 mod queue;
 mod random;

@@ -71,11 +71,25 @@ mutants! {
     "progress_overtakes_events": "a progress notification is sent before the events that it covers (etcd #15220)";
     "a_snapshot_takes_watches_back": "after a snapshot, a watch gets old events again (etcd #20221 family)";
     "a_snapshot_carries_watches_forward": "after a snapshot, a watch misses the events that the snapshot skipped (etcd #15271 family)";
+    "a_revoked_permission_stays_in_the_merged_ranges": "a revoked permission still counts, until the member restarts (etcd #14571 family)";
+    "nested_transactions_need_no_permission": "operations in nested transactions need no permission (etcd GHSA-rfx7)";
+    "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
 }
 
 /// Needs a power cut during one sync of one rare membership change, so a test of the core covers it. Runs only if it
 /// is named on the command line.
 const LEFT_TO_THE_CORE: &str = "the_last_but_one_hears_of_its_end_first";
+
+/// Found only while authentication is enabled.
+const ABOUT_USERS: [&str; 3] = [
+    "a_revoked_permission_stays_in_the_merged_ranges",
+    "nested_transactions_need_no_permission",
+    "auth_changes_do_not_move_the_applied_index",
+];
+
+/// Profiles that take turns for all other bugs: some show only under heavy load, others only under little.
+const PROFILES: [Profile; 5] =
+    [Profile::Default, Profile::Hostile, Profile::Leases, Profile::Small, Profile::Operators];
 
 /// Seeds of one profile before the next profile is tried.
 const SEEDS_AT_ONCE: u64 = 4;
@@ -97,14 +111,15 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
         mutant::choose(Some(known.name));
         let mut seeds = 0;
         let mut killer = None;
-        // Profiles take turns: some bugs show only under heavy load, others only under little.
+        let profiles: &[Profile] = match ABOUT_USERS.contains(&known.name) {
+            true => &[Profile::Users],
+            false => &PROFILES,
+        };
         for round in 0.. {
             if seeds >= budget || killer.is_some() {
                 break;
             }
-            for profile in
-                [Profile::Default, Profile::Hostile, Profile::Leases, Profile::Small, Profile::Operators]
-            {
+            for &profile in profiles {
                 let batch = Batch {
                     start: start + round * SEEDS_AT_ONCE,
                     seeds: SEEDS_AT_ONCE,

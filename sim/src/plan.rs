@@ -25,14 +25,16 @@ pub enum Profile {
     Small,
     /// Administrators who remove, add and restart members at the worst moment.
     Operators,
+    /// Users whose permissions change all the time, under the faults of [`Self::Default`].
+    Users,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 7] =
-        ["default", "quick", "hostile", "leases", "small", "operators", "calm"];
+    pub const NAMES: [&'static str; 8] =
+        ["default", "quick", "hostile", "leases", "small", "operators", "users", "calm"];
 
     /// Returns the profile of this name.
     pub fn parse(name: &str) -> Option<Self> {
@@ -43,6 +45,7 @@ impl Profile {
             "leases" => Self::Leases,
             "small" => Self::Small,
             "operators" => Self::Operators,
+            "users" => Self::Users,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -57,6 +60,7 @@ impl Profile {
             Self::Leases => "leases",
             Self::Small => "small",
             Self::Operators => "operators",
+            Self::Users => "users",
             Self::Calm => "calm",
         }
     }
@@ -130,6 +134,9 @@ pub struct Plan {
     pub lease_clients: usize,
     /// Number of clients that take locks.
     pub lock_clients: usize,
+    /// Number of clients with restricted permissions, and of the administrator that changes these. With any of them,
+    /// authentication is enabled, and all other clients are the user `root`.
+    pub user_clients: usize,
     /// Bytes by which a value is padded, at most.
     pub value_bytes: u64,
     /// Number of keys that all clients write.
@@ -189,6 +196,7 @@ impl Plan {
             watch_clients: random.between(2, 5) as usize,
             lease_clients: random.between(1, 3) as usize,
             lock_clients: random.between(0, 3) as usize,
+            user_clients: if profile == Profile::Users { 5 } else { 0 },
             value_bytes: match (small, large) {
                 (true, _) => 16,
                 (_, false) => 400,
@@ -301,7 +309,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             rest.truncate(6);
             kinds = [AddLearner, PowerCut, CrashMidOutputs, SlowDisk].into_iter().chain(rest).collect();
         }
-        Profile::Default | Profile::Quick => {
+        Profile::Default | Profile::Quick | Profile::Users => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));
         }

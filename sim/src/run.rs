@@ -155,6 +155,17 @@ fn judge(world: &mut World) {
         }
     }
     world.judged = report.counts;
+    if world.plan.user_clients > 0 && world.finding.is_none() {
+        let result = judge_permissions(world);
+        world.check("permissions", result);
+    }
+}
+
+/// Checks the answers to users, and the users, roles and permissions of all members in the end.
+fn judge_permissions(world: &World) -> Result<(), String> {
+    let model = world.permissions.replay(world.ledger.committed_hashes())?;
+    let mut running = world.hosts.iter().filter(|host| !host.gone).filter_map(|host| host.running.as_ref());
+    running.try_for_each(|running| model.equals(&running.node.auth().load()))
 }
 
 fn truth(world: &World) -> Vec<Change> {

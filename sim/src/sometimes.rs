@@ -127,10 +127,18 @@ situations! {
     DisputeSettled = "an operator ended a dispute about which state is corrupt";
     DamageRefused = "a member refused to start with a damaged log";
     StalledLeaderHandedOver = "a leader with a stalled disk transferred leadership";
+    UserPermitted = "a request of a user with restricted permissions succeeded";
+    UserDenied = "a request without permission was rejected";
+    LoginOutdated = "a login from before a change of its user was rejected";
 }
 
 /// Seeds of [`Profile::Default`] after which every situation that is not rare has been met many times.
 const SEEDS_THAT_MEET_ALL: u64 = 200;
+/// Situations that only [`Profile::Users`] meets.
+const ABOUT_USERS: [Situation; 3] =
+    [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
+/// Seeds of [`Profile::Users`] after which each of them was met many times.
+const SEEDS_THAT_DENY: u64 = 10;
 /// Seeds of [`Profile::Operators`] after which members have been removed many times.
 const OPERATORS_THAT_REMOVE: u64 = 10;
 
@@ -138,6 +146,7 @@ impl Situation {
     /// Whether 200 seeds of [`Profile::Default`] may miss it.
     fn is_rare(self) -> bool {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoRoom | Self::RemovalJudged)
+            || ABOUT_USERS.contains(&self)
     }
 }
 
@@ -167,6 +176,7 @@ impl Sometimes {
     pub fn missed(&self, profile: Profile, seeds: u64) -> impl Iterator<Item = Situation> + '_ {
         self.never().filter(move |situation| match profile {
             Profile::Default => seeds >= SEEDS_THAT_MEET_ALL && !situation.is_rare(),
+            Profile::Users => seeds >= SEEDS_THAT_DENY && ABOUT_USERS.contains(situation),
             Profile::Operators => seeds >= OPERATORS_THAT_REMOVE && *situation == Situation::RemovalJudged,
             _ => false,
         })

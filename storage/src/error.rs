@@ -113,6 +113,41 @@ pub enum StorageError {
         /// The newest format that this version reads.
         newest: u64,
     },
+    /// The write-ahead log is not where the options want it.
+    #[error(
+        "write-ahead log is in another directory: start with the former --wal-dir, or stop the member, move the \
+         directory to {} and replace {} by a link to it: dir={}",
+        expected.display(),
+        link.display(),
+        found.display()
+    )]
+    WalElsewhere {
+        /// Directory of the log.
+        found: PathBuf,
+        /// Directory that the options want.
+        expected: PathBuf,
+        /// Place in the data directory through which the log is found.
+        link: PathBuf,
+    },
+    /// The directory of the write-ahead log, outside of the data directory, is missing.
+    #[error(
+        "directory of the write-ahead log is missing; mount its volume: dir={}",
+        dir.display()
+    )]
+    WalMissing {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A new member would use a directory that contains the log of a member with the same id.
+    #[error(
+        "directory contains the write-ahead log of a member with the same ID; choose another --wal-dir, or remove \
+         the directory if that member is gone: dir={}",
+        dir.display()
+    )]
+    WalInUse {
+        /// The directory.
+        dir: PathBuf,
+    },
     /// The directory belongs to another cluster.
     #[error(
         "data directory belongs to another cluster; check --data-dir and the cluster's settings: \

@@ -17,6 +17,7 @@ const OPTIONS: OpenOptions = OpenOptions {
     create: Some(DirIdentity { cluster_id: CLUSTER, member_id: MemberId(2) }),
     expect_cluster: None,
     expect_member: None,
+    wal_dir: None,
 };
 
 /// A small disk, unmounted on drop.

@@ -26,20 +26,35 @@ const MTU: u32 = 9000;
 #[derive(Clone, Copy, Debug)]
 pub struct Isolated(());
 
+/// Failure to move the program into namespaces.
+#[derive(Debug)]
+pub enum EnterError {
+    /// The machine does not permit this. The program has not moved.
+    NotPermitted(String),
+    /// The program is in the new namespaces, but their setup failed. It has no network there and must end.
+    Incomplete(String),
+}
+
 /// Moves the program into new network and mount namespaces.
 ///
 /// # Errors
-/// The machine does not permit this. If only a later step fails, the program stays in the new namespaces.
-pub fn enter() -> Result<Isolated, String> {
-    open_tun()?;
-    run_ip(&["-V"])?;
+/// See [`EnterError`].
+pub fn enter() -> Result<Isolated, EnterError> {
+    open_tun().and_then(|_| run_ip(&["-V"])).map_err(EnterError::NotPermitted)?;
     let mut flags = UnshareFlags::NEWNET | UnshareFlags::NEWNS;
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
     if !uid.is_root() {
         flags |= UnshareFlags::NEWUSER;
     }
-    unshare(flags)?;
-    if flags.contains(UnshareFlags::NEWUSER) {
+    unshare(flags).map_err(EnterError::NotPermitted)?;
+    let user = flags.contains(UnshareFlags::NEWUSER).then_some((uid, gid));
+    set_up(user).map_err(EnterError::Incomplete)?;
+    Ok(Isolated(()))
+}
+
+/// Sets up the new namespaces. In a user namespace, `user` becomes root.
+fn set_up(user: Option<(rustix::process::Uid, rustix::process::Gid)>) -> Result<(), String> {
+    if let Some((uid, gid)) = user {
         let write = |file: &str, text: String| {
             std::fs::write(file, text).map_err(|e| format!("cannot map ids file={file}: {e}"))
         };
@@ -49,8 +64,7 @@ pub fn enter() -> Result<Isolated, String> {
     }
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     mount_change("/", private).map_err(|e| format!("cannot keep mounts private: {e}"))?;
-    run_ip(&["link", "set", "lo", "up"])?;
-    Ok(Isolated(()))
+    run_ip(&["link", "set", "lo", "up"])
 }
 
 impl Isolated {

@@ -119,7 +119,9 @@ pub async fn read_all(
             }
             session.turn_to(node);
         }
-        let hash = wire::hash_kv(cluster.client_address(node), newest).await;
+        // Revision 0 is the current one. If it was named, and it is compacted, the response would contain the
+        // compacted revision before it.
+        let hash = wire::hash_kv(cluster.client_address(node), 0).await;
         let hash = hash.map_err(|status| format!("no hash from name={name}: {}", status.message()))?;
         let id = hash.header.map_or(0, |header| header.member_id);
         found.hashes.push((id, hash.hash.into()));

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json as value};
 
 use super::Context;
+use super::endpoint::endpoints;
 use crate::args::duration;
 use crate::failure::{Failure, Result};
 use crate::output::plain;
@@ -43,7 +44,9 @@ enum CheckCommand {
 Examples:
   folkmoot check perf                              150 writes/s
   folkmoot check perf --load m                     1,000 writes/s
-  folkmoot check perf --duration 10s -w json")]
+  folkmoot check perf --duration 10s -w json
+  folkmoot check perf --auto-compact --auto-defrag
+                                                   frees the disk space")]
 struct PerfArgs {
     /// Writes per second and clients: s is 150 by 50, m 1,000 by 200, l 8,000 by 500, xl 15,000 by 1,000
     #[arg(long, default_value = "s", ignore_case = true)]
@@ -54,6 +57,12 @@ struct PerfArgs {
     /// Prefix of the written keys; no other keys may have it
     #[arg(long, default_value = "/folkmoot-check-perf/")]
     prefix: String,
+    /// Compact the history afterwards, including that of all other keys
+    #[arg(long)]
+    auto_compact: bool,
+    /// Defragment the members of --endpoints afterwards
+    #[arg(long)]
+    auto_defrag: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -102,8 +111,17 @@ impl PerfArgs {
             measured = self.write(&store, rate, clients) => Ok(measured),
             () = stop_requests.next() => Err(Failure::new("interrupted before the check was complete")),
         };
-        store.delete(Delete::prefix(&self.prefix)).await?;
+        let deleted = store.delete(Delete::prefix(&self.prefix)).await?;
         let measured = outcome?;
+        // Without a deletion, this revision may be compacted already.
+        if self.auto_compact && deleted.deleted > 0 {
+            store.compact(deleted.header.revision, true).await?;
+        }
+        if self.auto_defrag {
+            for endpoint in endpoints(context, false).await? {
+                context.member(&endpoint).await?.defragment(&endpoint).await?;
+            }
+        }
         context.printer.print(|| plain::lines(measured.lines()), || measured.document())?;
         if measured.passes() { Ok(()) } else { Err(Failure::silent(1)) }
     }

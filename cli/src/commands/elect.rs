@@ -11,7 +11,7 @@ use super::lock::{SessionArgs, key_of, lost, release_in_time};
 use crate::child::{ChildArgs, Running};
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
 
 /// Environment variable with the key of the leadership.
@@ -90,7 +90,7 @@ impl ElectArgs {
         let outcome = match self.command.is_empty() {
             true => {
                 let held = key_of(session.client(), leadership.key()).await?;
-                context.printer.print(|| plain::range(&held, Show::Both), || json::range(&held))?;
+                print_leader(context, &held)?;
                 tokio::select! {
                     why = leadership.lost() => Err(lost("leadership", &why)),
                     () = stop_requests.next() => Ok(()),
@@ -126,12 +126,20 @@ async fn observe(context: &Context, name: &str) -> Result<()> {
             LeaderEvent::Elected(leader) | LeaderEvent::Updated(leader) => leader,
             LeaderEvent::Vacant { .. } => continue,
         };
-        let seen = match context.printer.is_json() {
+        let seen = match context.printer.is_json() || context.printer.is_fields() {
             true => in_full(&store, leader).await?,
             false => as_range(leader),
         };
-        context.printer.print(|| plain::range(&seen, Show::Both), || json::range(&seen))?;
+        print_leader(context, &seen)?;
     }
+}
+
+fn print_leader(context: &Context, key: &GetResponse) -> Result<()> {
+    context.printer.print_response(
+        || plain::range(key, Show::Both, context.printer.is_hex()),
+        || fields::range(key),
+        || json::range(key),
+    )
 }
 
 /// Reads the leader's key as of that revision, for the fields that [`Leader`] lacks.

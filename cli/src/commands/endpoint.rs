@@ -10,6 +10,7 @@ use serde_json::{Value, json as value};
 
 use super::Context;
 use crate::failure::{Failure, Result};
+use crate::output::fields::{self, Fields};
 use crate::output::{json, plain};
 
 const STATUS_TITLES: [&str; 10] = [
@@ -82,11 +83,16 @@ impl EndpointArgs {
 
 /// Returns the endpoints of `--endpoints`, or with `--cluster` those of all members.
 pub async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>> {
-    if !cluster {
-        return Ok(context.connect.endpoints.clone());
+    let given = &context.connect.endpoints;
+    if cluster {
+        let members = context.store().await?.members().await?;
+        return Ok(members.into_iter().flat_map(|member| member.client_urls).collect());
     }
-    let members = context.store().await?.members().await?;
-    Ok(members.into_iter().flat_map(|member| member.client_urls).collect())
+    // Such an endpoint stands for several members.
+    match given.iter().any(|endpoint| endpoint.starts_with("dns+srv://")) {
+        true => Ok(context.store().await?.endpoints()?),
+        false => Ok(given.clone()),
+    }
 }
 
 /// Sends the request to all endpoints concurrently, so that one without a response does not delay the others.
@@ -101,12 +107,14 @@ fn finish<T>(
     answers: Vec<(String, Result<T>)>,
     titles: &[&str],
     cells: impl Fn(&str, &T) -> Vec<String>,
+    fields: impl Fn(&str, &T) -> Fields,
     document: impl Fn(&str, &T) -> Value,
 ) -> Result<()> {
     let good = || answers.iter().filter_map(|(endpoint, answer)| Some((endpoint, answer.as_ref().ok()?)));
     context.printer.print_rows(
         titles,
         || good().map(|(endpoint, answer)| cells(endpoint, answer)).collect(),
+        || good().map(|(endpoint, answer)| fields(endpoint, answer)).collect(),
         || good().map(|(endpoint, answer)| document(endpoint, answer)).collect(),
     )?;
     let failures: Vec<String> = answers
@@ -127,7 +135,8 @@ async fn status(context: &Context, endpoints: &[String]) -> Result<()> {
     let query = async |endpoint: &str| -> Result<_> {
         Ok(context.member(endpoint).await?.messages().status(endpoint).await?)
     };
-    finish(context, query_each(endpoints, query).await, &STATUS_TITLES, plain::status, json::status)
+    let answers = query_each(endpoints, query).await;
+    finish(context, answers, &STATUS_TITLES, plain::status, fields::status, json::status)
 }
 
 async fn hash_kv(context: &Context, endpoints: &[String], revision: i64) -> Result<()> {
@@ -135,7 +144,8 @@ async fn hash_kv(context: &Context, endpoints: &[String], revision: i64) -> Resu
         let member = context.member(endpoint).await?;
         Ok(member.messages().hash_kv(endpoint, HashKvRequest { revision }).await?)
     };
-    finish(context, query_each(endpoints, query).await, &HASH_TITLES, plain::hash_kv, json::hash_kv)
+    let answers = query_each(endpoints, query).await;
+    finish(context, answers, &HASH_TITLES, plain::hash_kv, fields::hash_kv, json::hash_kv)
 }
 
 struct Health {
@@ -153,13 +163,21 @@ async fn health(context: &Context, endpoints: &[String]) -> Result<()> {
     };
     let all: Vec<Health> = query_each(endpoints, query).await.into_iter().map(|(_, health)| health).collect();
     let documents = || all.iter().map(health_document).collect();
+    let fields = || all.iter().map(health_fields).collect();
     match context.printer.is_table() {
         true => context.printer.print_rows(
             &HEALTH_TITLES,
             || all.iter().map(health_cells).collect(),
+            fields,
             documents,
         )?,
-        false => context.printer.print(|| plain::lines(all.iter().map(health_line)), documents)?,
+        false => {
+            context.printer.print_response(
+                || plain::lines(all.iter().map(health_line)),
+                fields,
+                documents,
+            )?;
+        }
     }
     match all.iter().all(|health| health.error.is_none()) {
         true => Ok(()),
@@ -198,6 +216,15 @@ fn health_cells(health: &Health) -> Vec<String> {
         format!("{:?}", health.took),
         health.error.clone().unwrap_or_default(),
     ]
+}
+
+fn health_fields(health: &Health) -> Fields {
+    Fields::default()
+        .text("Endpoint", &health.endpoint)
+        .value("Health", health.error.is_none())
+        .value("Took", format_args!("{:?}", health.took))
+        .value("Error", health.error.as_deref().unwrap_or_default())
+        .end_item()
 }
 
 fn health_line(health: &Health) -> String {

@@ -11,13 +11,13 @@ use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
 use super::{Context, lease_id};
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 
 /// The key or the range of keys that a command refers to.
 #[derive(Args)]
 pub struct IntervalArgs {
     /// Key; the prefix with --prefix, the first key with --from-key
-    key: OsString,
+    pub(super) key: OsString,
     /// End of the range, exclusive
     range_end: Option<OsString>,
     /// Match all keys that begin with KEY; an empty KEY matches all keys
@@ -158,7 +158,7 @@ impl GetArgs {
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        if self.print_value_only && context.printer.is_json() {
+        if self.print_value_only && (context.printer.is_json() || context.printer.is_fields()) {
             return Err(Failure::usage("--print-value-only is for --write-out=simple only"));
         }
         let request = self.request()?;
@@ -170,9 +170,9 @@ impl GetArgs {
         };
         let text = || match self.count_only {
             true => plain::lines([response.count.to_string()]),
-            false => plain::range(&response, show),
+            false => plain::range(&response, show, context.printer.is_hex()),
         };
-        context.printer.print(text, || json::range(&response))
+        context.printer.print_response(text, || fields::range(&response), || json::range(&response))
     }
 }
 
@@ -226,7 +226,11 @@ impl PutArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let request = self.request(|| value_from_stdin("as the second argument or on standard input"))?;
         let response = context.store().await?.put_with(request).await?;
-        context.printer.print(|| plain::put(&response), || json::put(&response))
+        context.printer.print_response(
+            || plain::put(&response, context.printer.is_hex()),
+            || fields::put(&response),
+            || json::put(&response),
+        )
     }
 }
 
@@ -277,7 +281,11 @@ impl DelArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let request = self.request()?;
         let response = context.store().await?.delete(request).await?;
-        context.printer.print(|| plain::delete(&response), || json::delete(&response))
+        context.printer.print_response(
+            || plain::delete(&response, context.printer.is_hex()),
+            || fields::delete(&response),
+            || json::delete(&response),
+        )
     }
 }
 

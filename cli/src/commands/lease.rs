@@ -9,7 +9,7 @@ use folkmoot_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseT
 
 use super::{Context, lease_id};
 use crate::failure::{Failure, Result};
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
 
 /// Manage leases; keys attached to a lease are deleted when it ends
@@ -97,8 +97,9 @@ impl LeaseArgs {
 async fn grant(context: &Context, ttl: i64) -> Result<()> {
     let store = context.store().await?;
     let response = store.messages().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
-    context.printer.print(
+    context.printer.print_response(
         || plain::lines([format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl)]),
+        || fields::lease_grant(&response),
         || json::lease_grant(&response),
     )
 }
@@ -106,27 +107,32 @@ async fn grant(context: &Context, ttl: i64) -> Result<()> {
 async fn revoke(context: &Context, id: i64) -> Result<()> {
     let store = context.store().await?;
     let response = store.messages().lease_revoke(LeaseRevokeRequest { id }).await?;
-    context
-        .printer
-        .print(|| plain::lines([format!("lease {id:016x} revoked")]), || json::header_only(response.header))
+    context.printer.print_response(
+        || plain::lines([format!("lease {id:016x} revoked")]),
+        || fields::header(response.header),
+        || json::header_only(response.header),
+    )
 }
 
 async fn time_to_live(context: &Context, id: i64, keys: bool) -> Result<()> {
     let store = context.store().await?;
     let response = store.messages().lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await?;
-    context
-        .printer
-        .print(|| plain::lease_time_to_live(&response, keys), || json::lease_time_to_live(&response))
+    context.printer.print_response(
+        || plain::lease_time_to_live(&response, keys),
+        || fields::lease_time_to_live(&response),
+        || json::lease_time_to_live(&response),
+    )
 }
 
 async fn list(context: &Context) -> Result<()> {
     let response = context.store().await?.messages().lease_leases().await?;
-    context.printer.print(
+    context.printer.print_response(
         || {
             let count = format!("found {} leases", response.leases.len());
             let ids = response.leases.iter().map(|lease| format!("{:016x}", lease.id));
             plain::lines(std::iter::once(count).chain(ids))
         },
+        || fields::lease_list(&response),
         || json::lease_list(&response),
     )
 }
@@ -162,8 +168,9 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
             Err(error) => return Err(error.into()),
         };
         (is_kept, is_reachable) = (true, true);
-        context.printer.print(
+        context.printer.print_response(
             || plain::lines([format!("lease {id:016x} keepalived with TTL({})", response.ttl)]),
+            || fields::lease_keep_alive(&response),
             || json::lease_keep_alive(&response),
         )?;
         if once {

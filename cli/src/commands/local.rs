@@ -7,6 +7,7 @@ use serde_json::json as value;
 
 use crate::failure::Result;
 use crate::output::{Printer, plain};
+use crate::program;
 
 /// Returns the version of the API: the first two numbers of the etcd version that the server reports.
 fn api_version() -> &'static str {
@@ -47,8 +48,13 @@ pub struct VersionArgs {}
 impl VersionArgs {
     pub fn run(self, printer: Printer) -> Result<()> {
         let (version, api) = (env!("CARGO_PKG_VERSION"), api_version());
+        let title = match program::name().as_str() {
+            // Scripts compare the versions of etcd's tools.
+            name @ ("etcdctl" | "etcdutl") => format!("{name} version: {ETCD_VERSION}"),
+            _ => format!("folkmoot version: {version}"),
+        };
         printer.print(
-            || plain::lines([format!("folkmoot version: {version}"), format!("API version: {api}")]),
+            || plain::lines([title, format!("API version: {api}")]),
             || value!({ "version": version, "api": api }),
         )
     }

@@ -1,5 +1,6 @@
 //! Maintenance: `alarm`, `defrag` and `move-leader`.
 
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
@@ -11,7 +12,7 @@ use serde_json::{Value, json as value};
 use super::endpoint::endpoints;
 use super::{Context, member_id};
 use crate::failure::{Failure, Result};
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 
 /// List and clear alarms
 #[derive(Args)]
@@ -55,9 +56,11 @@ impl AlarmArgs {
                 response.alarms.extend(cleared.alarms);
             }
         }
-        context
-            .printer
-            .print(|| plain::lines(response.alarms.iter().map(plain::alarm)), || json::alarms(&response))
+        context.printer.print_response(
+            || plain::lines(response.alarms.iter().map(plain::alarm)),
+            || fields::alarms(&response),
+            || json::alarms(&response),
+        )
     }
 }
 
@@ -68,15 +71,22 @@ impl AlarmArgs {
 #[command(after_help = "\
 Examples:
   folkmoot defrag                                  the members of --endpoints
-  folkmoot defrag --cluster --command-timeout 60s  all, one after the other")]
+  folkmoot defrag --cluster --command-timeout 60s  all, one after the other
+  folkmoot defrag --data-dir /var/lib/folkmoot     a member that is stopped")]
 pub struct DefragArgs {
     /// Defragment all members of the cluster, not only those of --endpoints
     #[arg(long)]
     cluster: bool,
+    /// Defragment the data directory of a stopped member instead
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
+    data_dir: Option<PathBuf>,
 }
 
 impl DefragArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        if let Some(data_dir) = &self.data_dir {
+            return defragment_offline(context, data_dir);
+        }
         let mut done: Vec<Value> = Vec::new();
         let (mut lines, mut failed) = (Vec::new(), Vec::new());
         for endpoint in endpoints(context, self.cluster).await? {
@@ -105,6 +115,16 @@ impl DefragArgs {
     }
 }
 
+fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
+    let begun = Instant::now();
+    folkmoot_server::defragment(data_dir).map_err(|error| Failure::new(error.to_string()))?;
+    let (dir, took) = (data_dir.display().to_string(), begun.elapsed());
+    context.printer.print(
+        || plain::lines([format!("Finished defragmenting directory {dir}. took {took:?}")]),
+        || value!({ "dataDir": dir, "took": format!("{took:?}") }),
+    )
+}
+
 /// Transfer leadership to another member
 #[derive(Args)]
 #[command(after_help = "\
@@ -122,7 +142,7 @@ impl MoveLeaderArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let (leader, endpoint, client) = leader(context).await?;
         let request = MoveLeaderRequest { target_id: self.target };
-        let response = client.messages().move_leader(endpoint, request).await?;
+        let response = client.messages().move_leader(&endpoint, request).await?;
         context.printer.print(
             || plain::lines([format!("Leadership transferred from {leader:x} to {:x}", self.target)]),
             || json::header_only(response.header),
@@ -131,14 +151,15 @@ impl MoveLeaderArgs {
 }
 
 /// Returns the leader's id, its endpoint, and a client of the leader alone.
-async fn leader(context: &Context) -> Result<(u64, &str, Client)> {
-    for endpoint in &context.connect.endpoints {
+async fn leader(context: &Context) -> Result<(u64, String, Client)> {
+    let endpoints = endpoints(context, false).await?;
+    for endpoint in &endpoints {
         let Ok(client) = context.member(endpoint).await else { continue };
         let Ok(status) = client.status(endpoint).await else { continue };
         let member_id = status.header.member_id;
         if member_id != 0 && member_id == status.leader {
-            return Ok((member_id, endpoint, client));
+            return Ok((member_id, endpoint.clone(), client));
         }
     }
-    Err(Failure::new(format!("no leader endpoint given at {}", context.connect.endpoints.join(","))))
+    Err(Failure::new(format!("no leader endpoint given at {}", endpoints.join(","))))
 }

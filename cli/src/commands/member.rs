@@ -10,7 +10,7 @@ use super::kv::Consistency;
 use super::{Context, member_id};
 use crate::client::split_endpoints;
 use crate::failure::{Failure, Result};
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 
 const TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
@@ -97,6 +97,7 @@ impl MemberArgs {
                 context.printer.print_rows(
                     &TITLES,
                     || response.members.iter().map(plain::member).collect(),
+                    || fields::members(response.header, &response.members),
                     || json::members(response.header.as_ref(), None, &response.members),
                 )
             }

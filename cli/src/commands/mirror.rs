@@ -12,10 +12,11 @@ use futures_util::StreamExt as _;
 use serde_json::json as value;
 
 use super::Context;
-use crate::args::{credentials, tls_options};
+use crate::args::{boolean, credentials, tls_options};
 use crate::client::{ConnectOptions, split_endpoints};
 use crate::failure::{Failure, Result};
 use crate::output::plain;
+use crate::password;
 use crate::signals::StopRequests;
 
 /// Keys per read.
@@ -71,6 +72,10 @@ pub struct MakeMirrorArgs {
     /// Like --key, for the destination
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
+    /// Like --insecure-transport, for the destination
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = boolean)]
+    dest_insecure_transport: Option<bool>,
     /// Like --user, for the destination
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     dest_user: Option<String>,
@@ -81,11 +86,13 @@ pub struct MakeMirrorArgs {
 
 impl MakeMirrorArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        // May ask for a password, so Ctrl-C must still end the process.
+        let destination = self.destination(context)?;
         let mut stop_requests = StopRequests::listen()?;
         // The last revision that the mirror contains completely.
         let mut reached = self.rev - 1;
         let end = tokio::select! {
-            end = self.mirror(context, &mut reached) => end,
+            end = self.mirror(context, &destination, &mut reached) => end,
             () = stop_requests.next() => Ok(()),
         };
         if reached < 0 {
@@ -103,19 +110,29 @@ impl MakeMirrorArgs {
         }
     }
 
-    async fn mirror(&self, context: &Context, reached: &mut i64) -> Result<()> {
-        let destination = ConnectOptions {
+    fn destination(&self, context: &Context) -> Result<ConnectOptions> {
+        let ask = |user: &str| {
+            password::ask("Destination Password: ")?.ok_or_else(|| {
+                Failure::usage(format!(
+                    "password missing: use --dest-user {user}:PASSWORD or --dest-password"
+                ))
+            })
+        };
+        Ok(ConnectOptions {
             endpoints: split_endpoints(&self.destination),
             tls: tls_options(
                 self.dest_cacert.clone(),
                 self.dest_cert.clone(),
                 self.dest_key.clone(),
                 false,
-                false,
+                self.dest_insecure_transport == Some(false),
             )?,
-            credentials: credentials(self.dest_user.clone(), self.dest_password.clone())?,
+            credentials: credentials(self.dest_user.clone(), self.dest_password.clone(), ask)?,
             ..context.connect.clone()
-        };
+        })
+    }
+
+    async fn mirror(&self, context: &Context, destination: &ConnectOptions, reached: &mut i64) -> Result<()> {
         let (source, destination) = (context.store().await?, destination.store().await?);
         let there = match (&self.dest_prefix, self.no_dest_prefix) {
             (Some(prefix), _) => prefix,

@@ -9,10 +9,12 @@ use crate::client::ConnectOptions;
 use crate::failure::Result;
 use crate::output::Printer;
 
+pub mod auth;
 pub mod check;
 pub mod config;
 pub mod elect;
 pub mod endpoint;
+pub mod inspect;
 pub mod kv;
 pub mod lease;
 pub mod local;
@@ -21,8 +23,10 @@ pub mod maintenance;
 pub mod member;
 pub mod mirror;
 pub mod registry;
+pub mod role;
 pub mod snapshot;
 pub mod txn;
+pub mod user;
 pub mod watch;
 
 /// Connection options and printer of a client command.
@@ -61,12 +65,16 @@ pub enum ClientCommand {
     Config(config::ConfigArgs),
     Member(member::MemberArgs),
     Endpoint(endpoint::EndpointArgs),
+    Inspect(inspect::InspectArgs),
     Alarm(maintenance::AlarmArgs),
     Defrag(maintenance::DefragArgs),
     MoveLeader(maintenance::MoveLeaderArgs),
     Snapshot(snapshot::SnapshotArgs),
     MakeMirror(Box<mirror::MakeMirrorArgs>),
     Check(check::CheckArgs),
+    User(user::UserArgs),
+    Role(role::RoleArgs),
+    Auth(auth::AuthArgs),
 }
 
 impl ClientCommand {
@@ -86,12 +94,16 @@ impl ClientCommand {
             Self::Config(args) => args.run(context).await,
             Self::Member(args) => args.run(context).await,
             Self::Endpoint(args) => args.run(context).await,
+            Self::Inspect(args) => args.run(context).await,
             Self::Alarm(args) => args.run(context).await,
             Self::Defrag(args) => args.run(context).await,
             Self::MoveLeader(args) => args.run(context).await,
             Self::Snapshot(args) => args.run(context).await,
             Self::MakeMirror(args) => args.run(context).await,
             Self::Check(args) => args.run(context).await,
+            Self::User(args) => args.run(context).await,
+            Self::Role(args) => args.run(context).await,
+            Self::Auth(args) => args.run(context).await,
         }
     }
 }

@@ -84,6 +84,13 @@ struct RestoreArgs {
     /// Token of the new cluster; distinguishes clusters with the same members
     #[arg(long, value_name = "TEXT", default_value = "etcd-cluster")]
     initial_cluster_token: String,
+    /// Remove all users and roles and disable authentication, after the password of root was lost
+    #[arg(long)]
+    drop_auth: bool,
+    /// Ignored; accepted for compatibility with etcdctl: a snapshot may lack the hash at its end, because each of its
+    /// blocks has a checksum
+    #[arg(long, hide = true)]
+    skip_hash_check: bool,
 }
 
 impl SnapshotArgs {
@@ -112,8 +119,10 @@ fn status(context: &Context, path: &Path) -> Result<()> {
         },
         || {
             value!({
+                // The first four names are those of etcdctl.
+                "hash": u32::from_be_bytes(summary.sha256[..4].try_into().expect("four bytes")),
                 "revision": revision,
-                "totalRows": keys,
+                "totalKey": keys,
                 "totalSize": summary.bytes,
                 "sha256": hex(&summary.sha256),
                 "hasChecksum": summary.has_digest,
@@ -134,8 +143,8 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
         initial_cluster_token: args.initial_cluster_token,
         ..Config::default()
     };
-    let restored =
-        folkmoot_server::restore(&args.file, &config).map_err(|error| Failure::new(error.to_string()))?;
+    let restored = folkmoot_server::restore(&args.file, &config, args.drop_auth)
+        .map_err(|error| Failure::new(error.to_string()))?;
     let data_dir = config.data_dir.display();
     context.printer.print(
         || plain::lines([format!("Snapshot restored to {data_dir} at revision {}", restored.revision)]),

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::Context;
 use crate::failure::Result;
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 use crate::txn_text;
 
 const PROMPTS: [&str; 3] =
@@ -53,7 +53,11 @@ impl TxnArgs {
         };
         let request = txn_text::parse(&text)?;
         let response = context.store().await?.commit(request).await?;
-        context.printer.print(|| plain::txn(&response), || json::txn(&response))
+        context.printer.print_response(
+            || plain::txn(&response, context.printer.is_hex()),
+            || fields::txn(&response),
+            || json::txn(&response),
+        )
     }
 }
 

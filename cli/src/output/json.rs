@@ -10,9 +10,11 @@ use folkmoot_client::{
     DeleteResponse, Event, EventKind, GetResponse, Header, KeyValue, OpResponse, PutResponse, TxnResponse,
     WatchBatch,
 };
+use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::etcdserverpb::{
-    AlarmResponse, HashKvResponse, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
-    LeaseTimeToLiveResponse, Member, ResponseHeader, StatusResponse,
+    AlarmMember, AlarmResponse, AuthRoleGetResponse, AuthStatusResponse, HashKvResponse, LeaseGrantResponse,
+    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, Member, ResponseHeader,
+    StatusResponse,
 };
 use serde_json::{Map, Value, json};
 
@@ -207,22 +209,57 @@ pub fn members(header: Option<&ResponseHeader>, added: Option<&Member>, all: &[M
     object.list("members", all.iter().map(member).collect()).into()
 }
 
+pub fn alarm(alarm: &AlarmMember) -> Value {
+    Object::default().some("memberID", alarm.member_id).some("alarm", alarm.alarm).into()
+}
+
 pub fn alarms(response: &AlarmResponse) -> Value {
-    let alarms = response
-        .alarms
-        .iter()
-        .map(|alarm| Object::default().some("memberID", alarm.member_id).some("alarm", alarm.alarm).into());
-    Object::default().header(response.header).list("alarms", alarms.collect()).into()
+    Object::default()
+        .header(response.header)
+        .list("alarms", response.alarms.iter().map(alarm).collect())
+        .into()
+}
+
+pub fn auth_status(response: &AuthStatusResponse) -> Value {
+    Object::default()
+        .header(response.header)
+        .some("enabled", response.enabled)
+        .some("authRevision", response.auth_revision)
+        .into()
+}
+
+/// Returns the document of a list of users or roles.
+pub fn names(header: Option<ResponseHeader>, list: &str, names: &[String]) -> Value {
+    let names = names.iter().map(|name| name.as_str().into()).collect();
+    Object::default().header(header).list(list, names).into()
+}
+
+pub fn permission(permission: &Permission) -> Value {
+    Object::default()
+        .some("permType", permission.perm_type)
+        .bytes("key", &permission.key)
+        .bytes("range_end", &permission.range_end)
+        .into()
+}
+
+pub fn role(response: &AuthRoleGetResponse) -> Value {
+    let permissions = response.perm.iter().map(permission).collect();
+    Object::default().header(response.header).list("perm", permissions).into()
 }
 
 pub fn status(endpoint: &str, response: &StatusResponse) -> Value {
+    json!({ "Endpoint": endpoint, "Status": status_fields(response) })
+}
+
+/// Returns the response without its endpoint.
+pub fn status_fields(response: &StatusResponse) -> Value {
     let downgrade = response.downgrade_info.as_ref().map(|info| {
         Object::default()
             .some("enabled", info.enabled)
             .some("targetVersion", info.target_version.as_str())
             .into()
     });
-    let status: Value = Object::default()
+    Object::default()
         .header(response.header)
         .some("version", response.version.as_str())
         .some("dbSize", response.db_size)
@@ -236,18 +273,21 @@ pub fn status(endpoint: &str, response: &StatusResponse) -> Value {
         .some("storageVersion", response.storage_version.as_str())
         .some("dbSizeQuota", response.db_size_quota)
         .message("downgradeInfo", downgrade)
-        .into();
-    json!({ "Endpoint": endpoint, "Status": status })
+        .into()
 }
 
 pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Value {
-    let hash: Value = Object::default()
+    json!({ "Endpoint": endpoint, "HashKV": hash_kv_fields(response) })
+}
+
+/// Returns the response without its endpoint.
+pub fn hash_kv_fields(response: &HashKvResponse) -> Value {
+    Object::default()
         .header(response.header)
         .some("hash", response.hash)
         .some("compact_revision", response.compact_revision)
         .some("hash_revision", response.hash_revision)
-        .into();
-    json!({ "Endpoint": endpoint, "HashKV": hash })
+        .into()
 }
 
 #[cfg(test)]

@@ -7,10 +7,12 @@ use std::io::{self, Write as _};
 use serde_json::Value;
 
 use crate::failure::Result;
+use crate::output::fields::Fields;
 
+pub mod fields;
 pub mod json;
 pub mod plain;
-mod table;
+pub mod table;
 
 /// Output format, `--write-out`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
@@ -20,6 +22,8 @@ pub enum Format {
     Simple,
     // One JSON document per result.
     Json,
+    // A line for each field of a response of the protocol; everything else as `Simple`.
+    Fields,
     // A table for results with columns, such as members; everything else as `Simple`.
     Table,
 }
@@ -28,11 +32,18 @@ pub enum Format {
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     format: Format,
+    hex: bool,
 }
 
 impl Printer {
-    pub fn new(format: Format) -> Self {
-        Self { format }
+    /// Returns a printer. With `hex`, the text form of keys and values is hexadecimal.
+    pub fn new(format: Format, hex: bool) -> Self {
+        Self { format, hex }
+    }
+
+    /// Whether the text form of keys and values is hexadecimal.
+    pub fn is_hex(self) -> bool {
+        self.hex
     }
 
     pub fn is_json(self) -> bool {
@@ -43,25 +54,43 @@ impl Printer {
         self.format == Format::Table
     }
 
-    /// Writes a result with columns: separated by commas, or as a table with titles.
+    pub fn is_fields(self) -> bool {
+        self.format == Format::Fields
+    }
+
+    /// Writes a response with columns: separated by commas, or as a table with titles.
     pub fn print_rows(
         self,
         titles: &[&str],
         rows: impl FnOnce() -> Vec<Vec<String>>,
+        fields: impl FnOnce() -> Fields,
         json: impl FnOnce() -> Value,
     ) -> Result<()> {
         let text = || match self.is_table() {
             true => table::draw(titles, &rows()),
             false => plain::lines(rows().iter().map(|cells| cells.join(", "))),
         };
-        self.print(text, json)
+        self.print_response(text, fields, json)
+    }
+
+    /// Writes a response of the protocol, like [`Printer::print`]. Only such a response has the format `fields`.
+    pub fn print_response(
+        self,
+        plain: impl FnOnce() -> Vec<u8>,
+        fields: impl FnOnce() -> Fields,
+        json: impl FnOnce() -> Value,
+    ) -> Result<()> {
+        match self.is_fields() {
+            true => self.print(|| fields().into(), json),
+            false => self.print(plain, json),
+        }
     }
 
     /// Writes one result in the selected format; only that closure runs. Flushes, so that the reader of a pipe
     /// receives the result at once.
     pub fn print(self, plain: impl FnOnce() -> Vec<u8>, json: impl FnOnce() -> Value) -> Result<()> {
         let mut text = match self.format {
-            Format::Simple | Format::Table => plain(),
+            Format::Simple | Format::Table | Format::Fields => plain(),
             Format::Json => json().to_string().into_bytes(),
         };
         if self.is_json() {

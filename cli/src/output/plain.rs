@@ -31,41 +31,50 @@ fn push_line(out: &mut Vec<u8>, line: &[u8]) {
     out.push(b'\n');
 }
 
-fn push_key_value(out: &mut Vec<u8>, kv: &KeyValue, show: Show) {
+fn push_key_value(out: &mut Vec<u8>, kv: &KeyValue, show: Show, hex: bool) {
+    let mut push = |bytes: &[u8]| match hex {
+        true => push_line(out, escaped(bytes).as_bytes()),
+        false => push_line(out, bytes),
+    };
     if show != Show::Value {
-        push_line(out, &kv.key);
+        push(&kv.key);
     }
     if show != Show::Key {
-        push_line(out, &kv.value);
+        push(&kv.value);
     }
 }
 
-pub fn range(response: &GetResponse, show: Show) -> Vec<u8> {
+/// Returns each byte as a hexadecimal escape, such as `\x61`.
+fn escaped(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+}
+
+pub fn range(response: &GetResponse, show: Show, hex: bool) -> Vec<u8> {
     let mut out = Vec::new();
     for kv in &response.kvs {
-        push_key_value(&mut out, kv, show);
+        push_key_value(&mut out, kv, show, hex);
     }
     out
 }
 
-pub fn put(response: &PutResponse) -> Vec<u8> {
+pub fn put(response: &PutResponse, hex: bool) -> Vec<u8> {
     let mut out = b"OK\n".to_vec();
     if let Some(kv) = &response.prev {
-        push_key_value(&mut out, kv, Show::Both);
+        push_key_value(&mut out, kv, Show::Both, hex);
     }
     out
 }
 
-pub fn delete(response: &DeleteResponse) -> Vec<u8> {
+pub fn delete(response: &DeleteResponse, hex: bool) -> Vec<u8> {
     let mut out = format!("{}\n", response.deleted).into_bytes();
     for kv in &response.prev {
-        push_key_value(&mut out, kv, Show::Both);
+        push_key_value(&mut out, kv, Show::Both, hex);
     }
     out
 }
 
 /// Prints the branch that ran, then each response after an empty line.
-pub fn txn(response: &TxnResponse) -> Vec<u8> {
+pub fn txn(response: &TxnResponse, hex: bool) -> Vec<u8> {
     let mut out = match response.succeeded {
         true => b"SUCCESS\n".to_vec(),
         false => b"FAILURE\n".to_vec(),
@@ -73,22 +82,22 @@ pub fn txn(response: &TxnResponse) -> Vec<u8> {
     for response in &response.responses {
         out.push(b'\n');
         out.extend(match response {
-            OpResponse::Get(response) => range(response, Show::Both),
-            OpResponse::Put(response) => put(response),
-            OpResponse::Delete(response) => delete(response),
-            OpResponse::Txn(response) => txn(response),
+            OpResponse::Get(response) => range(response, Show::Both, hex),
+            OpResponse::Put(response) => put(response, hex),
+            OpResponse::Delete(response) => delete(response, hex),
+            OpResponse::Txn(response) => txn(response, hex),
         });
     }
     out
 }
 
-pub fn event(event: &Event) -> Vec<u8> {
+pub fn event(event: &Event, hex: bool) -> Vec<u8> {
     let mut out = match event.kind {
         EventKind::Put => b"PUT\n".to_vec(),
         EventKind::Delete => b"DELETE\n".to_vec(),
     };
     for kv in event.prev.iter().chain([&event.kv]) {
-        push_key_value(&mut out, kv, Show::Both);
+        push_key_value(&mut out, kv, Show::Both, hex);
     }
     out
 }
@@ -196,9 +205,15 @@ mod tests {
     #[test]
     fn a_key_and_its_value_are_two_lines() {
         let response = GetResponse { kvs: vec![kv("a", "1"), kv("b", "2")], ..GetResponse::default() };
-        assert_eq!(range(&response, Show::Both), b"a\n1\nb\n2\n");
-        assert_eq!(range(&response, Show::Key), b"a\nb\n");
-        assert_eq!(range(&response, Show::Value), b"1\n2\n");
+        assert_eq!(range(&response, Show::Both, false), b"a\n1\nb\n2\n");
+        assert_eq!(range(&response, Show::Key, false), b"a\nb\n");
+        assert_eq!(range(&response, Show::Value, false), b"1\n2\n");
+    }
+
+    #[test]
+    fn keys_and_values_can_be_hexadecimal() {
+        let response = GetResponse { kvs: vec![kv("a b", "\n")], ..GetResponse::default() };
+        assert_eq!(range(&response, Show::Both, true), b"\\x61\\x20\\x62\n\\x0a\n");
     }
 
     #[test]
@@ -209,13 +224,13 @@ mod tests {
             responses: vec![OpResponse::Put(PutResponse::default()), OpResponse::Get(read)],
             ..TxnResponse::default()
         };
-        assert_eq!(txn(&response), b"SUCCESS\n\nOK\n\na\n1\n");
+        assert_eq!(txn(&response, false), b"SUCCESS\n\nOK\n\na\n1\n");
     }
 
     #[test]
     fn an_event_shows_the_key_before_and_after() {
         let deletion = Event { kind: EventKind::Delete, kv: kv("w", ""), prev: Some(kv("w", "2")) };
-        assert_eq!(event(&deletion), b"DELETE\nw\n2\nw\n\n");
+        assert_eq!(event(&deletion, false), b"DELETE\nw\n2\nw\n\n");
     }
 
     #[test]

@@ -1,31 +1,35 @@
 //! `serve`: runs a member in this process.
 //!
-//! Converts flags and environment variables into a [`Config`]; the server library does the rest.
+//! Converts flags, environment variables and the configuration file into a [`Config`], and finds the other members of a
+//! new cluster if the settings ask for that; the server library does the rest.
 
 use std::env;
+use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use folkmoot_server::Server;
 use folkmoot_server::config::{Config, LogFormat};
+use folkmoot_server::observe::log;
+use folkmoot_server::version::ETCD_VERSION;
 
 use crate::failure::{Failure, Result};
+use crate::program;
 
+mod discovery;
+mod line;
 mod settings;
 
-use settings::{Given, SETTINGS};
+pub use line::is_flag;
 
-/// Arguments of `serve`: the flags of etcd.
-pub struct ServeArgs {
-    /// The flags that were given, in the order of [`SETTINGS`], each with its value.
-    flags: Vec<(&'static str, String)>,
-}
+use line::Request;
+use settings::{Chosen, Given, SETTINGS, choose};
 
 const EXAMPLES: &str = "\
-Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR.
-Setting both is an error.
+Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR or
+FOLKMOOT_DATA_DIR. Setting both the flag and a variable is an error.
+docs/configuration.md lists all settings, and how they differ from etcd's.
 
 Examples:
   On 127.0.0.1:2379, with the data in default.folkmoot:
@@ -34,19 +38,24 @@ Examples:
     folkmoot serve --data-dir /var/lib/folkmoot \\
       --listen-client-urls http://0.0.0.0:2379 \\
       --advertise-client-urls http://10.0.0.5:2379
+  With etcd's configuration file:
+    folkmoot serve --config-file /etc/etcd/etcd.conf.yml
   At most 8 GiB, one hour of history:
     folkmoot serve --quota-backend-bytes=8589934592 \\
       --auto-compaction-retention=1h
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
 
+/// Arguments of `serve`, for the help and for completion scripts. [`run`] parses the real ones, which have the syntax
+/// of Go.
+pub struct ServeArgs;
+
 impl Args for ServeArgs {
     fn augment_args(command: Command) -> Command {
         let command = command
             .about("Run a member")
             .long_about(
-                "Run a member\n\nAccepts the flags and the ETCD_* environment variables of etcd. Logs go to \
-                 standard error.",
+                "Run a member\n\nAccepts the flags, the ETCD_* variables and the configuration file of etcd.",
             )
             .after_help(EXAMPLES);
         SETTINGS.iter().fold(command, |command, setting| command.arg(setting.argument()))
@@ -58,49 +67,97 @@ impl Args for ServeArgs {
 }
 
 impl FromArgMatches for ServeArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> std::result::Result<Self, clap::Error> {
-        let flags: Vec<_> = SETTINGS
-            .iter()
-            .filter_map(|setting| Some((setting.flag, matches.get_one::<String>(setting.flag)?.clone())))
-            .collect();
-        // Parse the values here, so that clap reports an invalid one as a usage error.
-        let given = Given { flags: flags.clone(), environment: Vec::new() };
-        match given.into_config() {
-            Ok(_) => Ok(Self { flags }),
-            Err(reason) => Err(clap::Error::raw(ErrorKind::ValueValidation, reason)),
-        }
+    fn from_arg_matches(_: &ArgMatches) -> std::result::Result<Self, clap::Error> {
+        Ok(Self)
     }
 
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> std::result::Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
+    fn update_from_arg_matches(&mut self, _: &ArgMatches) -> std::result::Result<(), clap::Error> {
         Ok(())
     }
 }
 
-impl ServeArgs {
-    /// Runs the member until the process receives a stop signal.
-    pub fn run(self) -> Result<()> {
-        let environment = env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .collect();
-        let given = Given { flags: self.flags, environment };
-        let unknown = given.unknown_variables();
-        let config = given.into_config().map_err(Failure::new)?;
-        serve(config, &unknown)
+/// Runs a member until the process receives a stop signal. `words` are the arguments of a server.
+///
+/// # Errors
+/// Invalid flags have exit code 2, all other failures 1. With JSON logs, a failure is a log line.
+pub fn run(words: Vec<OsString>) -> Result<()> {
+    let flags = match line::parse(words) {
+        Ok(Request::Serve(flags)) => flags,
+        Ok(Request::Help) => return print_help(),
+        Ok(Request::Version) => return print_version(),
+        Err(failure) if failure.is_usage() => return Err(failure),
+        Err(failure) => return Err(refused(failure.message())),
+    };
+    // As in etcd, only an invalid flag is a usage error.
+    choose_from_flags(&flags)?;
+    let environment = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    let ready = choose(flags, environment).and_then(|chosen| log::init(&chosen.config).map(|()| chosen));
+    let chosen = ready.map_err(|reason| refused(&reason))?;
+    log_origins(&chosen);
+    let format = chosen.config.log_format;
+    serve(chosen.config).map_err(|failure| logged(format, "server stopped", failure.message()))
+}
+
+fn choose_from_flags(flags: &[Given]) -> Result<()> {
+    let is_no_file = |given: &&Given| given.setting.flag != "config-file";
+    let flags = flags.iter().filter(is_no_file).cloned().collect();
+    choose(flags, Vec::new()).map(drop).map_err(Failure::usage)
+}
+
+/// Returns the failure for settings that cannot be used. Programs that read the log expect JSON from the first line on.
+fn refused(reason: &str) -> Failure {
+    // Without files there is nothing to open.
+    let _ = log::init(&Config::default());
+    logged(LogFormat::Json, "failed to verify flags", reason)
+}
+
+/// Returns the failure to exit with. JSON logs are read by programs, which expect nothing but log lines; people get one
+/// line of text.
+fn logged(format: LogFormat, event: &str, reason: &str) -> Failure {
+    if format == LogFormat::Console {
+        return Failure::new(reason);
+    }
+    tracing::warn!(error = reason, "{event}");
+    Failure::silent(1)
+}
+
+/// Logs where the settings come from, as far as the operator may not expect it.
+fn log_origins(chosen: &Chosen) {
+    if let Some(path) = &chosen.file {
+        tracing::info!(
+            path,
+            "loaded server configuration, other configuration command line flags and environment variables will be \
+             ignored if provided"
+        );
+    }
+    for (source, warning) in &chosen.warnings {
+        tracing::warn!(setting = source, "{warning}");
+    }
+    for name in &chosen.unknown_variables {
+        tracing::warn!("environment-variable" = name, "unrecognized environment variable");
     }
 }
 
-fn serve(config: Config, unknown_variables: &[String]) -> Result<()> {
-    folkmoot_server::observe::log::init(config.log_level, config.log_format);
-    for name in unknown_variables {
-        tracing::warn!(environment_variable = name, "unrecognized environment variable");
+fn serve(mut config: Config) -> Result<()> {
+    // mimalloc reserves memory in large blocks and touches little of each; transparent huge pages would make all of it
+    // resident. If they cannot be disabled, the server only uses more memory.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    if config.memory_mlock {
+        lock_memory()?;
     }
+    discovery::resolve(&mut config)?;
     // JSON logs are read by programs, which expect nothing but log lines.
-    let data_dir = (config.log_format == LogFormat::Console).then(|| config.data_dir.clone());
+    let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
     let greet = |server: &Server| {
-        if let Some(data_dir) = data_dir {
-            let program = env::args_os().next().map_or_else(|| "folkmoot".into(), PathBuf::from);
-            let text = greeting(server.client_addr(), &data_dir, &program);
+        if let Some(config) = shown {
+            let program = match program::name().as_str() {
+                "etcd" => "etcdctl".into(),
+                _ => env::args_os().next().map_or_else(|| "folkmoot".into(), PathBuf::from),
+            };
+            let text = greeting(&server.client_urls()[0], &config, &program);
             // The server keeps running if standard error is closed.
             let _ = io::stderr().write_all(text.as_bytes());
         }
@@ -108,24 +165,71 @@ fn serve(config: Config, unknown_variables: &[String]) -> Result<()> {
     folkmoot_server::run(config, greet).map_err(|error| Failure::new(error.to_string()))
 }
 
-/// Returns the text for the user after a start: client address, data directory and first commands to try.
-fn greeting(address: SocketAddr, data_dir: &Path, program: &Path) -> String {
-    let host = match address.ip() {
-        ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
-        ip => ip,
+/// Keeps all pages in RAM that this process has touched or will touch.
+fn lock_memory() -> Result<()> {
+    // SAFETY: the argument is a constant.
+    let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
+    if result == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    Err(Failure::new(format!(
+        "cannot lock the memory of --memory-mlock: grant the capability IPC_LOCK, or raise the limit (ulimit -l, \
+         LimitMEMLOCK); error={error}"
+    )))
+}
+
+fn print_help() -> Result<()> {
+    let name = if program::name() == "etcd" { "etcd" } else { "folkmoot serve" };
+    let command = Command::new("serve").bin_name(name).max_term_width(110);
+    ServeArgs::augment_args(command).print_help().map_err(Failure::from)
+}
+
+/// Prints the version in four lines, as etcd does: programs read the first one.
+fn print_version() -> Result<()> {
+    let architecture = match env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
     };
-    let address = SocketAddr::new(host, address.port());
-    let endpoints = match address.port() {
-        2379 if host.is_loopback() => String::new(),
-        _ => format!("--endpoints {address} "),
+    let text = format!(
+        "etcd Version: {ETCD_VERSION}\nGit SHA: none (Folkmoot {})\nGo Version: none\nGo OS/Arch: {}/{architecture}\n",
+        env!("CARGO_PKG_VERSION"),
+        env::consts::OS
+    );
+    io::stdout().write_all(text.as_bytes()).map_err(Failure::from)
+}
+
+/// Returns the text for the user after a start: client URL, data directory and first commands to try.
+fn greeting(url: &str, config: &Config, program: &Path) -> String {
+    let url = url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://[::1]:");
+    let address = url.strip_prefix("http://").unwrap_or(&url);
+    let options = match address {
+        "localhost:2379" | "127.0.0.1:2379" => String::new(),
+        _ => format!("--endpoints {address} {}", certificate_options(address, config)),
     };
-    let (data_dir, program) = (std::path::absolute(data_dir), program.display());
+    let (data_dir, program) = (std::path::absolute(&config.data_dir), program.display());
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
     format!(
         "\nFolkmoot is ready for clients at {address}. Its data is in {data_dir}.\n\
-         Try it in another shell:\n\n    {program} {endpoints}put hello world\n    {program} {endpoints}get hello\n\n\
+         Try it in another shell:\n\n    {program} {options}put hello world\n    {program} {options}get hello\n\n\
          Ctrl-C stops the server; its data stays.\n\n"
     )
+}
+
+/// Returns the options with which a client verifies this server, and those for a certificate if it needs one.
+fn certificate_options(url: &str, config: &Config) -> String {
+    let tls = &config.client_tls;
+    if !url.starts_with("https://") {
+        return String::new();
+    }
+    let authorities = match &tls.trusted_ca_file {
+        Some(file) => file.clone(),
+        None if tls.has_certificate() => "ca.pem".into(),
+        None => config.data_dir.join("tls/client/cert.pem"),
+    };
+    let own = if tls.trusted_ca_file.is_some() { "--cert client.pem --key client.key " } else { "" };
+    format!("--cacert {} {own}", authorities.display())
 }
 
 #[cfg(test)]
@@ -134,10 +238,19 @@ mod tests {
 
     #[test]
     fn the_greeting_names_address_data_and_a_command_that_works() {
-        let text = greeting("0.0.0.0:4000".parse().unwrap(), Path::new("/data"), Path::new("bin/folkmoot"));
+        let mut config = Config { data_dir: "/data".into(), ..Config::default() };
+        let text = greeting("http://0.0.0.0:4000", &config, Path::new("bin/folkmoot"));
         assert!(text.contains("clients at 127.0.0.1:4000. Its data is in /data."), "{text}");
         assert!(text.contains("    bin/folkmoot --endpoints 127.0.0.1:4000 put hello world\n"), "{text}");
-        let usual = greeting("127.0.0.1:2379".parse().unwrap(), Path::new("/data"), Path::new("folkmoot"));
+        let usual = greeting("http://localhost:2379", &config, Path::new("folkmoot"));
         assert!(usual.contains("    folkmoot put hello world\n"), "{usual}");
+
+        config.client_tls.auto_tls = true;
+        let encrypted = greeting("https://localhost:2379", &config, Path::new("folkmoot"));
+        let options = "--endpoints https://localhost:2379 --cacert /data/tls/client/cert.pem get hello\n";
+        assert!(encrypted.contains(options), "{encrypted}");
+        config.client_tls.trusted_ca_file = Some("/ca.pem".into());
+        let verified = greeting("https://m1:2379", &config, Path::new("folkmoot"));
+        assert!(verified.contains("--cacert /ca.pem --cert client.pem --key client.key put"), "{verified}");
     }
 }

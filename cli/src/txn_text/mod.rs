@@ -129,15 +129,21 @@ fn split_at_byte(text: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
 /// Parses an operation such as `put key "a value" --lease=1f`.
 fn operation(line: &[u8]) -> std::result::Result<Op, String> {
     let invalid = |reason: &str| format!("invalid request: {}: {reason}", line.escape_ascii());
-    let words = words::split(line).map_err(invalid)?;
-    let operation = Operation::try_parse_from(words.into_iter().map(OsString::from_vec))
-        .map_err(|error| invalid(&first_line(&error)))?;
-    let op = match operation {
+    let op = match command(line).map_err(|reason| invalid(&reason))? {
         Operation::Get(args) => args.request().map(Op::Get),
         Operation::Del(args) => args.request().map(Op::Delete),
         Operation::Put(args) => args.request(|| Err(Failure::usage("put requires a value"))).map(Op::Put),
     };
     op.map_err(|failure| invalid(failure.message()))
+}
+
+/// Parses a command line, in which words may be quoted. Its first word is the command, not the program.
+///
+/// # Errors
+/// Returns the reason, on one line.
+pub fn command<C: Parser>(line: &[u8]) -> std::result::Result<C, String> {
+    let words = words::split(line)?;
+    C::try_parse_from(words.into_iter().map(OsString::from_vec)).map_err(|error| first_line(&error))
 }
 
 /// Returns the first line of the message, without the usage text after it.

@@ -470,7 +470,8 @@ fn a_server_with_invalid_settings_does_not_start() {
     assert!(unit.contains("invalid value \"many\" for --max-txn-ops"), "{unit}");
     let mut command = folkmoot(["serve", "--name", "a"]);
     let twice = run(command.env("ETCD_NAME", "b"), "");
-    assert!(failure(&twice, 1).contains("conflicting environment variable \"ETCD_NAME\""));
+    let twice = failure(&twice, 1);
+    assert!(twice.contains("conflicting environment variable") && twice.contains("ETCD_NAME"), "{twice}");
     let election = run(&mut folkmoot(["serve", "--election-timeout", "100"]), "");
     assert_eq!(election.status.code(), Some(1), "{election:?}");
 }

@@ -2,6 +2,10 @@
 
 mod cluster;
 mod commands;
+mod etcdctl;
+mod inspect;
 mod recipes;
 mod secured;
+mod start_lines;
 mod support;
+mod users;

@@ -180,7 +180,7 @@ fn queue_with_etcdctl(server: &Server, name: &str, ours: &[&str], theirs: &[&str
     }
     let start = |is_ours: bool| -> Process {
         let mut command = match is_ours {
-            true => server.command([]),
+            true => server.command([] as [&str; 0]),
             false => etcdctl(server, &[]),
         };
         spawn(command.args(if is_ours { ours } else { theirs }))

@@ -66,12 +66,7 @@ enum Verdict {
     Failed(Failed),
 }
 
-async fn play(testd: &Arc<Testd>, languages: &ActorLanguages, about: &Value, scenario: &Scenario) -> Verdict {
-    let lacks = |need: &&String| !about["can"].as_array().is_some_and(|can| can.contains(&json!(need)));
-    if let Some(lack) = scenario.requires.iter().find(lacks) {
-        let store = about["store"].as_str().unwrap_or_default();
-        return Verdict::Skipped(format!("the store {store} has no {lack}"));
-    }
+async fn play(testd: &Arc<Testd>, languages: &ActorLanguages, scenario: &Scenario) -> Verdict {
     match ScenarioRun::execute(testd, languages, scenario).await {
         Ok(None) => Verdict::Passed,
         Ok(Some(reason)) => Verdict::Skipped(reason),
@@ -132,10 +127,10 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let all = (0..flags.times).flat_map(|_| &scenarios);
     let mut playing = futures_util::stream::iter(all)
         .map(|scenario| {
-            let (testd, languages, about) = (&testd, &actor_languages, &about);
+            let (testd, languages) = (&testd, &actor_languages);
             async move {
                 let begun = Instant::now();
-                let result = turned(scenario, play(testd, languages, about, scenario).await);
+                let result = turned(scenario, play(testd, languages, scenario).await);
                 (scenario, result, begun.elapsed())
             }
         })

@@ -22,9 +22,9 @@ pub struct Scenario {
     _clauses: Vec<String>,
     #[serde(default = "one")]
     pub members: usize,
-    /// Features that the store must have, besides those of every store.
+    /// Whether clients must use TLS and a certificate.
     #[serde(default)]
-    pub requires: Vec<String>,
+    pub tls: bool,
     pub actors: BTreeMap<String, Value>,
     pub steps: Vec<Step>,
     /// Whether leases may remain at the end.

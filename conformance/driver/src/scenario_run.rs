@@ -69,8 +69,9 @@ impl ScenarioRun {
         scenario: &Scenario,
     ) -> Result<Option<String>, Failed> {
         let start = |why| Failed { at: "start".into(), why };
-        let members = Map::from_iter([("members".to_owned(), json!(scenario.members))]);
-        let created = testd.request("POST", "/worlds", &members).await.map_err(start)?;
+        let options = json!({ "members": scenario.members, "tls": scenario.tls });
+        let options = options.as_object().expect("is one");
+        let created = testd.request("POST", "/worlds", options).await.map_err(start)?;
         let world = created["world"].as_str().unwrap_or_default().to_owned();
         let mut run = Self {
             testd: testd.clone(),
@@ -119,6 +120,7 @@ impl ScenarioRun {
             let adapter = Adapter::start(language)?;
             let late = args.remove("late").is_some_and(|late| late == json!(true));
             args.insert("endpoints".into(), ways["endpoints"].clone());
+            args.insert("tls".into(), ways["tls"].clone());
             args.insert("folder".into(), json!(folder));
             self.saved.lock().insert(name.clone(), Value::Object(args.clone()));
             if !late {

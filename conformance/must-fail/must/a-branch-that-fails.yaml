@@ -1,6 +1,6 @@
 schema: 1
 id: must/a-branch-that-fails
-about: A failure in one of several branches fails the scenario.
+about: A failure in one of several parallel branches fails the scenario.
 clauses: [matrix]
 fails_at: "0.1.0"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/a-change-that-never-comes
-about: A stream that does not bring what it should fails the step.
+about: A stream without a matching item fails the step after its time limit.
 clauses: [matrix]
 fails_at: "2"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/a-fault-that-does-nothing
-about: An operation that faults must prevent fails when they are there.
+about: An operation during a partition fails its step.
 clauses: [matrix]
 fails_at: "1"
 actors:

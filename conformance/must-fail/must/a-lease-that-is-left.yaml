@@ -1,6 +1,6 @@
 schema: 1
 id: must/a-lease-that-is-left
-about: A lease that nobody ended fails the end of the scenario.
+about: A lease that still exists at the end fails the scenario.
 clauses: [matrix]
 fails_at: end
 actors:

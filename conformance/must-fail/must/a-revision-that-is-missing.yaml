@@ -1,6 +1,6 @@
 schema: 1
 id: must/a-revision-that-is-missing
-about: A stream that left a revision out fails the comparison.
+about: A watch that skips a revision fails the comparison.
 clauses: [matrix]
 fails_at: "4"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/an-actor-without-an-answer
-about: A process that dies while it is asked fails the step.
+about: An actor that exits without a response fails the step.
 clauses: [matrix]
 fails_at: "1"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/an-unexpected-error
-about: An error where nothing was expected fails the step.
+about: An error fails a step that expects none.
 clauses: [matrix]
 fails_at: "1"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/another-error
-about: An error of another kind than expected fails the step.
+about: An error with another code than the expected one fails the step.
 clauses: [matrix]
 fails_at: "0"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/no-error
-about: Success where an error is expected fails the step.
+about: Success fails a step that expects an error.
 clauses: [matrix]
 fails_at: "0"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/too-early
-about: What ended although it should still wait fails the step.
+about: A pending operation that ends too early fails the step.
 clauses: [matrix]
 fails_at: "3"
 actors:

@@ -1,6 +1,6 @@
 schema: 1
 id: must/too-late
-about: What does not come in its time fails the step.
+about: An operation that exceeds its time limit fails the step.
 clauses: [matrix]
 fails_at: "3"
 actors:

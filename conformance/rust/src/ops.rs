@@ -8,7 +8,7 @@ use folkmoot_client::recipes::config::ConfigWatch;
 use folkmoot_client::recipes::registry as reg;
 use folkmoot_client::{
     Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, Keys, Leadership, Observer, Op, Put,
-    Session, Txn, Watcher,
+    Session, Tls, Txn, Watcher,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -274,6 +274,14 @@ async fn hello(actor: &Actor, a: Args<'_>) -> Done {
     let mut builder = Client::builder().endpoints(endpoints);
     if !a.text("user").is_empty() {
         builder = builder.auth(a.text("user"), a.text("password"));
+    }
+    let files = Args(&a.0["tls"]);
+    if !files.text("ca").is_empty() {
+        let mut tls = Tls::from_files(files.text("ca"));
+        if !files.text("cert").is_empty() {
+            tls = tls.identity(files.text("cert"), files.text("key"));
+        }
+        builder = builder.tls(tls);
     }
     let client = if a.flag("lazy") { builder.connect_lazy()? } else { builder.connect().await? };
     if !a.0["ttl"].is_null() {

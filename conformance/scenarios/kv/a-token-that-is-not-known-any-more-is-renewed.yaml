@@ -2,7 +2,6 @@ schema: 1
 id: kv/a-token-that-is-not-known-any-more-is-renewed
 about: A client logs in again when the store rejects its auth token. A wrong password is a permanent error.
 clauses: [C-7, matrix]
-requires: [auth]
 actors:
   a: {late: true}
   b: {late: true}
@@ -17,6 +16,9 @@ steps:
   - {ctl: restart, args: {member: 0}}
   - {actor: a, op: kv.put, args: {key: k/2, value: two}, eventually: {revision: {$any: true}}}
   - {actor: w, collect: s, until: {events: [{key: k/2}]}, expect: {result: {ordered: true, items: {$has: {events: [{key: k/1}]}}}}}
+  - {ctl: end_logins}
+  - {actor: a, op: kv.put, args: {key: k/3, value: three}}
+  - {actor: w, collect: s, until: {events: [{key: k/3}]}}
   - {ctl: hourglass, args: {seconds: 11}, within: 60}
   - {actor: w, op: session.check}
   - {actor: b, op: hello, args: {endpoints: $b.endpoints, user: root, password: secret}}

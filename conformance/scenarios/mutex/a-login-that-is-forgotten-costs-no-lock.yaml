@@ -2,7 +2,6 @@ schema: 1
 id: mutex/a-login-that-is-forgotten-costs-no-lock
 about: Holder and waiter keep their places in the queue when a restarted member rejects their auth tokens.
 clauses: [C-7, M-3, matrix]
-requires: [auth]
 actors:
   a: {late: true}
   b: {late: true}
@@ -14,8 +13,9 @@ steps:
   - {actor: a, op: guard.lost, args: {handle: ga}, async: true, save: lost}
   - {actor: b, op: mutex.lock, args: {name: m}, async: true, save: gb}
   - {ctl: wait_until, args: {prefix: m/, count: 2}}
-  # Members keep auth tokens in memory only.
+  # Members keep auth tokens in memory only. Folkmoot may know the last ones from its log.
   - {ctl: restart, args: {member: 0}}
+  - {ctl: end_logins}
   # Longer than the TTL of their sessions.
   - {ctl: hourglass, args: {seconds: 9}, within: 60}
   - {pending: gb}

@@ -2,7 +2,6 @@ schema: 1
 id: registry/a-login-that-is-forgotten-costs-no-instance
 about: An instance stays registered when a restarted member rejects its auth token, and subscribers see no removal.
 clauses: [C-7, R-2, R-5, matrix]
-requires: [auth]
 actors:
   a: {late: true}
   b: {late: true}
@@ -13,8 +12,9 @@ steps:
   - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1", ttl: 8}, save: r}
   - {actor: b, op: registry.subscribe, args: {namespace: prod, service: gw}, save: s}
   - {actor: b, collect: s, expect: {result: {items: [{event: snapshot, instances: [{id: one}]}]}}}
-  # Members keep auth tokens in memory only.
+  # Members keep auth tokens in memory only. Folkmoot may know the last ones from its log.
   - {ctl: restart, args: {member: 0}}
+  - {ctl: end_logins}
   # Longer than the TTL of its session.
   - {ctl: hourglass, args: {seconds: 9}, within: 60}
   - {actor: a, op: registration.health, args: {handle: r, health: DEGRADED}}

@@ -283,7 +283,11 @@ impl Admin {
                 return Ok((leader.0, seen.iter().map(|one| (one.0, one.1)).collect()));
             }
             if tokio::time::Instant::now() > until {
-                return Err(Refusal::failed("members do not agree on a leader"));
+                let seen = seen.iter().map(|(at, id, leader, term)| format!("{at}:{id:x}>{leader:x}@{term}"));
+                let seen = seen.collect::<Vec<_>>().join(",");
+                return Err(Refusal::failed(format!(
+                    "members do not agree on a leader; member:id>leader@term={seen}"
+                )));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -345,5 +349,21 @@ impl Admin {
         .await?;
         self.log_in("root", password);
         Ok(())
+    }
+
+    /// Makes the tokens of all clients invalid: disables authentication and enables it again.
+    ///
+    /// # Errors
+    /// Authentication is not enabled, or the store did not answer.
+    pub async fn end_logins(&self) -> Result<(), Refusal> {
+        self.ask(|channel| async {
+            let request = self.request(&channel, pb::AuthDisableRequest {}).await?;
+            AuthClient::new(channel).auth_disable(request).await.map(drop)
+        })
+        .await?;
+        self.ask(|channel| async {
+            AuthClient::new(channel).auth_enable(pb::AuthEnableRequest {}).await.map(drop)
+        })
+        .await
     }
 }

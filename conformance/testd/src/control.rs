@@ -10,11 +10,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::Refusal;
-use crate::store::Kind;
+use crate::store::{Kind, Options};
 use crate::world::{Op, World};
 
 /// State that all requests share.
@@ -32,17 +31,6 @@ impl IntoResponse for Refusal {
         };
         (status, Json(json!({ "error": self.to_string() }))).into_response()
     }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Wanted {
-    #[serde(default = "one")]
-    members: usize,
-}
-
-fn one() -> usize {
-    1
 }
 
 impl Control {
@@ -73,15 +61,6 @@ impl Control {
         let world = self.worlds.lock().get(name).cloned();
         world.ok_or_else(|| Refusal::wrong(format!("unknown world world={name:?}")))
     }
-
-    /// Returns the features of the store that a scenario can require.
-    fn abilities(&self) -> Vec<&'static str> {
-        let mut can = vec!["members", "faults"];
-        if self.kind.is_etcd() {
-            can.push("auth");
-        }
-        can
-    }
 }
 
 async fn about(State(control): State<Arc<Control>>) -> Json<Value> {
@@ -89,17 +68,21 @@ async fn about(State(control): State<Arc<Control>>) -> Json<Value> {
         "name": env!("CARGO_PKG_NAME"),
         "version": env!("CARGO_PKG_VERSION"),
         "store": control.kind.name(),
-        "can": control.abilities(),
     }))
 }
 
 async fn create(State(control): State<Arc<Control>>, body: String) -> Result<Json<Value>, Refusal> {
     let body = if body.trim().is_empty() { "{}" } else { &body };
-    let wanted: Wanted = serde_json::from_str(body).map_err(|error| Refusal::wrong(error.to_string()))?;
-    let world = World::start(control.kind.clone(), wanted.members).await?;
+    let options: Options = serde_json::from_str(body).map_err(|error| Refusal::wrong(error.to_string()))?;
+    let kind = match &options.store {
+        Some(store) => Kind::parse(store).map_err(Refusal::Wrong)?,
+        None => control.kind.clone(),
+    };
+    let world = World::start(kind, options).await?;
+    let (addresses, tls) = (world.addresses().to_vec(), world.client_files().cloned());
     let name = format!("w{}", control.next.fetch_add(1, Ordering::Relaxed));
     control.worlds.lock().insert(name.clone(), Arc::new(world));
-    Ok(Json(json!({ "world": name, "members": wanted.members })))
+    Ok(Json(json!({ "world": name, "members": addresses.len(), "addresses": addresses, "tls": tls })))
 }
 
 async fn end(State(control): State<Arc<Control>>, Path(world): Path<String>) -> Result<Json<Value>, Refusal> {

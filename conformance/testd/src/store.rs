@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_harness::{Kind as ProgramKind, Program};
+use folkmoot_harness::{Authority, Issued, Kind as ProgramKind, Program};
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::Refusal;
@@ -13,6 +14,10 @@ use crate::Refusal;
 const START_MAX: Duration = Duration::from_secs(60);
 const HEARTBEAT_MS: u64 = 50;
 const ELECTION_MS: u64 = 500;
+/// The lowest cost of password hashes, because many stores run at the same time and each client logs in.
+const BCRYPT_COST: u32 = 4;
+/// Hosts that the certificate of the members covers.
+const HOSTS: [&str; 2] = ["127.0.0.1", "store.test"];
 
 /// Implementation of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +30,15 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// Returns whether the members are processes of etcd.
+    pub fn is_etcd(&self) -> bool {
+        match self {
+            #[cfg(feature = "embedded")]
+            Self::Embedded => false,
+            Self::Process(program) => program.kind == ProgramKind::Etcd,
+        }
+    }
+
     /// Parses `embedded`, `etcd`, `folkmoot`, `etcd=PATH` or `folkmoot=PATH`.
     ///
     /// # Errors
@@ -49,10 +63,62 @@ impl Kind {
             Self::Process(program) => program.kind.name(),
         }
     }
+}
 
-    /// Returns whether the store is etcd.
-    pub fn is_etcd(&self) -> bool {
-        matches!(self, Self::Process(program) if program.kind == ProgramKind::Etcd)
+/// Options of a new store.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Options {
+    /// Number of members: 1, 3 or 5.
+    pub members: usize,
+    /// Implementation, as in [`Kind::parse`]. By default, that of the command line.
+    pub store: Option<String>,
+    /// Further flags of the processes.
+    pub flags: Vec<String>,
+    /// Whether clients must use TLS and a certificate. [`Store::client_files`] returns their files.
+    pub tls: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { members: 1, store: None, flags: Vec::new(), tls: false }
+    }
+}
+
+/// Files for clients that use TLS.
+#[derive(Clone, Debug, Serialize)]
+pub struct ClientFiles {
+    /// The authority that signed all certificates.
+    ca: PathBuf,
+    /// A certificate for clients. The user that it names does not exist.
+    cert: PathBuf,
+    /// Private key of the certificate.
+    key: PathBuf,
+}
+
+struct Certificates {
+    server: Issued,
+    client: ClientFiles,
+}
+
+impl Certificates {
+    fn create(folder: &Path) -> Self {
+        let authority = Authority::create(folder, "ca");
+        let Issued { certificate: cert, key, .. } = authority.issue("client", &[]);
+        let client = ClientFiles { ca: authority.certificate(), cert, key };
+        Self { server: authority.issue("server", &HOSTS), client }
+    }
+
+    /// Returns the flags of a member. Administrative calls use the same port without TLS.
+    fn flags(&self, address: SocketAddr) -> [String; 5] {
+        let file = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
+        [
+            format!("--listen-client-urls=https://{address},http://{address}"),
+            file("cert-file", &self.server.certificate),
+            file("key-file", &self.server.key),
+            file("trusted-ca-file", &self.client.ca),
+            "--client-cert-auth".into(),
+        ]
     }
 }
 
@@ -76,50 +142,98 @@ impl Member {
 /// A store of one or more members. All methods block. Dropping it ends the members.
 pub struct Store {
     kind: Kind,
+    options: Options,
     dir: TempDir,
+    /// With TLS only.
+    certificates: Option<Certificates>,
     members: Vec<Member>,
     /// Number of replaced clusters; part of the cluster token, from which cluster and member ids are derived.
     clusters: u32,
 }
 
 impl Store {
-    /// Starts a store with `count` members.
+    /// Starts a store.
     ///
     /// # Errors
-    /// A member does not start.
-    pub fn start(kind: Kind, count: usize) -> Result<Self, Refusal> {
+    /// The number of members is not 1, 3 or 5, a member does not start, or an embedded one has flags.
+    pub fn start(kind: Kind, options: Options) -> Result<Self, Refusal> {
+        let count = options.members;
+        if !matches!(count, 1 | 3 | 5) {
+            return Err(Refusal::wrong(format!("expected 1, 3 or 5 members members={count}")));
+        }
+        #[cfg(feature = "embedded")]
+        if kind == Kind::Embedded && !options.flags.is_empty() {
+            return Err(Refusal::wrong("an embedded store has no flags"));
+        }
         let dir = tempfile::Builder::new().prefix("folkmoot-testd-").tempdir()?;
-        let program = match &kind {
+        let certificates = options.tls.then(|| Certificates::create(dir.path()));
+        let mut store = Self { kind, options, dir, certificates, members: Vec::new(), clusters: 0 };
+        for _ in 0..count {
+            store.add_member()?;
+        }
+        store.start_members(&(0..count).collect::<Vec<_>>())?;
+        Ok(store)
+    }
+
+    /// Adds a member with its own ports, without starting it.
+    fn add_member(&mut self) -> Result<(), Refusal> {
+        let program = match &self.kind {
             #[cfg(feature = "embedded")]
             Kind::Embedded => Program::new(ProgramKind::Folkmoot, "embedded"),
             Kind::Process(program) => program.clone(),
         };
-        let member = |at| {
-            let name = format!("m{at}");
-            let process = folkmoot_harness::Member::alone(program.clone(), &name, dir.path().join(&name));
-            let mut process = process.map_err(Refusal::failed)?;
-            process.settings.flags = vec![
-                format!("--heartbeat-interval={HEARTBEAT_MS}"),
-                format!("--election-timeout={ELECTION_MS}"),
-            ];
-            if program.kind == ProgramKind::Folkmoot {
-                process.settings.flags.push("--unsafe-no-fsync".into());
-            }
-            Ok(Member {
-                process,
-                #[cfg(feature = "embedded")]
-                embedded: None,
-            })
-        };
-        let members = (0..count).map(member).collect::<Result<_, Refusal>>()?;
-        let mut store = Self { kind, dir, members, clusters: 0 };
-        store.start_members(&(0..count).collect::<Vec<_>>())?;
-        Ok(store)
+        let name = format!("m{}", self.members.len());
+        let is_folkmoot = program.kind == ProgramKind::Folkmoot;
+        let process = folkmoot_harness::Member::alone(program, &name, self.dir.path().join(&name));
+        let mut process = process.map_err(Refusal::failed)?;
+        let settings = &mut process.settings;
+        settings.tls = self.options.tls;
+        settings.flags =
+            vec![format!("--heartbeat-interval={HEARTBEAT_MS}"), format!("--election-timeout={ELECTION_MS}")];
+        settings.flags.push(format!("--bcrypt-cost={BCRYPT_COST}"));
+        settings.flags.extend(is_folkmoot.then(|| "--unsafe-no-fsync".into()));
+        if let Some(certificates) = &self.certificates {
+            settings.flags.extend(certificates.flags(settings.client));
+        }
+        settings.flags.extend_from_slice(&self.options.flags);
+        self.members.push(Member {
+            process,
+            #[cfg(feature = "embedded")]
+            embedded: None,
+        });
+        Ok(())
+    }
+
+    /// Prepares a further member, which [`Self::start_members`] starts once the cluster has it in its table. Returns
+    /// its number and its URL for other members.
+    ///
+    /// # Errors
+    /// The store is embedded, or no port is free.
+    pub fn prepare_member(&mut self) -> Result<(usize, String), Refusal> {
+        #[cfg(feature = "embedded")]
+        if self.kind == Kind::Embedded {
+            return Err(Refusal::wrong("members cannot join an embedded store"));
+        }
+        self.add_member()?;
+        let at = self.members.len() - 1;
+        let settings = &mut self.members[at].process.settings;
+        settings.joins = true;
+        Ok((at, settings.peer_url()))
+    }
+
+    /// Returns the last log lines of all members that are processes.
+    pub fn log_tails(&self) -> String {
+        self.members.iter().map(|member| member.process.log_tail()).collect::<Vec<_>>().join("\n")
     }
 
     /// Returns the client address of each member.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.members.iter().map(|member| member.process.settings.client).collect()
+    }
+
+    /// Returns the files for clients if they must use TLS.
+    pub fn client_files(&self) -> Option<ClientFiles> {
+        self.certificates.as_ref().map(|certificates| certificates.client.clone())
     }
 
     fn data_dir(&self, at: usize) -> PathBuf {
@@ -150,7 +264,7 @@ impl Store {
     fn start_embedded(&mut self, which: &[usize]) -> Result<(), Refusal> {
         let config = |at: &usize| {
             let settings = &self.members[*at].process.settings;
-            folkmoot_server::Config {
+            let mut config = folkmoot_server::Config {
                 name: settings.name.clone(),
                 listen_client_urls: vec![settings.client_url()],
                 advertise_client_urls: vec![settings.client_url()],
@@ -160,11 +274,20 @@ impl Store {
                 initial_cluster_token: settings.token.clone(),
                 heartbeat_ms: HEARTBEAT_MS,
                 election_ms: ELECTION_MS,
+                bcrypt_cost: BCRYPT_COST,
                 // The scenarios do not test power failures.
                 unsafe_no_fsync: true,
                 runtime_threads: 1,
                 ..folkmoot_server::Config::alone_in(&settings.data_dir)
+            };
+            if let Some(Certificates { server, client }) = &self.certificates {
+                config.listen_client_urls.push(format!("http://{}", settings.client));
+                let tls = &mut config.client_tls;
+                (tls.cert_file, tls.key_file) = (Some(server.certificate.clone()), Some(server.key.clone()));
+                tls.trusted_ca_file = Some(client.ca.clone());
+                tls.client_cert_auth = true;
             }
+            config
         };
         let configs: Vec<_> = which.iter().map(config).collect();
         // Members of a new cluster do not serve before a majority runs, so they must be started concurrently.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::Refusal;
 use crate::admin::Admin;
-use crate::store::{Kind, SharedStore, Store};
+use crate::store::{ClientFiles, Kind, Options, SharedStore, Store};
 
 const WITHIN_DEFAULT: f64 = 20.0;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -129,6 +129,9 @@ pub enum Op {
     Start { member: usize },
     /// Kills a member and starts it again.
     Restart { member: Selector },
+    /// Prepares a further member and returns its peer URL. `Start` starts it, once a client has added it to the
+    /// cluster. Other operations ignore it.
+    Prepare {},
     /// Returns the leader.
     Leader {},
     /// Moves leadership to another member.
@@ -168,6 +171,8 @@ pub enum Op {
     Hourglass { seconds: i64 },
     /// Enables authentication.
     EnableAuth { password: String },
+    /// Makes the tokens of all clients invalid.
+    EndLogins {},
     /// Injects faults one after the other, chosen at random from this seed.
     Chaos { seed: u64, times: u32, faults: Vec<Fault> },
     /// Waits until no client has an open connection and, with `leases`, no lease is left.
@@ -188,6 +193,8 @@ pub struct World {
     paused: Mutex<std::collections::BTreeSet<usize>>,
     /// Client address of each member.
     addresses: Vec<std::net::SocketAddr>,
+    /// Files for clients; `None` without TLS.
+    client_files: Option<ClientFiles>,
 }
 
 async fn blocking<T: Send + 'static>(
@@ -202,26 +209,41 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl World {
-    /// Starts a store with this number of members, and waits until it has a leader.
+    /// Starts a store, and waits until it has a leader.
     ///
     /// # Errors
-    /// The number is not 1, 3 or 5, or the store does not start.
-    pub async fn start(kind: Kind, members: usize) -> Result<Self, Refusal> {
-        if !matches!(members, 1 | 3 | 5) {
-            return Err(Refusal::wrong(format!("expected 1, 3 or 5 members members={members}")));
-        }
-        let started = tokio::task::spawn_blocking(move || Store::start(kind, members)).await;
-        let store = started.unwrap_or_else(|error| Err(Refusal::failed(error.to_string())))?;
-        let addresses = store.addresses();
-        let admin = Admin::new(addresses.clone());
-        admin.leader().await?;
+    /// The number of members is not 1, 3 or 5, or the store does not start.
+    pub async fn start(kind: Kind, options: Options) -> Result<Self, Refusal> {
+        // Rarely, no member of a new etcd cluster with TLS responds. The cause is unknown, so the logs are reported.
+        let mut retries = u32::from(options.tls && kind.is_etcd());
+        let (store, admin) = loop {
+            let (kind, options) = (kind.clone(), options.clone());
+            let started = tokio::task::spawn_blocking(move || Store::start(kind, options)).await;
+            let store = started.unwrap_or_else(|error| Err(Refusal::failed(error.to_string())))?;
+            let admin = Admin::new(store.addresses());
+            let Err(error) = admin.leader().await else { break (store, admin) };
+            tracing::warn!("a new store has no leader; last log lines:\n{}", store.log_tails());
+            retries = retries.checked_sub(1).ok_or(error)?;
+        };
+        let (addresses, client_files) = (store.addresses(), store.client_files());
         Ok(Self {
             store: Arc::new(tokio::sync::Mutex::new(store)),
             admin: Mutex::new(admin),
             links: Mutex::default(),
             paused: Mutex::default(),
             addresses,
+            client_files,
         })
+    }
+
+    /// Returns the client address of each member. Faults do not apply to connections that use it.
+    pub fn addresses(&self) -> &[std::net::SocketAddr] {
+        &self.addresses
+    }
+
+    /// Returns the files for clients if they must use TLS.
+    pub fn client_files(&self) -> Option<&ClientFiles> {
+        self.client_files.as_ref()
     }
 
     /// Closes all links and kills the members.
@@ -311,7 +333,9 @@ impl World {
                 for address in &self.addresses {
                     ways.push(Proxy::open(*address).await?);
                 }
-                let endpoints: Vec<_> = ways.iter().map(Proxy::endpoint).collect();
+                let scheme = if self.client_files.is_some() { "https" } else { "http" };
+                let endpoints: Vec<_> =
+                    ways.iter().map(|way| format!("{scheme}://{}", way.address())).collect();
                 let mut links = self.links.lock();
                 if links.contains_key(&name) {
                     return Err(Refusal::wrong(format!("client already exists client={name:?}")));
@@ -320,7 +344,7 @@ impl World {
                     link.change(|faults| faults.paused = self.paused.lock().contains(&at));
                 }
                 links.insert(name, ways);
-                Ok(json!({ "endpoints": endpoints }))
+                Ok(json!({ "endpoints": endpoints, "tls": self.client_files }))
             }
             Op::DropStreams { client } => self.each(client.as_deref(), None, Proxy::drop_connections).await,
             Op::Partition { client, ways, member } => {
@@ -374,6 +398,10 @@ impl World {
                 self.restart(at).await?;
                 Ok(json!({ "member": at }))
             }
+            Op::Prepare {} => {
+                let (member, peer_url) = blocking(&self.store, Store::prepare_member).await?;
+                Ok(json!({ "member": member, "peer_url": peer_url }))
+            }
             Op::Leader {} => Ok(json!({ "member": self.admin().leader().await?.0 })),
             Op::MoveLeader {} => {
                 let (from, to) = self.admin().move_leader().await?;
@@ -387,11 +415,16 @@ impl World {
             Op::Keys { prefix } => to_json(&self.admin().keys(&prefix, true).await?),
             Op::Put { key, value } => Ok(json!({ "revision": self.admin().put(&key, &value).await? })),
             Op::Delete { key, prefix } => {
-                let deleted = match (key, prefix) {
-                    (Some(key), None) => self.admin().delete(&key, false).await?,
-                    (None, Some(prefix)) => self.admin().delete(&prefix, true).await?,
+                let (key, is_prefix) = match (key, prefix) {
+                    (Some(key), None) => (key, false),
+                    (None, Some(prefix)) => (prefix, true),
                     _ => return Err(Refusal::wrong("delete requires either a key or a prefix")),
                 };
+                // The empty prefix would match every key, and is more likely a mistake.
+                if key.is_empty() {
+                    return Err(Refusal::wrong("delete requires a key or a prefix that is not empty"));
+                }
+                let deleted = self.admin().delete(&key, is_prefix).await?;
                 Ok(json!({ "deleted": deleted }))
             }
             Op::WaitUntil { prefix, count, value, within } => {
@@ -427,6 +460,7 @@ impl World {
                 *self.admin.lock() = admin;
                 Ok(json!({ "user": "root" }))
             }
+            Op::EndLogins {} => self.admin().end_logins().await.map(|()| json!({})),
             Op::Chaos { seed, times, faults } => self.chaos(seed, times, &faults).await,
             Op::Leaks { within, leases } => {
                 until(within, || async {

@@ -32,7 +32,20 @@ fn is_refused_when_corrupt(kind: Kind) -> bool {
         | Kind::MemberRemove
         | Kind::MemberPromote
         | Kind::MemberUpdate
-        | Kind::MemberDisk => false,
+        | Kind::MemberDisk
+        | Kind::AuthEnable
+        | Kind::AuthDisable
+        | Kind::UserAdd
+        | Kind::UserDelete
+        | Kind::UserChangePassword
+        | Kind::UserGrantRole
+        | Kind::UserRevokeRole
+        | Kind::RoleAdd
+        | Kind::RoleDelete
+        | Kind::RoleGrantPermission
+        | Kind::RoleRevokePermission
+        | Kind::Login
+        | Kind::EntryFormat => false,
     }
 }
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::gate;
 use super::meta::Applied;
+use super::observer::ApplyObserver;
+use crate::auth::{self, Auth, AuthReader, Call, Identity};
 use crate::cluster::{self, Alarm, Alarms, Members};
 use crate::codec::{self, cluster::AlarmAction};
 use crate::command::{Command, Entry, Kind};
-use crate::env::{Engine, Family, WriteBatch};
+use crate::env::{Engine, Family, RowChange, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
 use crate::lease::{self, Leases};
@@ -43,6 +44,15 @@ pub enum Effect {
     LeaseCheckpointed(LeaseId),
     /// A lease ended.
     LeaseRevoked(LeaseId),
+    /// Users, roles or permissions changed.
+    AuthChanged,
+    /// A user has logged in.
+    LoggedIn {
+        /// SHA-256 of the new token.
+        token_hash: [u8; 32],
+        /// User of the token.
+        identity: Identity,
+    },
     /// Members, alarms or the cluster version changed.
     ClusterChanged,
     /// An alarm was deactivated.
@@ -61,15 +71,21 @@ pub struct Machine {
     pub(super) members: Members,
     alarms: Alarms,
     cluster_version: String,
+    entry_format: u64,
+    pub(super) auth: Arc<Auth>,
+    pub(super) auth_reader: AuthReader,
     pub(super) applied: Applied,
     pub(super) rows: WriteBatch,
-    growths: u64,
+    pub(super) growths: u64,
+    leases_ended: u64,
+    observer: Option<Box<dyn ApplyObserver>>,
 }
 
 impl Machine {
     /// Loads the state from the engine.
     pub fn load(engine: Arc<dyn Engine>, options: mvcc::Options) -> Result<Self, Fatal> {
         let applied = load_position(engine.as_ref())?;
+        let auth = Arc::new(auth::rows::load(engine.as_ref())?);
         let store = Store::open(engine, applied.revision, applied.compact_revision, options)?;
         let mut machine = Self {
             store,
@@ -77,9 +93,14 @@ impl Machine {
             members: Members::default(),
             alarms: Alarms::default(),
             cluster_version: String::new(),
+            entry_format: 1,
+            auth_reader: AuthReader::new(Arc::clone(&auth)),
+            auth,
             applied,
             rows: WriteBatch::new(),
             growths: 0,
+            leases_ended: 0,
+            observer: None,
         };
         machine.load_beside_keys()?;
         Ok(machine)
@@ -91,6 +112,8 @@ impl Machine {
         self.applied = load_position(self.store.engine())?;
         self.rows = WriteBatch::new();
         self.growths += 1;
+        // Before the new keys can be read.
+        self.set_auth(auth::rows::load(self.store.engine())?);
         self.store.reopen(self.applied.revision, self.applied.compact_revision, options)?;
         self.load_beside_keys()
     }
@@ -98,6 +121,7 @@ impl Machine {
     fn load_beside_keys(&mut self) -> Result<(), Fatal> {
         let engine = self.store.engine();
         let (members, alarms, cluster_version) = cluster::rows::load(engine)?;
+        let entry_format = cluster::rows::load_entry_format(engine)?;
         let mut leases = Leases::load(engine)?;
         let mut orphan = None;
         self.store.for_each_leased(|id, key| {
@@ -112,6 +136,7 @@ impl Machine {
             return Err(Fatal::Damaged(format!("key attached to a lease that does not exist; lease={id}")));
         }
         (self.members, self.alarms, self.cluster_version) = (members, alarms, cluster_version);
+        self.entry_format = entry_format;
         self.leases = leases;
         Ok(())
     }
@@ -151,14 +176,42 @@ impl Machine {
         &self.cluster_version
     }
 
+    /// Returns the newest entry format that all members can read.
+    pub fn entry_format(&self) -> u64 {
+        self.entry_format
+    }
+
     /// Returns how often the store may have grown since this process started: through a command that takes space, or
     /// through replaced rows. Not part of the replicated state.
     pub fn growths(&self) -> u64 {
         self.growths
     }
 
+    /// Returns how many leases were revoked or have expired since this process started. Not part of the replicated
+    /// state.
+    pub fn leases_ended(&self) -> u64 {
+        self.leases_ended
+    }
+
+    /// Reports all entries applied from now on to `observer`.
+    pub fn observe(&mut self, observer: Box<dyn ApplyObserver>) {
+        self.observer = Some(observer);
+    }
+
     /// Returns the row changes of all entries applied since the last call, including the applied position.
     pub fn take_rows(&mut self) -> WriteBatch {
+        self.store.record_compaction(&mut self.rows);
+        let is_about_users = |change: RowChange<'_>| match change {
+            RowChange::Put(family, key, _) | RowChange::Delete(family, key) => {
+                family == Family::Sys && auth::rows::is_auth_row(key)
+            }
+        };
+        if mutant!("auth_changes_do_not_move_the_applied_index")
+            && !self.rows.is_empty()
+            && self.rows.iter().all(is_about_users)
+        {
+            return std::mem::take(&mut self.rows);
+        }
         self.applied.write(&mut self.rows);
         std::mem::take(&mut self.rows)
     }
@@ -177,6 +230,9 @@ impl Machine {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fatal> {
         assert_eq!(entry.index.0, self.applied.index.0 + 1, "entries are applied in log order");
+        if let Some(observer) = &mut self.observer {
+            observer.begins();
+        }
         let rows_before = self.rows.size_bytes();
         let mut hash = self.applied.chain_hash;
         fold(&mut hash, &[entry.index.0.to_le_bytes(), entry.term.0.to_le_bytes()].concat());
@@ -196,6 +252,7 @@ impl Machine {
                     )));
                 }
                 let asked = asked(origin, boot, request);
+                let kind = command.kind;
                 let result = match self.execute(command, (entry.index, entry.term), asked, effects) {
                     Ok(reply) => Ok(reply),
                     Err(Failure::Answer(error)) => Err(error),
@@ -203,6 +260,9 @@ impl Machine {
                 };
                 if let Err(error) = &result {
                     fold(&mut hash, error.to_string().as_bytes());
+                }
+                if let Some(observer) = &mut self.observer {
+                    observer.executed(kind, &result);
                 }
                 effects.push(Effect::Answer { origin, boot, request, result });
             }
@@ -215,6 +275,9 @@ impl Machine {
         self.applied.chain_hash = hash;
         self.applied.index = entry.index;
         self.applied.term = entry.term;
+        if let Some(observer) = &mut self.observer {
+            observer.applied(entry.index);
+        }
         Ok(())
     }
 
@@ -224,12 +287,6 @@ impl Machine {
         self.applied.chain_hash ^= 1;
     }
 
-    fn pass(&mut self, kind: Kind, costs_space: bool) -> Result<(), Error> {
-        gate::pass(&self.alarms, kind, costs_space)?;
-        self.growths += u64::from(costs_space);
-        Ok(())
-    }
-
     fn execute(
         &mut self,
         command: Command,
@@ -237,13 +294,13 @@ impl Machine {
         asked: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        let Command { kind, body } = command;
+        let Command { kind, body, caller } = command;
         match kind {
             Kind::Put => {
                 let mut request = codec::kv::decode_put(body)?;
-                request.prev_kv &= asked;
-                self.pass(kind, true)?;
+                self.admit(kind, true, &caller, &Call::Put(&request))?;
                 mvcc::validate::check_put(&request)?;
+                request.prev_kv &= asked;
                 let leases = &self.leases;
                 let (response, events) =
                     self.store.apply_put(request, &|id| leases.contains(id), &mut self.rows)?;
@@ -252,7 +309,7 @@ impl Machine {
             }
             Kind::DeleteRange => {
                 let request = codec::kv::decode_delete_range(body)?;
-                self.pass(kind, false)?;
+                self.admit(kind, false, &caller, &Call::DeleteRange(&request))?;
                 mvcc::validate::check_delete_range(&request)?;
                 let (response, events) = self.store.apply_delete_range(&request, &mut self.rows, asked)?;
                 self.changed(events, effects)?;
@@ -260,7 +317,8 @@ impl Machine {
             }
             Kind::Txn => {
                 let request = codec::kv::decode_txn(body)?;
-                self.pass(kind, mvcc::validate::quota_cost_txn(&request) > 0)?;
+                let costs_space = mvcc::validate::quota_cost_txn(&request) > 0;
+                self.admit(kind, costs_space, &caller, &Call::Txn(&request))?;
                 let leases = &self.leases;
                 let (response, events) =
                     self.store.apply_txn(&request, &|id| leases.contains(id), &mut self.rows, asked)?;
@@ -269,7 +327,7 @@ impl Machine {
             }
             Kind::Compact => {
                 let revision = codec::kv::decode_compact(body)?;
-                self.pass(kind, false)?;
+                self.admit(kind, false, &caller, &Call::Compact)?;
                 self.store.compact(revision)?;
                 self.applied.compact_revision = self.store.compact_revision();
                 effects.push(Effect::Compacted(revision));
@@ -277,24 +335,23 @@ impl Machine {
             }
             Kind::LeaseGrant => {
                 let (id, ttl) = codec::lease::decode_grant(body)?;
-                self.pass(kind, true)?;
+                self.admit(kind, true, &caller, &Call::LeaseGrant)?;
                 self.grant(id, ttl, index, effects)
             }
             Kind::LeaseRevoke => {
                 let id = codec::lease::decode_revoke(body)?;
-                self.pass(kind, false)?;
+                self.admit(kind, false, &caller, &Call::LeaseRevoke(id))?;
                 self.revoke(LeaseId::from_wire(id).ok_or(Error::LeaseNotFound)?, effects)?;
                 Ok(Reply::LeaseRevoke { revision: self.store.revision() })
             }
             Kind::LeaseExpire => {
                 let (proposed_in, leases) = codec::lease::decode_expire(body)?;
-                self.pass(kind, false)?;
                 // The proposal contains the term of its leader. A leader that was replaced since must not end leases
                 // that clients have renewed with its successor (etcd issue 15247).
                 if proposed_in == term || mutant!("an_old_leader_ends_leases") {
-                    for (id, granted_at) in leases {
+                    for (id, grant_index) in leases {
                         // A lease that was revoked and granted again since the proposal must not end.
-                        if self.leases.get(id).is_some_and(|lease| lease.granted_at == granted_at) {
+                        if self.leases.get(id).is_some_and(|lease| lease.grant_index == grant_index) {
                             self.revoke(id, effects)?;
                         }
                     }
@@ -313,6 +370,8 @@ impl Machine {
             }
             Kind::Alarm => {
                 let action = codec::cluster::decode_alarm(body)?;
+                let lists = matches!(action, AlarmAction::List(_));
+                self.permits(&caller, if lists { &Call::Inspect } else { &Call::Maintain })?;
                 Ok(Reply::Alarm { alarms: self.alarm(action, effects), revision: self.store.revision() })
             }
             Kind::MemberPublish => {
@@ -327,15 +386,51 @@ impl Machine {
                 effects.push(Effect::ClusterChanged);
                 Ok(Reply::Done { revision: self.store.revision() })
             }
-            Kind::MemberAdd => self.add_member(codec::cluster::decode_member(body)?, effects),
-            Kind::MemberRemove => self.remove_member(codec::cluster::decode_member_id(body)?, effects),
-            Kind::MemberPromote => self.promote_member(codec::cluster::decode_member_id(body)?, effects),
+            Kind::MemberAdd => {
+                self.permits(&caller, &Call::Maintain)?;
+                self.add_member(codec::cluster::decode_member(body)?, effects)
+            }
+            Kind::MemberRemove => {
+                self.permits(&caller, &Call::Maintain)?;
+                self.remove_member(codec::cluster::decode_member_id(body)?, effects)
+            }
+            Kind::MemberPromote => {
+                self.permits(&caller, &Call::Maintain)?;
+                self.promote_member(codec::cluster::decode_member_id(body)?, effects)
+            }
             Kind::MemberDisk => {
                 let (id, disk_id) = codec::cluster::decode_member_disk(body)?;
                 self.name_disk(id, disk_id, effects);
                 Ok(Reply::Done { revision: self.store.revision() })
             }
-            Kind::MemberUpdate => self.update_member(codec::cluster::decode_member(body)?, effects),
+            Kind::MemberUpdate => {
+                self.permits(&caller, &Call::Maintain)?;
+                self.update_member(codec::cluster::decode_member(body)?, effects)
+            }
+            Kind::AuthEnable
+            | Kind::AuthDisable
+            | Kind::UserAdd
+            | Kind::UserDelete
+            | Kind::UserChangePassword
+            | Kind::UserGrantRole
+            | Kind::UserRevokeRole
+            | Kind::RoleAdd
+            | Kind::RoleDelete
+            | Kind::RoleGrantPermission
+            | Kind::RoleRevokePermission => {
+                let change = codec::auth::decode_change(kind, body)?;
+                self.permits(&caller, &Call::Administer)?;
+                Ok(self.change_auth(&change, effects)?)
+            }
+            Kind::Login => Ok(self.log_in(codec::auth::decode_login(body)?, effects)?),
+            Kind::EntryFormat => {
+                let format = codec::cluster::decode_entry_format(body)?;
+                if format > self.entry_format {
+                    cluster::rows::put_entry_format(&mut self.rows, format);
+                    self.entry_format = format;
+                }
+                Ok(Reply::Done { revision: self.store.revision() })
+            }
         }
     }
 
@@ -351,7 +446,7 @@ impl Machine {
         // The minimum depends on a member's election timeout, so the proposing member has already applied it. Here
         // the minimum is 1 second.
         let ttl = self.leases.grant(id, ttl, 1)?;
-        self.leases.granted_at(id, index);
+        self.leases.set_grant_index(id, index);
         self.write_lease(id);
         effects.push(Effect::LeaseGranted(id));
         Ok(Reply::LeaseGrant { id, ttl, revision: self.store.revision() })
@@ -359,6 +454,7 @@ impl Machine {
 
     fn revoke(&mut self, id: LeaseId, effects: &mut Vec<Effect>) -> Result<(), Failure> {
         let keys = self.leases.revoke(id)?;
+        self.leases_ended += 1;
         self.rows.delete(Family::Lease, &lease::rows::key(id));
         let mut txn = self.store.begin(&mut self.rows);
         txn.delete_keys(keys)?;

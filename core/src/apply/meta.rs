@@ -3,6 +3,9 @@
 //!
 //! Layout: schema u8, then index, term, revision, compacted revision, chain hash and cluster id as 8 bytes le each,
 //! then voters and learners, each as count u32 le and ids u64 le.
+//!
+//! The schema is 1 until a user or role is added, then 2. Builds that know no users only accept schema 1: they would
+//! otherwise serve protected keys to any client.
 
 use bytes::{Buf, BufMut};
 
@@ -13,8 +16,10 @@ use crate::types::{ClusterId, LogIndex, MemberId, Term};
 
 const KEY: &[u8] = b"applied";
 const INSTALLED: &[u8] = b"installed";
-/// Version of the layout of all rows; newer versions are rejected.
+/// Version of the layout of all rows, for a store that never had users or roles.
 pub const SCHEMA: u8 = 1;
+/// Version of the layout for a store with users and roles; newer versions are rejected.
+pub const SCHEMA_WITH_USERS: u8 = 2;
 
 /// The applied position and related data.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,13 +39,15 @@ pub struct Applied {
     pub cluster_id: ClusterId,
     /// The voters and learners.
     pub conf_state: ConfState,
+    /// Version of the layout of all rows: [`SCHEMA`] or [`SCHEMA_WITH_USERS`].
+    pub schema: u8,
 }
 
 impl Applied {
     /// Writes the applied position to `rows`.
     pub fn write(&self, rows: &mut WriteBatch) {
         let mut value = Vec::with_capacity(64);
-        value.put_u8(SCHEMA);
+        value.put_u8(self.schema);
         value.put_u64_le(self.index.0);
         value.put_u64_le(self.term.0);
         value.put_i64_le(self.revision);
@@ -60,15 +67,12 @@ impl Applied {
     pub fn load(engine: &dyn Engine) -> Result<Option<Self>, Fatal> {
         let Some(mut value) = engine.get(Family::Meta, KEY)? else { return Ok(None) };
         let damaged = || Fatal::Damaged("applied position cannot be decoded".into());
-        match value.first() {
-            Some(&SCHEMA) => value.advance(1),
-            Some(&schema) => {
-                return Err(Fatal::Damaged(format!(
-                    "unknown schema version, start the version that wrote this data or a newer one; \
-                     schema={schema} newest_known={SCHEMA}"
-                )));
-            }
-            None => return Err(damaged()),
+        let schema = value.try_get_u8().map_err(|_| damaged())?;
+        if !(SCHEMA..=SCHEMA_WITH_USERS).contains(&schema) {
+            return Err(Fatal::Damaged(format!(
+                "unknown schema version, start the version that wrote this data or a newer one; \
+                 schema={schema} newest_known={SCHEMA_WITH_USERS}"
+            )));
         }
         if value.len() < 48 {
             return Err(damaged());
@@ -83,7 +87,7 @@ impl Applied {
         let voters = members().ok_or_else(damaged)?;
         let learners = members().ok_or_else(damaged)?;
         let conf_state = ConfState { voters, learners };
-        Ok(Some(Self { index, term, revision, compact_revision, chain_hash, cluster_id, conf_state }))
+        Ok(Some(Self { index, term, revision, compact_revision, chain_hash, cluster_id, conf_state, schema }))
     }
 }
 
@@ -117,6 +121,7 @@ mod tests {
             chain_hash: 77,
             cluster_id: ClusterId(5),
             conf_state: ConfState { voters: vec![MemberId(1), MemberId(2)], learners: vec![MemberId(3)] },
+            schema: SCHEMA_WITH_USERS,
         }
     }
 

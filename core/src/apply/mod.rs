@@ -13,5 +13,8 @@ mod gate;
 mod machine;
 mod membership;
 pub mod meta;
+mod observer;
+mod users;
 
 pub use machine::{Effect, Machine};
+pub use observer::ApplyObserver;

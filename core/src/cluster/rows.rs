@@ -1,11 +1,12 @@
-//! Rows of the `Sys` family: `member/` be64(id), `removed/` be64(id), `alarm/` be64(id) kind u8, `cver`, `token`.
+//! Rows of the `Sys` family: `member/` be64(id), `removed/` be64(id), `alarm/` be64(id) kind u8, `cver`, `token`,
+//! `format`.
 //!
 //! Decoding never panics, whatever the bytes are.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{Alarm, AlarmKind, Alarms, Member, Members};
-use crate::command::{get_uv, put_uv};
+use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
 use crate::env::{Engine, Family, WriteBatch, for_each_row};
 use crate::error::Fatal;
 use crate::types::MemberId;
@@ -15,6 +16,7 @@ const REMOVED: &[u8] = b"removed/";
 const ALARM: &[u8] = b"alarm/";
 const CLUSTER_VERSION: &[u8] = b"cver";
 const CLUSTER_TOKEN: &[u8] = b"token";
+const ENTRY_FORMAT: &[u8] = b"format";
 
 fn id_key(prefix: &[u8], id: MemberId) -> Vec<u8> {
     [prefix, &id.0.to_be_bytes()].concat()
@@ -24,7 +26,7 @@ fn id_key(prefix: &[u8], id: MemberId) -> Vec<u8> {
 pub fn put_member(rows: &mut WriteBatch, member: &Member) {
     let mut value = Vec::new();
     value.put_u8(u8::from(member.learner));
-    put_text(&mut value, &member.name);
+    put_bytes(&mut value, member.name.as_bytes());
     put_list(&mut value, &member.peer_urls);
     put_list(&mut value, &member.client_urls);
     value.put_u64_le(member.disk_id);
@@ -69,6 +71,19 @@ pub fn load_cluster_token(engine: &dyn Engine) -> Result<String, Fatal> {
     Ok(String::from_utf8_lossy(&token).into_owned())
 }
 
+/// Writes the newest entry format that all members can read.
+pub fn put_entry_format(rows: &mut WriteBatch, format: u64) {
+    let mut value = Vec::new();
+    put_uv(&mut value, format);
+    rows.put(Family::Sys, ENTRY_FORMAT, &value);
+}
+
+/// Reads the newest entry format that all members can read: 1 if the cluster has not agreed on a newer one.
+pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
+    let Some(mut value) = engine.get(Family::Sys, ENTRY_FORMAT)? else { return Ok(1) };
+    get_uv(&mut value).ok_or_else(|| Fatal::Damaged("row of the entry format cannot be decoded".into()))
+}
+
 /// Reads the members, the alarms and the cluster version.
 pub fn load(engine: &dyn Engine) -> Result<(Members, Alarms, String), Fatal> {
     let (mut members, mut alarms, mut version) = (Members::default(), Alarms::default(), String::new());
@@ -103,7 +118,8 @@ fn read_row(
     } else if key == CLUSTER_VERSION {
         *version = std::str::from_utf8(value).ok()?.to_owned();
     }
-    // The cluster token is read separately. Unknown keys belong to other modules or were written by a newer release.
+    // Token and entry format are read separately. Unknown keys belong to other modules or were written by a newer
+    // release.
     Some(())
 }
 
@@ -126,21 +142,15 @@ fn read_member(id: MemberId, value: &[u8]) -> Option<Member> {
     Some(Member { id, name, peer_urls, client_urls, learner, disk_id })
 }
 
-fn put_text(buf: &mut Vec<u8>, text: &str) {
-    put_uv(buf, text.len() as u64);
-    buf.extend_from_slice(text.as_bytes());
-}
-
 fn put_list(buf: &mut Vec<u8>, list: &[String]) {
     put_uv(buf, list.len() as u64);
     for text in list {
-        put_text(buf, text);
+        put_bytes(buf, text.as_bytes());
     }
 }
 
 fn get_text(rest: &mut Bytes) -> Option<String> {
-    let length = usize::try_from(get_uv(rest)?).ok().filter(|length| *length <= rest.len())?;
-    String::from_utf8(rest.split_to(length).to_vec()).ok()
+    String::from_utf8(get_bytes(rest)?.to_vec()).ok()
 }
 
 fn get_list(rest: &mut Bytes) -> Option<Vec<String>> {
@@ -172,7 +182,10 @@ mod tests {
         put_cluster_version(&mut rows, "3.6.0");
         assert_eq!(load_cluster_token(&engine).unwrap(), "");
         put_cluster_token(&mut rows, "one");
+        assert_eq!(load_entry_format(&engine).unwrap(), 1);
+        put_entry_format(&mut rows, 300);
         engine.write(&rows).unwrap();
+        assert_eq!(load_entry_format(&engine).unwrap(), 300);
         assert_eq!(load_cluster_token(&engine).unwrap(), "one");
         let (members, alarms, version) = load(&engine).unwrap();
         assert_eq!(members.list(), vec![member]);

@@ -5,7 +5,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use prost::Message as _;
 
 use crate::cluster::{Alarm, AlarmKind, Member};
-use crate::command::{Command, Kind};
+use crate::command::{Command, Kind, get_uv, put_uv};
 use crate::error::Fatal;
 use crate::types::MemberId;
 
@@ -28,7 +28,7 @@ pub enum AlarmAction {
 
 /// Encodes an alarm request as a command.
 pub fn alarm(request: &pb::AlarmRequest) -> Command {
-    Command { kind: Kind::Alarm, body: request.encode_to_vec().into() }
+    Command::new(Kind::Alarm, request.encode_to_vec())
 }
 
 /// Returns the command that activates the space alarm for `member`.
@@ -70,24 +70,24 @@ pub fn alarm_to_wire(alarm: Alarm) -> pb::AlarmMember {
 
 /// Returns the command with which a member publishes its name and client URLs.
 pub fn publish(member: &Member) -> Command {
-    Command { kind: Kind::MemberPublish, body: member_to_wire(member).encode_to_vec().into() }
+    Command::new(Kind::MemberPublish, member_to_wire(member).encode_to_vec())
 }
 
 /// Returns the command that adds a member with its id, peer URLs and learner flag.
 pub fn member_add(member: &Member) -> Command {
-    Command { kind: Kind::MemberAdd, body: member_to_wire(member).encode_to_vec().into() }
+    Command::new(Kind::MemberAdd, member_to_wire(member).encode_to_vec())
 }
 
 /// Returns the command that replaces a member's peer URLs.
 pub fn member_update(id: MemberId, peer_urls: Vec<String>) -> Command {
     let body = pb::Member { id: id.0, peer_urls, ..pb::Member::default() };
-    Command { kind: Kind::MemberUpdate, body: body.encode_to_vec().into() }
+    Command::new(Kind::MemberUpdate, body.encode_to_vec())
 }
 
 /// Returns the command that records the data directory number of a member at its first start.
 pub fn member_disk(id: MemberId, disk_id: u64) -> Command {
     let body = [id.0.to_le_bytes(), disk_id.to_le_bytes()].concat();
-    Command { kind: Kind::MemberDisk, body: body.into() }
+    Command::new(Kind::MemberDisk, body)
 }
 
 /// Decodes the member id and its data directory number.
@@ -103,14 +103,26 @@ pub fn decode_member_disk(mut body: Bytes) -> Result<(MemberId, u64), Fatal> {
     }
 }
 
+/// Returns the command with which the cluster agrees on an entry format.
+pub fn entry_format(format: u64) -> Command {
+    let mut body = Vec::new();
+    put_uv(&mut body, format);
+    Command::new(Kind::EntryFormat, body)
+}
+
+/// Decodes an entry format.
+pub fn decode_entry_format(mut body: Bytes) -> Result<u64, Fatal> {
+    get_uv(&mut body).ok_or_else(|| unreadable("entry format"))
+}
+
 /// Returns the command that removes a member.
 pub fn member_remove(id: MemberId) -> Command {
-    Command { kind: Kind::MemberRemove, body: Bytes::copy_from_slice(&id.0.to_le_bytes()) }
+    Command::new(Kind::MemberRemove, Bytes::copy_from_slice(&id.0.to_le_bytes()))
 }
 
 /// Returns the command that promotes a learner to a voter.
 pub fn member_promote(id: MemberId) -> Command {
-    Command { kind: Kind::MemberPromote, body: Bytes::copy_from_slice(&id.0.to_le_bytes()) }
+    Command::new(Kind::MemberPromote, Bytes::copy_from_slice(&id.0.to_le_bytes()))
 }
 
 /// Decodes the member id of a removal or promotion.

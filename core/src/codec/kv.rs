@@ -23,22 +23,22 @@ fn unreadable(what: &str) -> Fatal {
 
 /// Encodes a put as a command.
 pub fn put(request: &pb::PutRequest) -> Command {
-    Command { kind: Kind::Put, body: request.encode_to_vec().into() }
+    Command::new(Kind::Put, request.encode_to_vec())
 }
 
 /// Encodes a deletion as a command.
 pub fn delete_range(request: &pb::DeleteRangeRequest) -> Command {
-    Command { kind: Kind::DeleteRange, body: request.encode_to_vec().into() }
+    Command::new(Kind::DeleteRange, request.encode_to_vec())
 }
 
 /// Encodes a transaction as a command.
 pub fn txn(request: &pb::TxnRequest) -> Command {
-    Command { kind: Kind::Txn, body: request.encode_to_vec().into() }
+    Command::new(Kind::Txn, request.encode_to_vec())
 }
 
 /// Encodes a compaction as a command.
 pub fn compact(request: &pb::CompactionRequest) -> Command {
-    Command { kind: Kind::Compact, body: request.encode_to_vec().into() }
+    Command::new(Kind::Compact, request.encode_to_vec())
 }
 
 /// Decodes a put.

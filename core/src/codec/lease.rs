@@ -14,8 +14,8 @@ fn unreadable(what: &str) -> Fatal {
 
 /// Returns the command that grants a lease for `ttl` seconds.
 pub fn grant(id: i64, ttl: i64) -> Command {
-    let body = pb::LeaseGrantRequest { ttl, id }.encode_to_vec().into();
-    Command { kind: Kind::LeaseGrant, body }
+    let body = pb::LeaseGrantRequest { ttl, id }.encode_to_vec();
+    Command::new(Kind::LeaseGrant, body)
 }
 
 /// Decodes a grant: the lease id (0 if not set) and the time to live in seconds.
@@ -26,8 +26,8 @@ pub fn decode_grant(body: Bytes) -> Result<(i64, i64), Fatal> {
 
 /// Returns the command with which a client revokes a lease.
 pub fn revoke(id: i64) -> Command {
-    let body = pb::LeaseRevokeRequest { id }.encode_to_vec().into();
-    Command { kind: Kind::LeaseRevoke, body }
+    let body = pb::LeaseRevokeRequest { id }.encode_to_vec();
+    Command::new(Kind::LeaseRevoke, body)
 }
 
 /// Decodes the lease id of a revocation.
@@ -40,11 +40,11 @@ pub fn decode_revoke(body: Bytes) -> Result<i64, Fatal> {
 pub fn expire(term: Term, leases: &[(LeaseId, LogIndex)]) -> Command {
     let mut body = BytesMut::with_capacity(8 + 16 * leases.len());
     body.put_u64_le(term.0);
-    for (id, granted_at) in leases {
+    for (id, grant_index) in leases {
         body.put_i64_le(id.get());
-        body.put_u64_le(granted_at.0);
+        body.put_u64_le(grant_index.0);
     }
-    Command { kind: Kind::LeaseExpire, body: body.freeze() }
+    Command::new(Kind::LeaseExpire, body.freeze())
 }
 
 /// Decodes the proposing term and the expired leases.
@@ -67,8 +67,8 @@ pub fn checkpoint(leases: &[(LeaseId, i64)]) -> Command {
         .iter()
         .map(|(id, remaining)| pb::LeaseCheckpoint { id: id.get(), remaining_ttl: *remaining })
         .collect();
-    let body = pb::LeaseCheckpointRequest { checkpoints }.encode_to_vec().into();
-    Command { kind: Kind::LeaseCheckpoint, body }
+    let body = pb::LeaseCheckpointRequest { checkpoints }.encode_to_vec();
+    Command::new(Kind::LeaseCheckpoint, body)
 }
 
 /// Decodes lease checkpoints; those without a lease id are skipped.

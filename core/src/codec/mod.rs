@@ -4,6 +4,7 @@
 //! The conversion does not validate: unset fields and unknown enum numbers are kept, and the code that uses them
 //! decides what they mean.
 
+pub mod auth;
 pub mod cluster;
 pub mod event;
 pub mod kv;

@@ -11,8 +11,8 @@
 //! leadership ends. Otherwise a keepalive could succeed for a lease that is already being revoked (etcd issue 20615).
 //!
 //! Invariants: [`Deadlines::due`] never returns a lease before its deadline, and returns it at most one
-//! [`SLOT`](super::SLOT) after it if called at each [`Deadlines::next_wakeup`]. It returns a lease again only after
-//! [`Deadlines::unmark`]. Every lease on the wheel has its deadline here.
+//! [`SLOT_TIME`](super::SLOT_TIME) after it if called at each [`Deadlines::next_wakeup`]. It returns a lease again
+//! only after [`Deadlines::unmark`]. Every lease on the wheel has its deadline here.
 //!
 //! This module does not verify that the member still leads. The caller must confirm its leadership before it proposes
 //! to revoke expired leases, and the proposal must contain [`Deadlines::term`]; otherwise a leader that was paused

@@ -4,6 +4,7 @@
 //! because a tree takes hundreds of bytes for its first key.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -72,6 +73,14 @@ impl LeaseKeys {
         }
     }
 
+    /// Returns the first key that is not before `from`.
+    pub fn first_from(&self, from: &[u8]) -> Option<&Bytes> {
+        match &self.0 {
+            Repr::List(list) => list.get(list.partition_point(|listed| listed.as_ref() < from)),
+            Repr::Tree(tree) => tree.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next(),
+        }
+    }
+
     /// Returns the number of keys.
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -133,6 +142,7 @@ mod tests {
                 }
                 prop_assert_eq!(keys.len(), twin.len());
                 prop_assert!(keys.iter().eq(twin.iter()));
+                prop_assert_eq!(keys.first_from(&[byte]), twin.range(Bytes::from(vec![byte])..).next());
             }
             prop_assert!(keys.into_sorted().into_iter().eq(twin));
         }

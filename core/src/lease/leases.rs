@@ -25,13 +25,13 @@ pub struct Lease {
     /// Seconds left at the last checkpoint, 0 if there is none. A new leader starts from this value.
     pub remaining_ttl: i64,
     /// Log index of the grant. Distinguishes a lease from an earlier one with the same id.
-    pub granted_at: LogIndex,
+    pub grant_index: LogIndex,
     keys: LeaseKeys,
 }
 
 impl Lease {
-    pub(super) fn new(granted_ttl: i64, remaining_ttl: i64, granted_at: LogIndex) -> Self {
-        Self { granted_ttl, remaining_ttl, granted_at, keys: LeaseKeys::default() }
+    pub(super) fn new(granted_ttl: i64, remaining_ttl: i64, grant_index: LogIndex) -> Self {
+        Self { granted_ttl, remaining_ttl, grant_index, keys: LeaseKeys::default() }
     }
 
     /// Returns the attached keys, which are deleted when the lease ends.
@@ -96,9 +96,9 @@ impl Leases {
     }
 
     /// Sets the log index of a lease's grant, if the lease exists.
-    pub fn granted_at(&mut self, id: LeaseId, index: LogIndex) {
+    pub fn set_grant_index(&mut self, id: LeaseId, index: LogIndex) {
         if let Some(lease) = self.by_id.get_mut(&id) {
-            lease.granted_at = index;
+            lease.grant_index = index;
         }
     }
 

@@ -23,7 +23,7 @@ pub fn encode(lease: &Lease) -> Vec<u8> {
     let mut value = Vec::with_capacity(6);
     put_uv(&mut value, lease.granted_ttl.unsigned_abs());
     put_uv(&mut value, lease.remaining_ttl.unsigned_abs());
-    put_uv(&mut value, lease.granted_at.0);
+    put_uv(&mut value, lease.grant_index.0);
     value
 }
 
@@ -47,11 +47,11 @@ pub fn decode(key: &[u8], value: &[u8]) -> Result<(LeaseId, Lease), Fatal> {
     };
     let granted_ttl = seconds()?;
     let remaining_ttl = seconds()?;
-    let granted_at = LogIndex(get_uv(&mut rest).ok_or_else(|| damaged("an invalid value"))?);
+    let grant_index = LogIndex(get_uv(&mut rest).ok_or_else(|| damaged("an invalid value"))?);
     if granted_ttl == 0 || rest.has_remaining() {
         return Err(damaged("an invalid value"));
     }
-    Ok((id, Lease::new(granted_ttl, remaining_ttl, granted_at)))
+    Ok((id, Lease::new(granted_ttl, remaining_ttl, grant_index)))
 }
 
 #[cfg(test)]

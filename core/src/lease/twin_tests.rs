@@ -160,14 +160,14 @@ fn run(seed: u64) {
                 handed_out.push(id);
             }
             for (id, (expires, expiring, unmarked)) in twin.leases.iter().flatten() {
-                let latest = expires.max(unmarked).after(SLOT);
+                let latest = expires.max(unmarked).after(SLOT_TIME);
                 assert!(*expiring || latest > now, "{id} is late seed={seed} step={step}");
             }
             let wakeup = deadlines.next_wakeup(now);
             let first = twin.leases.iter().flatten().filter(|(_, known)| !known.1);
             if let Some(first) = first.map(|(_, known)| known.0.max(known.2)).min() {
                 let wakeup = wakeup.expect("something waits");
-                assert!(wakeup > now && wakeup <= first.after(SLOT).max(now.after(SLOT)));
+                assert!(wakeup > now && wakeup <= first.after(SLOT_TIME).max(now.after(SLOT_TIME)));
             }
         }
     }

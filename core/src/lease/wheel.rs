@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::types::{Instant64, LeaseId};
 
-/// Resolution of the wheel: an id is returned at most this long after its deadline.
-pub const SLOT: Duration = Duration::from_millis(100);
+/// Time that one slot covers: an id is returned at most this long after its deadline.
+pub const SLOT_TIME: Duration = Duration::from_millis(100);
 
-const SLOT_NANOS: u64 = SLOT.as_nanos() as u64;
+const SLOT_NANOS: u64 = SLOT_TIME.as_nanos() as u64;
 /// Number of slots; together they cover one minute.
 const SLOT_COUNT: u64 = 600;
 

@@ -9,9 +9,13 @@
 //! Every version is superseded at most once, so every row is deleted once: in the same batch as the row that names
 //! it, or in an earlier one. The batch of a step also stores the position after the step. So the scan can stop after
 //! any batch and continue later, and repeating a step does no harm.
+//!
+//! The checksum at C covers all rows after the compact revision before C ([`super::hash`]). The scan reads these rows
+//! anyway, so it adds them to a checksum before some of them are deleted.
 
 use bytes::{Buf, BufMut};
 
+use super::hash::Checksum;
 use super::rows;
 use crate::env::{Engine, Family, ScanStep, WriteBatch};
 use crate::error::{Failure, Fatal};
@@ -19,7 +23,10 @@ use crate::mutant::mutant;
 use crate::types::Revision;
 
 const KEY: &[u8] = b"gc";
-const FORMAT: u8 = 1;
+/// Format 1 had no checksum.
+const FORMAT: u8 = 2;
+/// Row with the compact revision (i64 le) and the one before it (i64 le).
+const COMPACTIONS: &[u8] = b"compactions";
 
 /// Progress of the scan, stored as a row of the family `meta`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +37,9 @@ pub struct GcState {
     pub to: i64,
     /// The next row to examine; above `to` when the scan is finished.
     pub cursor: Revision,
+    /// Checksum of the rows before `cursor` that are newer than the compact revision before `to`. Not used once there
+    /// was a later compaction.
+    pub(super) examined: Checksum,
 }
 
 impl GcState {
@@ -46,6 +56,8 @@ pub struct GcStep {
     pub batch: WriteBatch,
     /// State for the next step; `None` when the scan is finished.
     pub next: Option<GcState>,
+    /// Number of versions to delete.
+    pub removed: u64,
 }
 
 /// Returns the scan that is due: the rest of an interrupted one, or a new one. `None` if there is nothing to delete.
@@ -63,6 +75,7 @@ pub fn plan(state: Option<GcState>, compact_revision: i64, stored_revision: i64)
         from,
         to: compact_revision,
         cursor: Revision::start_of(from),
+        examined: Checksum::default(),
     })
 }
 
@@ -72,31 +85,56 @@ pub fn load(engine: &dyn Engine) -> Result<Option<GcState>, Fatal> {
     decode(&row).map(Some).ok_or_else(|| Fatal::Damaged("compaction progress cannot be decoded".into()))
 }
 
+/// Records that `previous` was the compact revision before `compact_revision`.
+pub(super) fn put_compactions(rows: &mut WriteBatch, compact_revision: i64, previous: i64) {
+    let value = [compact_revision.to_le_bytes(), previous.to_le_bytes()].concat();
+    rows.put(Family::Meta, COMPACTIONS, &value);
+}
+
+/// Returns the compact revision before `compact_revision`, or `compact_revision` itself if there is no record of it:
+/// before the first compaction, and after one by a version that wrote no record.
+pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Result<i64, Fatal> {
+    let Some(mut row) = engine.get(Family::Meta, COMPACTIONS)? else { return Ok(compact_revision) };
+    if row.len() != 16 {
+        return Err(Fatal::Damaged("record of the last compactions cannot be decoded".into()));
+    }
+    let (recorded, previous) = (row.get_i64_le(), row.get_i64_le());
+    Ok(if recorded == compact_revision { previous } else { compact_revision })
+}
+
 fn encode(state: &GcState) -> Vec<u8> {
-    let mut row = Vec::with_capacity(29);
+    let mut row = Vec::with_capacity(41);
     row.put_u8(FORMAT);
     row.put_i64_le(state.from);
     row.put_i64_le(state.to);
     row.put_i64_le(state.cursor.main);
     row.put_u32_le(state.cursor.sub);
+    row.put_u32_le(state.examined.crc);
+    row.put_u64_le(state.examined.bytes);
     row
 }
 
 fn decode(mut row: &[u8]) -> Option<GcState> {
-    if row.len() != 29 || row.get_u8() != FORMAT {
+    if !matches!((row.first(), row.len()), (Some(1), 29) | (Some(&FORMAT), 41)) {
         return None;
     }
+    row.advance(1);
     let (from, to) = (row.get_i64_le(), row.get_i64_le());
     let cursor = Revision { main: row.get_i64_le(), sub: row.get_u32_le() };
+    let examined = match row.is_empty() {
+        true => Checksum::default(),
+        false => Checksum { crc: row.get_u32_le(), bytes: row.get_u64_le() },
+    };
     let sound = 0 <= from && from < to && to < i64::MAX && from <= cursor.main;
-    sound.then_some(GcState { from, to, cursor })
+    sound.then_some(GcState { from, to, cursor, examined })
 }
 
 /// Examines the next `rows_max` rows. The caller must write the batch before the next step.
 pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcStep, Failure> {
+    let previous = load_previous(engine, state.to)?;
     let mut batch = WriteBatch::new();
-    let mut scratch = Vec::new();
-    let mut seen = 0;
+    let (mut scratch, mut hashed_row) = (Vec::new(), Vec::new());
+    let (mut seen, mut removed) = (0, 0);
     let mut failed = None;
     let mut next = GcState { cursor: Revision::start_of(state.to + 1), ..state };
     let end = rows::rev_key(next.cursor);
@@ -113,15 +151,20 @@ pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcSt
             return ScanStep::Stop;
         }
         seen += 1;
+        if version.revision.main > previous {
+            next.examined.add(&version, &mut hashed_row);
+        }
         // The previous scan deleted the versions that rows of revision `from` superseded.
         if let Some(prev) = version.prev.filter(|_| version.revision.main > state.from) {
             rows::delete_version(&mut batch, &mut scratch, version.key, prev);
+            removed += 1;
         }
         let gone = version.revision.main < state.to
             || (version.revision.main == state.to
                 && mutant!("compaction_takes_the_tombstone_at_its_revision"));
         if version.tombstone && gone {
             rows::delete_version(&mut batch, &mut scratch, version.key, version.revision);
+            removed += 1;
         }
         ScanStep::Next
     })?;
@@ -129,7 +172,7 @@ pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcSt
         return Err(fatal.into());
     }
     batch.put(Family::Meta, KEY, &encode(&next));
-    Ok(GcStep { batch, next: (!next.is_done()).then_some(next) })
+    Ok(GcStep { batch, next: (!next.is_done()).then_some(next), removed })
 }
 
 #[cfg(test)]
@@ -143,19 +186,31 @@ mod tests {
         assert_eq!(plan(None, 0, 9), None, "there is no row at revision 0");
         assert_eq!(plan(None, 7, 6), None, "rows up to 7 are not all there");
         let first = plan(None, 7, 7).unwrap();
-        assert_eq!(first, GcState { from: 0, to: 7, cursor: Revision::start_of(0) });
+        let state =
+            |from, to| GcState { from, to, cursor: Revision::start_of(from), examined: Checksum::default() };
+        assert_eq!(first, state(0, 7));
         assert_eq!(plan(Some(first), 9, 9), Some(first), "the walk under way is finished first");
         let done = GcState { cursor: Revision::start_of(8), ..first };
         assert!(done.is_done());
         assert_eq!(plan(Some(done), 7, 9), None);
-        assert_eq!(plan(Some(done), 9, 9), Some(GcState { from: 7, to: 9, cursor: Revision::start_of(7) }));
+        assert_eq!(plan(Some(done), 9, 9), Some(state(7, 9)));
     }
 
     proptest! {
         #[test]
-        fn a_position_reads_back(from in 0i64..1000, length in 1i64..1000, done in 0i64..1001, sub: u32) {
-            let state = GcState { from, to: from + length, cursor: Revision { main: from + done, sub } };
+        fn a_position_reads_back(
+            (from, length, done) in (0i64..1000, 1i64..1000, 0i64..1001),
+            sub: u32,
+            crc: u32,
+            bytes: u64,
+        ) {
+            let cursor = Revision { main: from + done, sub };
+            let state = GcState { from, to: from + length, cursor, examined: Checksum { crc, bytes } };
             prop_assert_eq!(decode(&encode(&state)), Some(state));
+            let mut format_1 = encode(&state);
+            format_1[0] = 1;
+            format_1.truncate(29);
+            prop_assert_eq!(decode(&format_1), Some(GcState { examined: Checksum::default(), ..state }));
         }
 
         #[test]

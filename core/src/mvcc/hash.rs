@@ -7,6 +7,10 @@
 //! Of the revisions up to the compact revision C, etcd hashes only the puts that are still live at R, although it
 //! stores all that are live at C. Only if no key is live at R, it hashes those that are live at C. Tombstones at C
 //! are left out. The checksum does not depend on which rows physical compaction has already deleted.
+//!
+//! At C itself, the checksum stays as it was before the compaction. It covers everything after the compact revision
+//! before C, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a [`Checksum`]
+//! when it examines them, and stores that beside its position.
 
 use bytes::{BufMut, Bytes};
 use hashbrown::HashMap;
@@ -26,11 +30,31 @@ pub struct HashKv {
     pub hash: u32,
     /// The last revision that the checksum covers.
     pub hash_revision: i64,
-    /// The compacted revision at the time, -1 if never compacted. The checksums of two members can be compared if
-    /// both this field and `hash_revision` are equal.
+    /// The compacted revision that the checksum depends on, -1 if there is none. At the compacted revision, this is
+    /// the one before it. The checksums of two members can be compared if both this field and `hash_revision` are
+    /// equal.
     pub compact_revision: i64,
     /// The current revision at the time.
     pub revision: i64,
+}
+
+/// Checksum of consecutive rows in etcd's format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Checksum {
+    /// CRC-32C.
+    pub crc: u32,
+    /// Length of the rows in bytes. Joining two checksums needs the length of the second.
+    pub bytes: u64,
+}
+
+impl Checksum {
+    /// Adds a row. `scratch` is a buffer that callers reuse to save an allocation.
+    pub fn add(&mut self, version: &Version<&[u8]>, scratch: &mut Vec<u8>) {
+        scratch.clear();
+        etcd_row(scratch, version);
+        self.crc = crc32c::crc32c_append(self.crc, scratch);
+        self.bytes += scratch.len() as u64;
+    }
 }
 
 /// The part of the history that one checksum covers.
@@ -99,7 +123,7 @@ impl Reader {
     /// `Compacted`, `FutureRev`. A negative revision hashes nothing, as in etcd.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Failure> {
         loop {
-            let (span, compact_revision, current, epoch) = {
+            let (span, compact_revision, hashed_from, current, epoch) = {
                 let state = self.state()?;
                 if revision > 0 && revision < state.compact_revision {
                     return Err(Error::Compacted.into());
@@ -107,17 +131,26 @@ impl Reader {
                 if revision > state.revision {
                     return Err(Error::FutureRev.into());
                 }
+                // As in etcd, revision 0 stands for the history that is left, even at the compacted revision.
+                let hashed_from = match revision > 0 && revision == state.compact_revision {
+                    true => state.previous_compact_revision,
+                    false => state.compact_revision,
+                };
                 let revision = if revision == 0 { state.revision } else { revision };
                 let unstored =
                     state.unstored.iter().take_while(|version| version.revision.main <= revision).cloned();
                 let span =
                     Span { revision, stored_revision: state.stored_revision, unstored: unstored.collect() };
-                (span, state.compact_revision, state.revision, state.epoch)
+                (span, state.compact_revision, hashed_from, state.revision, state.epoch)
             };
-            let hash = hash_span(self.engine.as_ref(), &span, compact_revision)?;
+            let hash = match hashed_from < compact_revision {
+                true => hash_compacted(self.engine.as_ref(), &span, hashed_from)?,
+                false => hash_span(self.engine.as_ref(), &span, compact_revision)?,
+            };
             // A compaction during the scan may have deleted rows.
             if self.compact_revision() == compact_revision && self.epoch() == epoch {
                 let hash_revision = span.revision;
+                let compact_revision = hashed_from;
                 return Ok(HashKv { hash, hash_revision, compact_revision, revision: current });
             }
         }
@@ -139,20 +172,67 @@ impl Reader {
     }
 }
 
-fn hash_span(engine: &dyn Engine, span: &Span, compact_revision: i64) -> Result<u32, Fatal> {
-    // The versions up to the compact revision that a change up to R superseded. The value is true
-    // if that change is itself not above the compact revision. Physical compaction has already
-    // deleted the versions that rows before its position superseded.
-    let mut superseded: HashMap<Revision, bool> = HashMap::new();
+/// Returns the versions up to the compact revision that a change up to R superseded. The value is true if that change
+/// is itself not above the compact revision. Versions that physical compaction has already deleted may be missing.
+fn superseded_versions(
+    engine: &dyn Engine,
+    span: &Span,
+    compact_revision: i64,
+) -> Result<HashMap<Revision, bool>, Fatal> {
+    let mut superseded = HashMap::new();
     if compact_revision > 0 {
-        let start = gc::load(engine)?.map_or(Revision::default(), |walk| walk.cursor);
+        let start = gc::load(engine)?.map_or(Revision::default(), |state| state.cursor);
         span.each(engine, start, &mut |version| {
             if let Some(prev) = version.prev.filter(|prev| prev.main <= compact_revision) {
                 superseded.insert(prev, version.revision.main <= compact_revision);
             }
         })?;
     }
+    Ok(superseded)
+}
 
+/// Returns the checksum at the compacted revision: of the puts up to `previous`, the compacted revision before it, that
+/// are still live, and of all rows after `previous`.
+fn hash_compacted(engine: &dyn Engine, span: &Span, previous: i64) -> Result<u32, Fatal> {
+    let recent = checksum_after(engine, span, previous)?;
+    let superseded = superseded_versions(engine, span, previous)?;
+    let mut scratch = Vec::new();
+    let mut old = Checksum { crc: crc32c::crc32c(b"key"), bytes: 0 };
+    span.each(engine, Revision::default(), &mut |version| {
+        let is_old = version.revision.main <= previous;
+        if is_old && !version.tombstone && !superseded.contains_key(&version.revision) {
+            old.add(version, &mut scratch);
+        }
+    })?;
+    Ok(crc32c::crc32c_combine(old.crc, recent.crc, usize::try_from(recent.bytes).unwrap_or(usize::MAX)))
+}
+
+/// Returns the checksum of all rows after `previous` up to the compacted revision, although physical compaction may
+/// have deleted some of them.
+fn checksum_after(engine: &dyn Engine, span: &Span, previous: i64) -> Result<Checksum, Fatal> {
+    let load = || Ok::<_, Fatal>(gc::load(engine)?.filter(|state| state.to == span.revision));
+    let mut scratch = Vec::new();
+    let mut progress = load()?;
+    loop {
+        let start = Revision::start_of(previous + 1);
+        let (mut checksum, from) =
+            progress.map_or((Checksum::default(), start), |state| (state.examined, state.cursor.max(start)));
+        span.each(engine, from, &mut |version| {
+            if version.revision >= from {
+                checksum.add(version, &mut scratch);
+            }
+        })?;
+        // A step of physical compaction may have deleted rows before the scan reached them. Fewer rows are left for
+        // the next attempt.
+        match load()? {
+            now if now == progress => return Ok(checksum),
+            now => progress = now,
+        }
+    }
+}
+
+fn hash_span(engine: &dyn Engine, span: &Span, compact_revision: i64) -> Result<u32, Fatal> {
+    let superseded = superseded_versions(engine, span, compact_revision)?;
     let mut buf = Vec::new();
     let mut live_count = 0i64;
     let mut hash = crc32c::crc32c(b"key");

@@ -47,7 +47,7 @@ pub use request::{
     Compare, CompareOperand, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-pub use store::{Options, Store};
+pub use store::{Options, Store, StoreCounts};
 pub use txn::Txn;
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::request::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, sort_target,
 };
 use super::rows::Version;
-use super::store::{Miss, Shared, State};
+use super::store::{Miss, Shared, State, StoreCounts};
 use super::txn::check_txn_range;
 use crate::env::Engine;
 use crate::error::{Error, Failure};
@@ -76,6 +76,11 @@ impl Reader {
     /// Returns the number of live keys.
     pub fn key_count(&self) -> usize {
         self.shared.state.read().tree.len()
+    }
+
+    /// Returns the numbers for metrics.
+    pub fn counts(&self) -> StoreCounts {
+        self.shared.state.read().counts()
     }
 
     /// Returns the number of records that a range examines. Costs index look-ups, not a scan.

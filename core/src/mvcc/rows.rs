@@ -9,6 +9,7 @@
 //!      value  head | uv(value length)
 //! head        flags u8 | uv(main - create) | uv(version) | [lease i64 le]
 //! flags       1 tombstone, 2 has a lease, 4 has a previous version
+//! uv          unsigned varint, as in protobuf
 //! ```
 //!
 //! The escaped key replaces each zero byte by `00 ff` and ends with `00 01`. So escaped keys sort as the keys do, and

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use super::gc;
 use super::index::{Live, Tree};
 use super::range::View;
 use super::reader::Reader;
@@ -32,11 +33,37 @@ impl Default for Options {
     }
 }
 
+/// Numbers for metrics. Operations are counted since the start of the process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StoreCounts {
+    /// Puts, including those in transactions.
+    pub puts: u64,
+    /// Bytes of keys and values in these puts.
+    pub put_bytes: u64,
+    /// Deletions of a range, and keys that were deleted with their lease.
+    pub deletes: u64,
+    /// Ranges read by transactions that may write.
+    pub ranges: u64,
+    /// Commands with more than one operation.
+    pub txns: u64,
+    /// Live keys.
+    pub keys: usize,
+    /// Estimated memory of the index of the live keys, in bytes, without cached values.
+    pub index_bytes: usize,
+    /// Memory of cached values, in bytes.
+    pub value_bytes: usize,
+}
+
+/// Memory that a key takes in the index beside its record and its bytes: allocation, free space in the nodes.
+const KEY_OVERHEAD_BYTES: usize = 48;
+
 /// State shared by the writer and the readers, behind one lock. The writer holds the lock for one command.
 pub(super) struct State {
     pub tree: Tree,
     pub revision: i64,
     pub compact_revision: i64,
+    /// The compact revision before the current one. Equal to `compact_revision` if unknown.
+    pub previous_compact_revision: i64,
     /// The engine holds all changes up to this main revision.
     pub stored_revision: i64,
     /// The changes after `stored_revision`, oldest first.
@@ -48,6 +75,10 @@ pub(super) struct State {
     pub closed: bool,
     /// Number of times that the rows were replaced. A read is invalid if this changed while it ran.
     pub epoch: u64,
+    /// Bytes of all live keys.
+    pub key_bytes: usize,
+    /// Operations; the other numbers are added by [`Self::counts`].
+    pub operations: StoreCounts,
 }
 
 impl State {
@@ -61,6 +92,17 @@ impl State {
             return Err(Error::Timeout.into());
         }
         Ok(())
+    }
+
+    /// Returns the numbers for metrics.
+    pub fn counts(&self) -> StoreCounts {
+        let keys = self.tree.len();
+        StoreCounts {
+            keys,
+            index_bytes: self.key_bytes + keys * (size_of::<Live>() + KEY_OVERHEAD_BYTES),
+            value_bytes: self.values.bytes(),
+            ..self.operations
+        }
     }
 
     /// Returns the view for reads between commands.
@@ -87,6 +129,8 @@ pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// Buffer for row keys, reused by all commands.
     pub(super) scratch: Vec<u8>,
+    /// Whether a compaction must still be recorded by [`Self::record_compaction`].
+    compaction_unrecorded: bool,
 }
 
 impl Store {
@@ -102,7 +146,8 @@ impl Store {
         compact_revision: i64,
         options: Options,
     ) -> Result<Self, Fatal> {
-        let tree = load_tree(engine.as_ref(), revision, compact_revision)?;
+        let (tree, key_bytes) = load_tree(engine.as_ref(), revision, compact_revision)?;
+        let previous_compact_revision = gc::load_previous(engine.as_ref(), compact_revision)?;
         let revision = match mutant!("revision_is_derived_from_the_rows_left") {
             true => tree.iter().map(|live| live.mod_main).max().unwrap_or(1),
             false => revision,
@@ -111,14 +156,18 @@ impl Store {
             tree,
             revision,
             compact_revision,
+            previous_compact_revision,
             stored_revision: revision,
             unstored: VecDeque::new(),
             values: Values::new(options.value_cache_bytes),
             broken: false,
             closed: false,
             epoch: 0,
+            key_bytes,
+            operations: StoreCounts::default(),
         };
-        Ok(Self { shared: Arc::new(Shared { engine, state: RwLock::new(state) }), scratch: Vec::new() })
+        let shared = Arc::new(Shared { engine, state: RwLock::new(state) });
+        Ok(Self { shared, scratch: Vec::new(), compaction_unrecorded: false })
     }
 
     /// Returns the engine that stores the rows.
@@ -138,19 +187,24 @@ impl Store {
     /// # Errors
     /// As [`Self::open`]. The store stays closed then.
     pub fn reopen(&mut self, revision: i64, compact_revision: i64, options: Options) -> Result<(), Fatal> {
-        let tree = load_tree(self.shared.engine.as_ref(), revision, compact_revision)?;
+        let (tree, key_bytes) = load_tree(self.engine(), revision, compact_revision)?;
+        let previous_compact_revision = gc::load_previous(self.engine(), compact_revision)?;
+        self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
-        let epoch = state.epoch;
+        let (epoch, operations) = (state.epoch, state.operations);
         *state = State {
             tree,
             revision,
             compact_revision,
+            previous_compact_revision,
             stored_revision: revision,
             unstored: VecDeque::new(),
             values: Values::new(options.value_cache_bytes),
             broken: false,
             closed: false,
             epoch,
+            key_bytes,
+            operations,
         };
         Ok(())
     }
@@ -186,7 +240,7 @@ impl Store {
     }
 
     /// Discards the history below `revision`. Reads below it fail at once; [`super::gc`] deletes the rows later. The
-    /// caller records the new compact revision beside the rows.
+    /// caller records the new compact revision beside the rows, together with [`Self::record_compaction`].
     ///
     /// # Errors
     /// `Compacted` if `revision` is not above the compacted one, `FutureRev` if it is above the
@@ -199,8 +253,18 @@ impl Store {
         if revision > state.revision {
             return Err(Error::FutureRev);
         }
+        state.previous_compact_revision = state.compact_revision;
         state.compact_revision = revision;
+        self.compaction_unrecorded = true;
         Ok(())
+    }
+
+    /// Adds a row about the last compaction to `rows`, unless an earlier call did. Checksums depend on it.
+    pub fn record_compaction(&mut self, rows: &mut WriteBatch) {
+        if std::mem::take(&mut self.compaction_unrecorded) {
+            let state = self.shared.state.read();
+            gc::put_compactions(rows, state.compact_revision, state.previous_compact_revision);
+        }
     }
 
     /// Records that the engine holds all rows up to main revision `revision`.
@@ -235,9 +299,10 @@ impl Store {
     }
 }
 
-/// Builds the index of the live keys from the rows of `engine`.
-fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Result<Tree, Fatal> {
+/// Builds the index of the live keys from the rows of `engine`, and returns it with the size of all keys in bytes.
+fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Result<(Tree, usize), Fatal> {
     let mut records = Vec::new();
+    let mut key_bytes = 0;
     let mut too_new = None;
     let everything = KeyRange::From(Bytes::new());
     rows::newest_versions(engine, &everything, i64::MAX, &mut |key, row| {
@@ -246,6 +311,7 @@ fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Resul
             return ControlFlow::Break(());
         }
         if !row.tombstone {
+            key_bytes += key.len();
             records.push(Live {
                 key: Bytes::copy_from_slice(key),
                 value: (row.value_bytes == 0).then(Bytes::new),
@@ -269,7 +335,7 @@ fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Resul
             "compacted revision exceeds the current one; compact_revision={compact_revision} revision={revision}"
         )));
     }
-    Ok(Tree::from_sorted(records))
+    Ok((Tree::from_sorted(records), key_bytes))
 }
 
 /// Reason why a read returned no result.

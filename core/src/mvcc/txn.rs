@@ -30,6 +30,8 @@ pub struct Txn<'a> {
     rows: &'a mut WriteBatch,
     scratch: &'a mut Vec<u8>,
     events: Vec<Event>,
+    /// Number of operations, for metrics.
+    ops: u64,
 }
 
 impl Drop for Txn<'_> {
@@ -41,13 +43,14 @@ impl Drop for Txn<'_> {
 
 impl<'a> Txn<'a> {
     pub(super) fn new(store: &'a mut Store, rows: &'a mut WriteBatch) -> Self {
-        let Store { shared, scratch } = store;
+        let Store { shared, scratch, .. } = store;
         Self {
             state: shared.state.write(),
             engine: shared.engine.as_ref(),
             rows,
             scratch,
             events: Vec::new(),
+            ops: 0,
         }
     }
 
@@ -68,6 +71,8 @@ impl<'a> Txn<'a> {
     }
 
     fn put_ref(&mut self, request: &PutRequest, wants_prev: bool) -> Result<Option<KeyValue>, Failure> {
+        self.ops += 1;
+        self.state.operations.puts += 1;
         let mut value = None;
         let mut lease = LeaseId::from_wire(request.lease);
         let mut prev_kv = None;
@@ -97,6 +102,7 @@ impl<'a> Txn<'a> {
     fn write(&mut self, key: &[u8], value: Bytes, lease: Option<LeaseId>) {
         let revision = self.next_revision();
         let value_bytes = u32::try_from(value.len()).expect("values are bounded far below 4 GiB");
+        self.state.operations.put_bytes += (key.len() + value.len()) as u64;
         let mut prev = None;
         let mut kv = KeyValue { value, mod_revision: revision.main, lease, ..KeyValue::default() };
         let state = &mut *self.state;
@@ -138,11 +144,15 @@ impl<'a> Txn<'a> {
             }
         });
         values.added(kv.value.len());
+        if prev.is_none() {
+            state.key_bytes += key.len();
+        }
         self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, prev });
     }
 
     /// Deletes the keys of a range, and picks their records for the answer.
     fn delete_range(&mut self, request: &DeleteRangeRequest, picker: &mut Picker) -> PickedDeletion {
+        self.count_delete();
         let prev = picker.deleted(&self.view(), request);
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         let doomed: Vec<Bytes> = self.state.tree.range(&keys).map(|live| live.key.clone()).collect();
@@ -156,9 +166,15 @@ impl<'a> Txn<'a> {
         let mut keys: Vec<Bytes> = keys.into_iter().collect();
         keys.sort_unstable();
         for key in keys {
+            self.count_delete();
             self.delete(&key);
         }
         Ok(())
+    }
+
+    fn count_delete(&mut self) {
+        self.ops += 1;
+        self.state.operations.deletes += 1;
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -167,6 +183,7 @@ impl<'a> Txn<'a> {
         let state = &mut *self.state;
         let Some(live) = state.tree.remove(key) else { return false };
         state.values.removed(live.value.as_ref());
+        state.key_bytes -= key.len();
         let prev = PrevVersion {
             revision: live.revision(),
             create_revision: live.create_revision,
@@ -201,6 +218,7 @@ impl<'a> Txn<'a> {
     /// Ends the command. Readers see its changes from now on, under a new revision. Returns `None`
     /// if it changed nothing.
     pub fn commit(mut self) -> Option<EventBatch> {
+        self.state.operations.txns += u64::from(self.ops > 1);
         let events = std::mem::take(&mut self.events);
         if events.is_empty() {
             return None;
@@ -257,7 +275,11 @@ impl<'a> Txn<'a> {
         for op in branch {
             ops.push(match op {
                 RequestOp::Unset => return Err(Error::KeyNotFound.into()),
-                RequestOp::Range(range) => PickedOp::Range(picker.range(&self.view(), range)),
+                RequestOp::Range(range) => {
+                    self.ops += 1;
+                    self.state.operations.ranges += 1;
+                    PickedOp::Range(picker.range(&self.view(), range))
+                }
                 RequestOp::Put(put) => {
                     let prev = picker.replaced(&self.view(), put);
                     self.put_ref(put, false)?;

@@ -7,6 +7,7 @@
 use super::proposals::NOBODY;
 use super::start_point;
 use crate::apply::meta::{Applied, load_installed};
+use crate::auth::Caller;
 use crate::codec;
 use crate::command::{Command, EntryBuilder, Kind};
 use crate::env::Engine;
@@ -58,7 +59,7 @@ pub fn go_on_alone(
     for (change, command) in std::iter::once(promote).chain(removals) {
         index = LogIndex(index.0 + 1);
         let mut entry = EntryBuilder::new(me, 0);
-        entry.push(NOBODY, &command);
+        entry.push(NOBODY, &command.by(Caller::Member));
         batch.push_entry(index, term, MEMBERSHIP_ENTRY, &membership_entry(change, entry.finish()));
     }
     batch.push_hard_state(HardState { term, vote: me.0, commit: index });

@@ -74,6 +74,14 @@ impl Node {
                     self.lessor.deadlines.revoked(id);
                     self.unpark_renewals(id);
                 }
+                Effect::AuthChanged => {
+                    if !std::mem::replace(&mut self.auth_change_reported, true) {
+                        out.push(Output::AuthChanged);
+                    }
+                }
+                Effect::LoggedIn { token_hash, identity } => {
+                    out.push(Output::LoggedIn { token_hash, identity });
+                }
                 Effect::ClusterChanged => {
                     self.cluster_changed();
                     // Log that this change is committed. A member that restarts without a leader needs the disk id of

@@ -3,8 +3,9 @@
 //! A new cluster starts as if a snapshot at log index 1 had been installed on all its first members. A member that
 //! joins later with an empty disk therefore needs a real snapshot: the log alone does not contain the first members.
 
-use crate::apply::meta::{Applied, mark_installed};
+use crate::apply::meta::{Applied, SCHEMA, mark_installed};
 use crate::cluster::{Member, rows};
+use crate::command::ENTRY_FORMAT;
 use crate::env::{Engine, WriteBatch};
 use crate::error::Fatal;
 use crate::raft::ConfState;
@@ -33,7 +34,10 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
     }
     let (index, term) = match cluster.members.is_empty() {
         true => (LogIndex(0), Term(0)),
-        false => GENESIS,
+        false => {
+            rows::put_entry_format(&mut batch, ENTRY_FORMAT);
+            GENESIS
+        }
     };
     let applied = Applied {
         index,
@@ -44,6 +48,7 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
         chain_hash: 0,
         cluster_id: cluster.cluster_id,
         conf_state,
+        schema: SCHEMA,
     };
     write_first_position(&mut batch, applied);
     Ok(engine.write(&batch)?)
@@ -66,6 +71,7 @@ pub fn begin_anew(batch: &mut WriteBatch, found: Applied, cluster: &Bootstrap) {
         rows::put_member(batch, member);
         conf_state.voters.push(member.id);
     }
+    rows::put_entry_format(batch, ENTRY_FORMAT);
     let (index, term) = GENESIS;
     write_first_position(batch, Applied { index, term, cluster_id: cluster.cluster_id, conf_state, ..found });
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::message::LeaseReply;
 use super::world::{World, revision};
 use super::*;
+use crate::auth::Caller;
 use crate::cluster::Member;
 use crate::codec;
 use crate::command::Command;
@@ -114,7 +115,7 @@ fn a_write_without_any_leader_is_given_back_in_the_end() {
     let write = world.put(other, "a", "1", 0);
     let read = world.ask(other, |slot| Input::ReadIndex { slot });
     let id = LeaseId::from_wire(5).unwrap();
-    let renew = world.ask(other, |slot| Input::LeaseRenew { slot, id });
+    let renew = world.ask(other, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
     world.pass(6 * SECOND);
     assert_eq!(world.answer(other, write), None);
     world.pass(3 * SECOND);
@@ -329,11 +330,16 @@ fn a_keepalive_at_a_follower_reaches_the_leader_and_the_lease_outlives_it() {
     let id = LeaseId::from_wire(7).unwrap();
     for _ in 0..4 {
         world.pass(3 * SECOND);
-        let slot = world.ask(follower, |slot| Input::LeaseRenew { slot, id });
+        let slot = world.ask(follower, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
         world.pass(Duration::from_millis(300));
         assert!(matches!(ok(world.answer(follower, slot)), Reply::LeaseRenewed { ttl: 5, .. }));
     }
-    let slot = world.ask(follower, |slot| Input::LeaseTimeToLive { slot, id, keys: true });
+    let slot = world.ask(follower, |slot| Input::LeaseTimeToLive {
+        slot,
+        id,
+        keys: true,
+        caller: Caller::Anonymous,
+    });
     world.pass(Duration::from_millis(300));
     match ok(world.answer(follower, slot)) {
         Reply::LeaseTimeToLive { ttl: 4, granted_ttl: 5, keys, .. } => assert_eq!(keys.len(), 1),
@@ -357,7 +363,7 @@ fn a_keepalive_survives_the_loss_of_the_leader() {
     world.pass(SECOND);
     world.crash(leader);
     let id = LeaseId::from_wire(7).unwrap();
-    let slot = world.ask(follower, |slot| Input::LeaseRenew { slot, id });
+    let slot = world.ask(follower, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
     world.pass(5 * SECOND);
     assert!(matches!(ok(world.answer(follower, slot)), Reply::LeaseRenewed { ttl: 60, .. }));
 }
@@ -389,7 +395,8 @@ fn left_after_ten_minutes(checkpoints: bool, all_restart: bool) -> (World, i64) 
 
 fn time_left(world: &mut World, at: usize) -> i64 {
     let id = LeaseId::from_wire(7).unwrap();
-    let slot = world.ask(at, |slot| Input::LeaseTimeToLive { slot, id, keys: false });
+    let slot =
+        world.ask(at, |slot| Input::LeaseTimeToLive { slot, id, keys: false, caller: Caller::Anonymous });
     world.pass(SECOND);
     match ok(world.answer(at, slot)) {
         Reply::LeaseTimeToLive { ttl, granted_ttl: 900, .. } => *ttl,
@@ -413,7 +420,7 @@ fn a_keepalive_after_a_checkpoint_counts_for_the_leader_after_that() {
     let (mut world, _) = left_after_ten_minutes(true, true);
     let leader = world.leader().unwrap();
     let id = LeaseId::from_wire(7).unwrap();
-    let slot = world.ask(leader, |slot| Input::LeaseRenew { slot, id });
+    let slot = world.ask(leader, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
     world.pass(SECOND);
     assert!(matches!(ok(world.answer(leader, slot)), Reply::LeaseRenewed { ttl: 900, .. }));
     world.crash(leader);

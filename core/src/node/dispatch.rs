@@ -38,6 +38,7 @@ impl Node {
                 self.contacts.inherit(&ages, self.now);
             }
             Some(Message::Contacts { .. }) => {}
+            Some(Message::EntryFormat { newest }) => self.entry_format_reported(from, newest),
             Some(Message::NoSnapshot { term, copies }) => self.snapshot_refused(from, term, copies),
             None => self.refused = Some((from, Refused::Undecodable)),
         }

@@ -9,6 +9,7 @@ use super::dedup::AcceptedRequests;
 use super::message::Message;
 use super::proposals::NOBODY;
 use super::{Node, Output, Slot};
+use crate::auth::Caller;
 use crate::codec;
 use crate::command::{Command, Entry, EntryBuilder, Kind};
 use crate::error::Error;
@@ -51,18 +52,28 @@ impl Forwarding {
 impl Node {
     /// Queues a client's command.
     pub(super) fn propose(&mut self, slot: Slot, command: Command) {
+        if let Err(error) = self.queue_command(slot, command) {
+            self.replies.push((slot, Err(error)));
+        }
+    }
+
+    fn queue_command(&mut self, slot: Slot, command: Command) -> Result<(), Error> {
+        let command = self.in_agreed_format(command)?;
         if command.kind.changes_membership() {
-            return self.membership.push(self.now, slot, command);
+            self.membership.push(self.now, slot, command);
+            return Ok(());
         }
         let command = match command.kind {
-            Kind::LeaseGrant => match self.with_min_ttl(command) {
-                Ok(command) => command,
-                Err(error) => return self.replies.push((slot, Err(error))),
-            },
+            Kind::LeaseGrant => self.with_min_ttl(command)?,
             _ => command,
         };
-        if let Err(error) = self.proposals.push(self.now, slot, command) {
-            self.replies.push((slot, Err(error)));
+        self.proposals.push(self.now, slot, command)
+    }
+
+    /// Queues a command that this member issues itself.
+    pub(super) fn propose_own(&mut self, command: Command) {
+        if let Ok(command) = self.in_agreed_format(command.by(Caller::Member)) {
+            self.proposals.push_own(command);
         }
     }
 
@@ -70,7 +81,8 @@ impl Node {
     /// it must be fixed before the grant enters the log.
     fn with_min_ttl(&self, command: Command) -> Result<Command, Error> {
         let (id, ttl) = codec::lease::decode_grant(command.body).map_err(|_| Error::Canceled)?;
-        Ok(codec::lease::grant(id, ttl.max(lease::min_ttl(self.config.election_timeout()))))
+        let ttl = ttl.max(lease::min_ttl(self.config.election_timeout()));
+        Ok(codec::lease::grant(id, ttl).by(command.caller))
     }
 
     /// Proposes or forwards the waiting commands.

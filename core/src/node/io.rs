@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{Reply, Status};
 use crate::apply::meta::Applied;
+use crate::auth::{Caller, Identity};
 use crate::command::Command;
 use crate::env::WriteBatch;
 use crate::error::{Error, Fatal};
@@ -44,6 +45,8 @@ pub enum Input {
         slot: Slot,
         /// Lease to renew.
         id: LeaseId,
+        /// Caller, which must be permitted to write the keys attached to the lease.
+        caller: Caller,
     },
     /// Query for the remaining time of a lease.
     LeaseTimeToLive {
@@ -53,11 +56,15 @@ pub enum Input {
         id: LeaseId,
         /// Whether to return the keys attached to the lease.
         keys: bool,
+        /// Caller, which must be permitted to read these keys.
+        caller: Caller,
     },
     /// Query for all leases in this member's state: a local read, not linearizable.
     LeaseList {
         /// Slot for the reply.
         slot: Slot,
+        /// Caller, which must be permitted to read the keys attached to any lease.
+        caller: Caller,
     },
     /// Request to transfer leadership. Answered when the transfer has succeeded or failed.
     TransferLeader {
@@ -232,6 +239,17 @@ pub enum Output {
     },
     /// This member was removed from the cluster. It takes no further part in consensus and should stop soon.
     Removed,
+    /// Users, roles or permissions changed, and [`super::Node::auth`] already publishes the new ones. Given out once a
+    /// drain at most, before the events of later entries. Watches must check their permissions again.
+    AuthChanged,
+    /// A user has logged in, on this member or another one. After a restart of this member, the latest logins may be
+    /// given out again.
+    LoggedIn {
+        /// SHA-256 of the new token.
+        token_hash: [u8; 32],
+        /// User of the token, and the auth revision of the login.
+        identity: Identity,
+    },
     /// The member's published status changed. If a drain gives several, the last one counts.
     Status(Status),
     /// The member cannot continue: stop serving at once and write nothing more.

@@ -6,7 +6,8 @@ use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
 use super::message::{LeaseReply, LeaseRequest, Message};
 use super::reads::Waiter;
-use super::{Node, Output, Reply};
+use super::{Node, Output, Reply, Slot};
+use crate::auth::{Call, Caller};
 use crate::codec;
 use crate::error::Error;
 use crate::lease::{CHECKPOINTS_PER_ENTRY_MAX, Deadlines, RenewOutcome};
@@ -38,6 +39,20 @@ pub struct Lessor {
 }
 
 impl Node {
+    /// Checks the permissions of a client's request on the state of this member, and queues it.
+    pub(super) fn lease_requested(
+        &mut self,
+        slot: Slot,
+        id: LeaseId,
+        operation: LeaseOperation,
+        caller: Caller,
+    ) {
+        match self.machine.permits(&caller, &call(id, operation)) {
+            Ok(()) => self.lessor.requests.push(self.now, slot, id, operation, caller),
+            Err(error) => self.replies.push((slot, Err(error))),
+        }
+    }
+
     /// Processes queued lease requests on the leader; otherwise sends them to the leader.
     pub(super) fn forward_lease_requests(&mut self, out: &mut Vec<Output>) {
         if !self.lessor.requests.has_queued() {
@@ -45,12 +60,8 @@ impl Node {
         }
         let now = self.now;
         if self.raft.role() == Role::Leader {
-            for (number, pending) in self.lessor.requests.take_to_process() {
-                self.wait_for_leadership(
-                    Requester::Local(number),
-                    pending.id,
-                    pending.operation == LeaseOperation::Renew,
-                );
+            for (number, id, operation) in self.lessor.requests.take_to_process() {
+                self.wait_for_leadership(Requester::Local(number), id, operation == LeaseOperation::Renew);
             }
         } else if let Some(leader) = self.raft.leader() {
             let boot = self.config.boot;
@@ -155,7 +166,7 @@ impl Node {
                 self.lessor.deadlines.due(self.now, self.machine.leases(), limits::LEASE_REVOKE_IDS_MAX);
             let leases = self.machine.leases();
             let granted: Vec<_> =
-                due.iter().filter_map(|id| Some((*id, leases.get(*id)?.granted_at))).collect();
+                due.iter().filter_map(|id| Some((*id, leases.get(*id)?.grant_index))).collect();
             self.proposals.push_own(codec::lease::expire(self.raft.term(), &granted));
         }
         self.lessor.deadlines.demote();
@@ -188,9 +199,14 @@ impl Node {
 
     /// Replies to a client of this member, unless the request was answered before.
     pub(super) fn answer_lease_request(&mut self, request: u64, ttl: i64, granted_ttl: i64) {
-        let Some(PendingRequest { slot, id, operation, .. }) = self.lessor.requests.finish(request) else {
-            return;
-        };
+        let Some(pending) = self.lessor.requests.finish(request) else { return };
+        let PendingRequest { slot, id, operation, caller, .. } = pending;
+        // Keys may have been attached since the request was queued.
+        if operation != LeaseOperation::Renew
+            && let Err(error) = self.machine.permits(&caller, &call(id, operation))
+        {
+            return self.replies.push((slot, Err(error)));
+        }
         let revision = self.machine.store().revision();
         let reply = match operation {
             LeaseOperation::Renew => Reply::LeaseRenewed { ttl, revision },
@@ -254,7 +270,7 @@ impl Node {
         }
         let leases = self.machine.leases();
         let granted: Vec<(LeaseId, LogIndex)> =
-            due.iter().filter_map(|id| Some((*id, leases.get(*id)?.granted_at))).collect();
+            due.iter().filter_map(|id| Some((*id, leases.get(*id)?.grant_index))).collect();
         let command = codec::lease::expire(self.raft.term(), &granted);
         if !self.raft.propose(vec![self.proposals.own_entry(&command)]) {
             self.lessor.deadlines.unmark(now, &due);
@@ -273,5 +289,12 @@ impl Node {
             let command = codec::lease::checkpoint(&left);
             self.raft.propose(vec![self.proposals.own_entry(&command)]);
         }
+    }
+}
+
+fn call(id: LeaseId, operation: LeaseOperation) -> Call<'static> {
+    match operation {
+        LeaseOperation::Renew => Call::LeaseKeepAlive(id),
+        LeaseOperation::TimeToLive { keys } => Call::LeaseTimeToLive { id, keys },
     }
 }

@@ -7,26 +7,23 @@
 use std::sync::Arc;
 
 use super::{Node, Reply, Slot};
+use crate::auth::{Call, Caller};
+use crate::error::Error;
 use crate::types::{Instant64, LeaseId};
 
 /// State of the list that is being collected.
 #[derive(Default)]
 pub struct LeaseList {
-    /// Slots that get the next list.
-    waiting: Vec<Slot>,
-    /// Slots that get the current list; empty while none is being collected.
-    requesters: Vec<Slot>,
+    /// Requests that get the next list.
+    waiting: Vec<(Slot, Caller)>,
+    /// Requests that get the current list; empty while none is being collected.
+    requesters: Vec<(Slot, Caller)>,
     found: Vec<(Instant64, LeaseId)>,
     /// Last id in `found`; the next slice starts after it.
     after: Option<LeaseId>,
 }
 
 impl LeaseList {
-    /// Adds a request.
-    pub fn push(&mut self, slot: Slot) {
-        self.waiting.push(slot);
-    }
-
     /// Starts the current list again, because a snapshot replaced the leases.
     pub fn restart(&mut self) {
         (self.found, self.after) = (Vec::new(), None);
@@ -39,6 +36,14 @@ impl LeaseList {
 }
 
 impl Node {
+    /// Queues a request for the list.
+    pub(super) fn lease_list_requested(&mut self, slot: Slot, caller: Caller) {
+        match self.machine.permits(&caller, &Call::LeaseLeases) {
+            Ok(()) => self.lessor.list.waiting.push((slot, caller)),
+            Err(error) => self.replies.push((slot, Err(error))),
+        }
+    }
+
     /// Collects the next slice of leases. After the last slice, replies to the waiting requests.
     pub(super) fn list_leases(&mut self) {
         let list = &mut self.lessor.list;
@@ -48,15 +53,47 @@ impl Node {
         if list.requesters.is_empty() {
             std::mem::swap(&mut list.requesters, &mut list.waiting);
         }
+        let listed = list.found.len();
         list.after = self.lessor.deadlines.list(self.machine.leases(), list.after, &mut list.found);
+        if self.machine.auth().is_enabled() {
+            self.refuse_listing(listed);
+        }
+        let list = &mut self.lessor.list;
+        if list.requesters.is_empty() {
+            return list.restart();
+        }
         if list.after.is_some() {
             return;
         }
         let leases = Arc::new(std::mem::take(&mut list.found));
         let revision = self.machine.store().revision();
-        for slot in list.requesters.drain(..) {
+        for (slot, _) in list.requesters.drain(..) {
             let leases = Arc::clone(&leases);
             self.replies.push((slot, Ok(Reply::LeaseList { leases, revision })));
         }
+    }
+
+    /// Rejects the requests of callers that must not see one of the leases from position `from` on.
+    fn refuse_listing(&mut self, from: usize) {
+        let list = &mut self.lessor.list;
+        // Many requests may have the same caller.
+        let mut results: Vec<(Caller, Result<(), Error>)> = Vec::new();
+        let mut result_of = |caller: &Caller| match results.iter().find(|(known, _)| known == caller) {
+            Some((_, result)) => *result,
+            None => {
+                let mut leases = list.found[from..].iter();
+                let result =
+                    leases.try_for_each(|(_, id)| self.machine.permits(caller, &Call::ListedLease(*id)));
+                results.push((caller.clone(), result));
+                result
+            }
+        };
+        list.requesters.retain(|(slot, caller)| match result_of(caller) {
+            Ok(()) => true,
+            Err(error) => {
+                self.replies.push((*slot, Err(error)));
+                false
+            }
+        });
     }
 }

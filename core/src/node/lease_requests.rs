@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Slot;
 use super::message::LeaseRequest;
+use crate::auth::Caller;
 use crate::types::{Instant64, LeaseId, MemberId};
 
 /// Time after which a request without a reply is sent to the leader again.
@@ -30,7 +31,7 @@ pub enum Requester {
 }
 
 /// Lease request of a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingRequest {
     /// Slot for the reply.
     pub slot: Slot,
@@ -38,6 +39,8 @@ pub struct PendingRequest {
     pub id: LeaseId,
     /// Requested operation.
     pub operation: LeaseOperation,
+    /// Client that made the request.
+    pub caller: Caller,
     since: Instant64,
     state: State,
 }
@@ -74,10 +77,17 @@ pub struct LeaseRequests {
 
 impl LeaseRequests {
     /// Queues a request.
-    pub fn push(&mut self, now: Instant64, slot: Slot, id: LeaseId, operation: LeaseOperation) {
+    pub fn push(
+        &mut self,
+        now: Instant64,
+        slot: Slot,
+        id: LeaseId,
+        operation: LeaseOperation,
+        caller: Caller,
+    ) {
         self.last += 1;
-        self.pending
-            .insert(self.last, PendingRequest { slot, id, operation, since: now, state: State::Queued });
+        let pending = PendingRequest { slot, id, operation, caller, since: now, state: State::Queued };
+        self.pending.insert(self.last, pending);
         self.queued.push(self.last);
     }
 
@@ -86,13 +96,13 @@ impl LeaseRequests {
         !self.queued.is_empty()
     }
 
-    /// Takes the queued requests for processing on this member, the leader.
-    pub fn take_to_process(&mut self) -> Vec<(u64, PendingRequest)> {
+    /// Takes the queued requests for processing on this member, the leader: number, lease and operation.
+    pub fn take_to_process(&mut self) -> Vec<(u64, LeaseId, LeaseOperation)> {
         let mut requests = Vec::with_capacity(self.queued.len());
         for request in self.queued.drain(..) {
             if let Some(pending) = self.pending.get_mut(&request) {
                 pending.state = State::Processing;
-                requests.push((request, *pending));
+                requests.push((request, pending.id, pending.operation));
             }
         }
         requests
@@ -168,7 +178,7 @@ mod tests {
     #[test]
     fn a_request_is_repeated_until_it_gets_a_reply() {
         let mut requests = LeaseRequests::default();
-        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew);
+        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew, Caller::Anonymous);
         let first = requests.take_to_send(Instant64(0));
         assert_eq!(first.len(), 1);
         assert!(!requests.has_queued());
@@ -186,8 +196,14 @@ mod tests {
     #[test]
     fn a_request_without_a_reply_times_out() {
         let mut requests = LeaseRequests::default();
-        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew);
-        requests.push(Instant64(5), Slot(2), id(7), LeaseOperation::TimeToLive { keys: true });
+        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew, Caller::Anonymous);
+        requests.push(
+            Instant64(5),
+            Slot(2),
+            id(7),
+            LeaseOperation::TimeToLive { keys: true },
+            Caller::Anonymous,
+        );
         requests.take_to_send(Instant64(5));
         assert_eq!(requests.retry_or_expire(Instant64(10), Duration::from_nanos(10)), vec![Slot(1)]);
         assert_eq!(requests.retry_or_expire(Instant64(15), Duration::from_nanos(10)), vec![Slot(2)]);

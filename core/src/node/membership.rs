@@ -18,6 +18,7 @@ use super::contacts::Reach;
 use super::dedup::AcceptedRequests;
 use super::message::Message;
 use super::{Node, Output, Slot, Uncounted};
+use crate::auth::Call;
 use crate::cluster::Member;
 use crate::cluster::reconfig::{self, Voter};
 use crate::codec;
@@ -301,6 +302,8 @@ impl Node {
         change: MembershipChange,
         asked_at: Option<Instant64>,
     ) -> Result<(), Error> {
+        // Checked here, too, because a removal may first make this leader hand over its leadership.
+        self.machine.permits(&command.caller, &Call::Maintain)?;
         let voters = self.voters(asked_at);
         let strict = self.config.strict_reconfig;
         match (command.kind, change) {

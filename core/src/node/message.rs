@@ -14,7 +14,11 @@
 //!  9 wrong           index u64 le
 //! 10 unhealthy       boot u64 le | request uv | (member u64 le | is back u8 | milliseconds uv)…
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
+//! 11 entry format    newest u64 le
 //! ```
+//!
+//! The report of an entry format shares its number with the contacts, because builds that do not know it take it for
+//! an empty list of contacts and ignore it.
 //!
 //! `boot` is the generation of the member that sent the request: each start of a member has a new one.
 //!
@@ -106,6 +110,11 @@ pub enum Message {
     Contacts {
         /// Time for which each member has been connected to the sender.
         ages: Vec<(MemberId, Duration)>,
+    },
+    /// Reports to the leader which log entries the sender can read.
+    EntryFormat {
+        /// Newest entry format; never 0.
+        newest: u64,
     },
 }
 
@@ -209,6 +218,10 @@ impl Message {
                     put_millis(&mut buf, *age);
                 }
             }
+            Self::EntryFormat { newest } => {
+                buf.put_u8(11);
+                buf.put_u64_le(*newest);
+            }
         }
         buf.freeze()
     }
@@ -276,6 +289,7 @@ impl Message {
                 })?;
                 Self::Unhealthy { boot: first, request, uncounted }
             }
+            11 if first != 0 => Self::EntryFormat { newest: first },
             11 => {
                 let ages = read_all(&mut bytes, |bytes| {
                     let member = MemberId(bytes.try_get_u64_le().ok()?);
@@ -357,6 +371,7 @@ mod tests {
             (any::<u64>(), any::<u64>(), prop::collection::vec(uncounted, 0..5))
                 .prop_map(|(boot, request, uncounted)| Message::Unhealthy { boot, request, uncounted }),
             prop::collection::vec(age, 0..5).prop_map(|ages| Message::Contacts { ages }),
+            (1..=u64::MAX).prop_map(|newest| Message::EntryFormat { newest }),
         ]
     }
 

@@ -18,6 +18,7 @@ mod config;
 mod contacts;
 mod dedup;
 mod dispatch;
+mod entry_format;
 mod forward;
 mod integrity;
 mod io;
@@ -35,6 +36,8 @@ mod snapshots;
 mod status;
 mod upkeep;
 
+#[cfg(test)]
+mod auth_tests;
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]
@@ -56,11 +59,12 @@ use bytes::Bytes;
 pub use config::NodeConfig;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
 pub use reply::Reply;
-pub use status::Status;
+pub use status::{Status, StatusCounts};
 
-use crate::apply::Machine;
 pub use crate::apply::meta::mark_installed;
 use crate::apply::meta::{Applied, load_installed};
+use crate::apply::{ApplyObserver, Machine};
+use crate::auth::AuthReader;
 use crate::env::Engine;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{self, Reader};
@@ -68,6 +72,7 @@ use crate::raft::{RaftDriver, RaftDriverConfig, Ready, Refused, StartPoint};
 use crate::types::{Instant64, LogIndex, MemberId};
 use crate::wal::{LogPoint, Recovered};
 use contacts::Contacts;
+use entry_format::EntryFormats;
 use forward::Forwarding;
 use integrity::Integrity;
 use leading::Leadership;
@@ -103,6 +108,7 @@ pub struct Node {
     leadership: Leadership,
     membership: Membership,
     contacts: Contacts,
+    entry_formats: EntryFormats,
 
     integrity: Integrity,
     corruption: Corruption,
@@ -114,6 +120,8 @@ pub struct Node {
     /// Encoded messages for other members: rejected commands, and contact times for the next leader.
     notices: Vec<(MemberId, Bytes)>,
     status: PublishedStatus,
+    /// Whether the current drain has given out [`Output::AuthChanged`].
+    auth_change_reported: bool,
     /// See [`Self::take_refused`].
     refused: Option<(MemberId, Refused)>,
     failed: Option<Fatal>,
@@ -162,6 +170,7 @@ impl Node {
             leadership: Leadership::new(&raft),
             membership: Membership::new(machine.members().was_removed(config.member_id)),
             contacts: Contacts::default(),
+            entry_formats: EntryFormats::default(),
             integrity,
             corruption: Corruption::default(),
             snapshots: Snapshots::default(),
@@ -169,6 +178,7 @@ impl Node {
             replies: Vec::new(),
             notices: Vec::new(),
             status: PublishedStatus::new(&config, &raft, &machine),
+            auth_change_reported: false,
             refused: None,
             failed: None,
             stopped: false,
@@ -181,6 +191,11 @@ impl Node {
     /// Returns a handle for reads on other threads.
     pub fn reader(&self) -> Reader {
         self.machine.store().reader()
+    }
+
+    /// Returns a handle for the users, roles and permissions on other threads.
+    pub fn auth(&self) -> AuthReader {
+        self.machine.auth_reader()
     }
 
     /// Returns the last published status.
@@ -217,6 +232,11 @@ impl Node {
     /// Returns, once, the voters that were not counted when a membership change was last rejected as `Unhealthy`.
     pub fn take_unhealthy(&mut self) -> Option<Vec<Uncounted>> {
         self.membership.unhealthy.take()
+    }
+
+    /// Reports all log entries applied from now on to `observer`.
+    pub fn observe(&mut self, observer: Box<dyn ApplyObserver>) {
+        self.machine.observe(observer);
     }
 
     /// Corrupts this member's state hash, as a bit flip in memory would, to test detection.
@@ -261,13 +281,13 @@ impl Node {
             }
             Input::Propose { slot, command } => self.propose(slot, command),
             Input::ReadIndex { slot } => self.reads.push(self.now, Waiter::Read(slot)),
-            Input::LeaseRenew { slot, id } => {
-                self.lessor.requests.push(self.now, slot, id, LeaseOperation::Renew);
+            Input::LeaseRenew { slot, id, caller } => {
+                self.lease_requested(slot, id, LeaseOperation::Renew, caller);
             }
-            Input::LeaseTimeToLive { slot, id, keys } => {
-                self.lessor.requests.push(self.now, slot, id, LeaseOperation::TimeToLive { keys });
+            Input::LeaseTimeToLive { slot, id, keys, caller } => {
+                self.lease_requested(slot, id, LeaseOperation::TimeToLive { keys }, caller);
             }
-            Input::LeaseList { slot } => self.lessor.list.push(slot),
+            Input::LeaseList { slot, caller } => self.lease_list_requested(slot, caller),
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
             Input::WalDone { number } => {
@@ -311,7 +331,10 @@ impl Node {
     }
 
     fn work(&mut self, out: &mut Vec<Output>) -> Result<(), Fatal> {
+        self.auth_change_reported = false;
         if let Some((revision, compact_revision)) = self.snapshots.restored.take() {
+            self.auth_change_reported = true;
+            out.push(Output::AuthChanged);
             out.push(Output::Restored { revision, compact_revision });
         }
         self.tick(out);
@@ -373,6 +396,7 @@ impl Node {
             self.next_second = self.now.after(std::time::Duration::from_secs(1));
             self.checkpoint_leases();
             self.compare_states(out);
+            self.agree_on_entry_format();
         }
     }
 

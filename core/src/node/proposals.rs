@@ -274,13 +274,12 @@ impl Proposals {
 mod tests {
     use super::*;
     use crate::command::{Entry, Kind};
-    use bytes::Bytes;
 
     const ME: MemberId = MemberId(1);
     const NOW: Instant64 = Instant64(5);
 
     fn put(bytes: usize) -> Command {
-        Command { kind: Kind::Put, body: Bytes::from(vec![0; bytes]) }
+        Command::new(Kind::Put, vec![0; bytes])
     }
 
     fn requests(entries: Vec<Vec<u8>>) -> Vec<Vec<u64>> {

@@ -103,7 +103,7 @@ impl Node {
 
     fn raise(&mut self, alarm: Alarm) {
         if !self.proposals.has_own() && !self.machine.alarms().list(None).contains(&alarm) {
-            self.proposals.push_own(codec::cluster::activate(alarm));
+            self.propose_own(codec::cluster::activate(alarm));
         }
     }
 
@@ -116,7 +116,7 @@ impl Node {
             && self.machine.alarms().list(None).contains(&alarm)
             && self.integrity.is_confirmed(&self.machine.applied().conf_state.voters, self.config.member_id)
         {
-            self.proposals.push_own(codec::cluster::deactivate(alarm));
+            self.propose_own(codec::cluster::deactivate(alarm));
         }
     }
 

@@ -24,7 +24,7 @@ fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() 
     let read = world.ask(wrong, |slot| Input::ReadIndex { slot });
     assert_eq!(world.answer(wrong, read), Some(&Err(Error::Corrupt)));
     // A restarted member announces itself until that has succeeded, whatever its state.
-    let version = Command { kind: Kind::ClusterVersion, body: "3.7.0".into() };
+    let version = Command::new(Kind::ClusterVersion, "3.7.0");
     let announcements = [codec::cluster::member_disk(id, 7), version];
     let announcements = announcements.map(|command| world.command(wrong, command));
     world.pass(5 * SECOND);

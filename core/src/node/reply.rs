@@ -43,6 +43,11 @@ pub enum Reply {
         /// Current revision.
         revision: i64,
     },
+    /// Reply to [`crate::command::Kind::Login`], and to changes of users, roles and permissions.
+    Auth {
+        /// Current revision of the key store.
+        revision: i64,
+    },
     /// Reply to commands without a result of their own.
     Done {
         /// Current revision.

@@ -42,6 +42,19 @@ pub struct Status {
     pub alarms: Arc<Vec<Alarm>>,
     /// Replicated cluster version such as `3.6.0`; empty until it is decided.
     pub cluster_version: Arc<str>,
+    /// Numbers for metrics. A change of these alone does not publish the status.
+    pub counts: StatusCounts,
+}
+
+/// Numbers for metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StatusCounts {
+    /// Size of the log entries in memory, in bytes.
+    pub log_bytes: usize,
+    /// Number of leases.
+    pub leases: usize,
+    /// Number of leases that were revoked or have expired since this member started.
+    pub leases_ended: u64,
 }
 
 /// Status of this member, and whether it must be published.
@@ -72,8 +85,17 @@ impl PublishedStatus {
             members: Arc::new(machine.members().list()),
             alarms: Arc::new(machine.alarms().list(None)),
             cluster_version: machine.cluster_version().into(),
+            counts: counts(raft, machine),
         };
         Self { current, changed: true }
+    }
+}
+
+fn counts(raft: &RaftDriver, machine: &Machine) -> StatusCounts {
+    StatusCounts {
+        log_bytes: raft.log_bytes(),
+        leases: machine.leases().len(),
+        leases_ended: machine.leases_ended(),
     }
 }
 
@@ -108,6 +130,7 @@ impl Node {
             status.compared = self.integrity.compared_count();
             status.state_hash = (applied, self.machine.applied().chain_hash);
             status.growths = self.machine.growths();
+            status.counts = counts(&self.raft, &self.machine);
             out.push(Output::Status(status.clone()));
         }
     }

@@ -8,6 +8,7 @@ use folkmoot_proto::etcdserverpb as pb;
 
 use super::world::{CLUSTER, Log, World, revision};
 use super::*;
+use crate::auth::Caller;
 use crate::codec;
 use crate::env::Engine;
 use crate::limits;
@@ -152,10 +153,10 @@ fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
         node.step(world.now, Input::Propose { slot: Slot(1_000_000 + id as u64), command });
     }
     world.run();
-    let first = world.ask(0, |slot| Input::LeaseList { slot });
+    let first = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     assert_eq!(world.answer(0, first), None);
     // This request gets the next list: the current one may have passed leases granted before the request.
-    let second = world.ask(0, |slot| Input::LeaseList { slot });
+    let second = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     for slot in [first, second] {
         let mut turns = 0;
         while world.answer(0, slot).is_none() {
@@ -181,14 +182,15 @@ fn a_keepalive_starts_the_time_again_and_an_unknown_lease_has_none() {
     world.put(0, "a", "1", 7);
     for _ in 0..5 {
         world.pass(Duration::from_secs(3));
-        let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id });
+        let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
         assert!(matches!(world.answer(0, slot), Some(Ok(Reply::LeaseRenewed { ttl: 5, .. }))));
     }
     assert_eq!(world.get(0, "a").as_deref(), Some("1"));
     let id = LeaseId::from_wire(8).unwrap();
-    let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id });
+    let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
     assert!(matches!(world.answer(0, slot), Some(Ok(Reply::LeaseRenewed { ttl: 0, .. }))));
-    let slot = world.ask(0, |slot| Input::LeaseTimeToLive { slot, id, keys: true });
+    let slot =
+        world.ask(0, |slot| Input::LeaseTimeToLive { slot, id, keys: true, caller: Caller::Anonymous });
     assert!(matches!(
         world.answer(0, slot),
         Some(Ok(Reply::LeaseTimeToLive { ttl: -1, granted_ttl: 0, .. }))
@@ -223,7 +225,7 @@ fn a_keepalive_while_the_end_of_the_lease_is_on_its_way_waits_and_says_gone() {
     grant(&mut world, 0, 7, 2).unwrap();
     world.hold_log = true;
     world.pass(Duration::from_secs(3));
-    let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id });
+    let slot = world.ask(0, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
     assert_eq!(world.answer(0, slot), None);
     world.sync(0);
     assert!(matches!(world.answer(0, slot), Some(Ok(Reply::LeaseRenewed { ttl: 0, .. }))));

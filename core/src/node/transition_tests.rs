@@ -28,7 +28,7 @@ fn two() -> (World, usize) {
 
 fn put(key: &'static [u8], value: Vec<u8>) -> Command {
     let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-    Command { kind: Kind::Put, body: request.encode_to_vec().into() }
+    Command::new(Kind::Put, request.encode_to_vec())
 }
 
 /// Delivers the messages in all outboxes and does nothing else. Returns whether there were any.

@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::apply::meta::Applied;
+use crate::auth::Identity;
 use crate::cluster::Member;
 use crate::command::{Command, Kind};
 use crate::env::{Engine, MemoryEngine, WriteBatch};
@@ -79,6 +80,8 @@ pub struct Host {
     pub last_stored: LogIndex,
     pub replies: BTreeMap<Slot, Result<Reply, Error>>,
     pub events: Vec<i64>,
+    pub auth_changes: usize,
+    pub logins: Vec<([u8; 32], Identity)>,
     pub outbox: Vec<(MemberId, Bytes)>,
     /// Engine copies made for other members.
     pub copies: BTreeMap<SnapshotId, MemoryEngine>,
@@ -105,6 +108,8 @@ impl Host {
             last_stored: LogIndex(0),
             replies: BTreeMap::new(),
             events: vec![],
+            auth_changes: 0,
+            logins: vec![],
             outbox: vec![],
             copies: BTreeMap::new(),
             staged: BTreeMap::new(),
@@ -263,6 +268,8 @@ impl World {
                 Output::Events(batch) => host.events.push(batch.revision),
                 Output::Send { to, message } => host.outbox.push((to, message)),
                 Output::Compacted { .. } | Output::Status(_) | Output::Restored { .. } => {}
+                Output::AuthChanged => host.auth_changes += 1,
+                Output::LoggedIn { token_hash, identity } => host.logins.push((token_hash, identity)),
                 Output::MakeSnapshot { id } => {
                     let copy = host.engine.copy();
                     let position = Applied::load(&copy).unwrap().unwrap();
@@ -384,7 +391,7 @@ impl World {
             lease,
             ..pb::PutRequest::default()
         };
-        self.command(at, Command { kind: Kind::Put, body: body.encode_to_vec().into() })
+        self.command(at, Command::new(Kind::Put, body.encode_to_vec()))
     }
 
     pub fn get(&self, at: usize, key: &str) -> Option<String> {

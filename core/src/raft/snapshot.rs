@@ -76,7 +76,7 @@ pub(super) fn snapshot_id(snapshot: &Snapshot) -> u64 {
 impl RaftDriver {
     /// Returns whether a follower needs a snapshot and no suitable one is available; resets this state.
     pub fn take_snapshot_needed(&mut self) -> bool {
-        self.raw.store().take_wanted()
+        self.raw.store().take_snapshot_request()
     }
 
     /// Makes an engine copy that includes everything up to `point` available as a snapshot.

@@ -51,6 +51,11 @@ impl RaftDriver {
         LogIndex(self.raw.raft.raft_log.last_index())
     }
 
+    /// Returns the size of the log entries in memory, in bytes.
+    pub fn log_bytes(&self) -> usize {
+        self.raw.store().size_bytes()
+    }
+
     pub(super) fn voter_count(&self) -> usize {
         self.raw.raft.prs().conf().voters().ids().len()
     }

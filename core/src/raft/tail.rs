@@ -22,7 +22,8 @@ pub struct LogTail {
     hard_state: HardState,
     conf_state: ConfState,
     offer: Option<Snapshot>,
-    wanted: Cell<bool>,
+    /// Whether a snapshot was requested that could not be provided.
+    snapshot_requested: Cell<bool>,
 }
 
 impl LogTail {
@@ -60,8 +61,8 @@ impl LogTail {
     }
 
     /// Returns whether, since the last call, a snapshot was requested that could not be provided.
-    pub fn take_wanted(&self) -> bool {
-        self.wanted.take()
+    pub fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.take()
     }
 
     /// Returns the index before the first entry held.
@@ -83,15 +84,16 @@ impl LogTail {
     /// be removed and those that are not applied.
     pub fn surplus(&self, applied: u64, count_max: usize, bytes_max: usize, ceiling: u64) -> u64 {
         let applied_count = applied.saturating_sub(self.start_index) as usize;
-        let mut bytes: usize = self.entries.iter().skip(applied_count).map(|entry| entry.data.len()).sum();
-        bytes = self.bytes - bytes;
+        let unapplied_bytes: usize =
+            self.entries.iter().skip(applied_count).map(|entry| entry.data.len()).sum();
+        let mut applied_bytes = self.bytes - unapplied_bytes;
         let mut index = self.start_index;
         for (position, entry) in self.entries.iter().take(applied_count).enumerate() {
-            let fits = applied_count - position <= count_max && bytes <= bytes_max;
+            let fits = applied_count - position <= count_max && applied_bytes <= bytes_max;
             if fits || entry.index > ceiling {
                 break;
             }
-            bytes -= entry.data.len();
+            applied_bytes -= entry.data.len();
             index = entry.index;
         }
         index
@@ -174,7 +176,7 @@ impl Storage for LogTail {
         match self.offer.as_ref().filter(fits) {
             Some(snapshot) => Ok(snapshot.clone()),
             None => {
-                self.wanted.set(true);
+                self.snapshot_requested.set(true);
                 Err(StorageError::SnapshotTemporarilyUnavailable.into())
             }
         }
@@ -226,13 +228,15 @@ mod tests {
     #[test]
     fn a_snapshot_is_given_only_to_a_member_of_it_and_only_if_the_log_goes_on_from_it() {
         let mut tail = tail(10);
-        assert!(tail.snapshot(0, 7).is_err() && tail.take_wanted() && !tail.take_wanted());
+        assert!(
+            tail.snapshot(0, 7).is_err() && tail.take_snapshot_request() && !tail.take_snapshot_request()
+        );
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = 15;
         snapshot.mut_metadata().mut_conf_state().voters = vec![7];
         tail.offer(Some(snapshot));
-        assert!(tail.snapshot(0, 7).is_ok() && !tail.take_wanted());
-        assert!(tail.snapshot(0, 8).is_err() && tail.take_wanted());
+        assert!(tail.snapshot(0, 7).is_ok() && !tail.take_snapshot_request());
+        assert!(tail.snapshot(0, 8).is_err() && tail.take_snapshot_request());
         assert!(tail.snapshot(16, 7).is_err());
         tail.compact(16);
         assert!(tail.snapshot(0, 7).is_err());

@@ -46,6 +46,11 @@ impl WatchFrame {
             + self.events.as_ref().map_or(0, |events| events.wire_bytes())
     }
 
+    /// Returns the number of events.
+    pub fn event_count(&self) -> usize {
+        self.events.as_ref().map_or(0, |events| events.len())
+    }
+
     /// Returns the events, each with the record that it superseded.
     pub fn events(&self) -> impl Iterator<Item = (&Event, Option<&KeyValue>)> {
         self.events.iter().flat_map(|events| events.iter())

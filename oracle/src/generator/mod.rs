@@ -7,14 +7,16 @@
 mod kv;
 mod lease;
 mod universe;
+pub mod users;
 mod watch;
 
+use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use rand::RngExt;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::request::{CURRENT, Request};
+use crate::request::{CURRENT, Caller, Request, StreamIndex};
 use universe::Universe;
 
 /// Generator of one script.
@@ -26,19 +28,59 @@ pub struct Generator {
     history: bool,
     /// Lease that holds each lock or election of the script, so that no request blocks.
     holders: Vec<i64>,
+    /// Sender of the next request.
+    caller: Caller,
+    /// Number of the first stream of this caller.
+    first_stream: StreamIndex,
+    /// Permissions of roles that the script has granted: role, key and end of the range.
+    granted: Vec<(String, Bytes, Bytes)>,
     script: Vec<Request>,
+}
+
+impl Generator {
+    fn new(seed: u64) -> Generator {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let universe = Universe::new(&mut rng);
+        let history = rng.random_bool(0.3);
+        Generator {
+            rng,
+            universe,
+            history,
+            holders: Vec::new(),
+            caller: Caller::Nobody,
+            first_stream: 0,
+            granted: Vec::new(),
+            script: Vec::new(),
+        }
+    }
 }
 
 /// Returns the script of a seed, with about `steps` requests.
 pub fn script(seed: u64, steps: usize) -> Vec<Request> {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let universe = Universe::new(&mut rng);
-    let history = rng.random_bool(0.3);
-    let mut generator = Generator { rng, universe, history, holders: Vec::new(), script: Vec::new() };
+    let mut generator = Generator::new(seed);
     generator.prepare();
     while generator.script.len() < steps {
         generator.step();
     }
+    generator.script
+}
+
+/// Returns the script of a seed with about `steps` requests of different users, after those that create the users.
+pub fn script_of_users(seed: u64, steps: usize) -> Vec<Request> {
+    let mut generator = Generator::new(seed);
+    // Whether etcd permits an inverted range depends on the internal order of the user's permissions.
+    generator.universe.inverts_ranges = false;
+    generator.prepare();
+    generator.prepare_users();
+    let end = generator.script.len() + steps;
+    while generator.script.len() < end {
+        generator.step_as_user();
+    }
+    // Folkmoot ends a watch when its permission is revoked, and etcd does not. The tests of the server cover both.
+    let is_about_watches = |request: &Request| {
+        matches!(request, Request::Watch { .. } | Request::Cancel { .. } | Request::Progress { .. })
+    };
+    generator.script.retain(|request| !is_about_watches(request));
     generator.script
 }
 
@@ -121,5 +163,9 @@ mod tests {
             (0..200).flat_map(|seed| script(seed, 40)).map(|request| request.kind()).collect();
         // Only the driver creates `Settle` requests.
         assert_eq!(kinds.len(), 21, "{kinds:?}");
+        let kinds: BTreeSet<&str> =
+            (0..200).flat_map(|seed| script_of_users(seed, 40)).map(|request| request.kind()).collect();
+        // All of the above, 28 calls for users, members and maintenance, snapshots, and the change of the caller.
+        assert_eq!(kinds.len(), 21 + 28 + 2, "{kinds:?}");
     }
 }

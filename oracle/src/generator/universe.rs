@@ -16,6 +16,8 @@ pub struct Universe {
     keys: Vec<Bytes>,
     leases: Vec<i64>,
     values: u32,
+    /// Whether ranges may end before they start.
+    pub inverts_ranges: bool,
 }
 
 /// Returns the end of the range that contains all keys with this prefix.
@@ -51,7 +53,7 @@ impl Universe {
         }
         let start = rng.random_range(0..LEASES.len());
         let leases = (0..3).map(|i| LEASES[(start + i) % LEASES.len()]).collect();
-        Universe { keys, leases, values: 0 }
+        Universe { keys, leases, values: 0, inverts_ranges: true }
     }
 
     /// Returns a key of the universe, rarely an empty or unknown one.
@@ -66,7 +68,7 @@ impl Universe {
 
     /// Returns the end of a range that starts at `key`.
     pub fn range_end(&mut self, rng: &mut ChaCha8Rng, key: &Bytes) -> Bytes {
-        match rng.random_range(0..20) {
+        let end: Bytes = match rng.random_range(0..20) {
             0..8 => Bytes::new(),
             8..11 => prefix_end(key),
             11..14 => Bytes::from_static(b"\0"),
@@ -74,7 +76,9 @@ impl Universe {
             14..18 => self.key(rng),
             18 => [key, &b"\0"[..]].concat().into(),
             _ => Bytes::from_static(b"\0\0"),
-        }
+        };
+        let is_inverted = end != b"\0"[..] && end <= *key;
+        if is_inverted && !self.inverts_ranges { Bytes::new() } else { end }
     }
 
     /// Returns the range of all keys.

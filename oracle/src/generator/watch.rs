@@ -1,4 +1,4 @@
-//! Generates watchers on two streams, and on a third one watchers with a negative start revision, which are
+//! Generates watchers on two streams of each caller, and on separate ones watchers with a negative start revision, which are
 //! rejected.
 
 use folkmoot_proto::etcdserverpb as pb;
@@ -8,12 +8,12 @@ use super::Generator;
 use super::universe::Universe;
 use crate::request::{COMPACTED, CURRENT, Request, StreamIndex};
 
-/// Number of streams for ordinary watchers.
-const STREAMS: StreamIndex = 2;
+/// Number in reports of the streams for watchers that are rejected.
+const REJECTING_STREAM: StreamIndex = 100;
 
 impl Generator {
     fn stream(&mut self) -> StreamIndex {
-        if self.once_in(4) { STREAMS - 1 } else { 0 }
+        self.first_stream + StreamIndex::from(self.once_in(4))
     }
 
     fn start_revision(&mut self) -> i64 {
@@ -55,7 +55,7 @@ impl Generator {
         let mut stream = self.stream();
         if self.once_in(40) {
             create.start_revision = self.pick(&[-1, -5, i64::MIN]);
-            stream = STREAMS;
+            stream = REJECTING_STREAM;
         }
         self.script.push(Request::Watch { stream, create });
     }

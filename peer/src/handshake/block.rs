@@ -4,8 +4,41 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::codec::Malformed;
 
-/// Version of the peer protocol. Members with different versions refuse each other.
-pub(crate) const VERSION: u16 = 1;
+/// Range of versions of the peer protocol. A dialler offers all that it speaks, an answer has only the chosen one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Versions {
+    oldest: u16,
+    newest: u16,
+}
+
+impl Versions {
+    /// The versions that this member speaks.
+    pub const OURS: Self = Self { oldest: 1, newest: 1 };
+
+    pub const fn only(version: u16) -> Self {
+        Self { oldest: version, newest: version }
+    }
+
+    pub const fn newest(self) -> u16 {
+        self.newest
+    }
+
+    /// Returns the newest version that is in both ranges.
+    fn common(self, other: Self) -> Option<u16> {
+        let newest = self.newest.min(other.newest);
+        (newest >= self.oldest.max(other.oldest)).then_some(newest)
+    }
+
+    /// Returns the oldest version, and how many newer ones follow.
+    fn to_wire(self) -> (u16, u8) {
+        (self.oldest, u8::try_from(self.newest - self.oldest).unwrap_or(u8::MAX))
+    }
+
+    fn from_wire(oldest: u16, newer: u8) -> Self {
+        Self { oldest, newest: oldest.saturating_add(u16::from(newer)) }
+    }
+}
+
 /// Largest body of a hello, a welcome or a refusal, in bytes.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 4 * 1024;
 /// Largest body that describes a cluster, in bytes.
@@ -59,8 +92,8 @@ pub enum BlockError {
     /// The sender does not speak the peer protocol.
     #[error("not the peer protocol, check the port")]
     Magic,
-    /// The sender has another version of the protocol.
-    #[error("peer protocol versions differ, upgrade the older member: ours={VERSION} theirs={0}")]
+    /// The sender speaks none of this member's versions of the protocol. Contains its oldest one.
+    #[error("peer protocol versions differ, upgrade the older member: ours={ours} theirs={0}", ours = Versions::OURS.newest)]
     Version(u16),
     /// The body is larger than allowed.
     #[error("handshake too large: bytes={bytes} max={bytes_max}")]
@@ -84,6 +117,8 @@ pub enum BlockError {
 /// A block with a valid checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Block {
+    /// Newest version that both sides speak.
+    pub version: u16,
     pub kind: BlockKind,
     pub body: Bytes,
     /// Checksum of the block, part of the salt of the frames that follow.
@@ -96,12 +131,13 @@ impl Block {
     /// # Panics
     ///
     /// If the body is 4 GiB or larger; bodies are bounded far below.
-    pub fn encode(kind: BlockKind, body: &[u8]) -> (Vec<u8>, u32) {
+    pub fn encode(versions: Versions, kind: BlockKind, body: &[u8]) -> (Vec<u8>, u32) {
+        let (oldest, newer) = versions.to_wire();
         let length = u32::try_from(body.len()).expect("bounded far below 4 GiB");
         let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&[kind as u8, 0]);
+        out.extend_from_slice(&oldest.to_le_bytes());
+        out.extend_from_slice(&[kind as u8, newer]);
         out.extend_from_slice(&length.to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&out), body);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -119,10 +155,8 @@ impl Block {
         let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let u32_at =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-        let version = u16::from_le_bytes([header[4], header[5]]);
-        if version != VERSION {
-            return Err(BlockError::Version(version));
-        }
+        let theirs = Versions::from_wire(u16::from_le_bytes([header[4], header[5]]), header[7]);
+        let version = Versions::OURS.common(theirs).ok_or(BlockError::Version(theirs.oldest))?;
         let bytes = usize::try_from(u32_at(8)).unwrap_or(usize::MAX);
         if bytes > body_bytes_max {
             return Err(BlockError::TooLarge { bytes, bytes_max: body_bytes_max });
@@ -138,7 +172,7 @@ impl Block {
             return Err(BlockError::Checksum);
         }
         let kind = BlockKind::from_wire(kind).ok_or(BlockError::Kind(kind))?;
-        Ok(Some(Self { kind, body, crc }))
+        Ok(Some(Self { version, kind, body, crc }))
     }
 }
 
@@ -154,25 +188,25 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 0..100),
             begin in 0..8_usize,
         ) {
-            let start = Block::encode(BlockKind::Probe, b"").0;
+            let start = Block::encode(Versions::OURS, BlockKind::Probe, b"").0;
             let stream = [&start[..begin], &bytes].concat();
             let _ = Block::decode(&mut BytesMut::from(stream.as_slice()), 64);
         }
 
         #[test]
         fn a_block_waits_until_it_is_whole(body in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let (stream, crc) = Block::encode(BlockKind::Welcome, &body);
+            let (stream, crc) = Block::encode(Versions::OURS, BlockKind::Welcome, &body);
             for end in 0..stream.len() {
                 prop_assert_eq!(Block::decode(&mut BytesMut::from(&stream[..end]), 100), Ok(None));
             }
             let whole = Block::decode(&mut BytesMut::from(stream.as_slice()), 100);
-            prop_assert_eq!(whole, Ok(Some(Block { kind: BlockKind::Welcome, body: body.into(), crc })));
+            prop_assert_eq!(whole, Ok(Some(Block { version: 1, kind: BlockKind::Welcome, body: body.into(), crc })));
         }
     }
 
     #[test]
     fn each_flipped_bit_is_noticed_or_waited_for() {
-        let stream = Block::encode(BlockKind::Messages, b"who I am").0;
+        let stream = Block::encode(Versions::OURS, BlockKind::Messages, b"who I am").0;
         for bit in 0..stream.len() * 8 {
             let mut harmed = stream.clone();
             harmed[bit / 8] ^= 1 << (bit % 8);
@@ -182,8 +216,23 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_version_that_both_sides_speak_is_chosen() {
+        let versions = |oldest, newest| Versions { oldest, newest };
+        assert_eq!(versions(1, 3).common(versions(2, 5)), Some(3));
+        assert_eq!(versions(2, 5).common(versions(1, 2)), Some(2));
+        assert_eq!(versions(1, 2).common(versions(3, 3)), None);
+        let decode = |versions| {
+            let block = Block::encode(versions, BlockKind::Probe, b"").0;
+            Block::decode(&mut BytesMut::from(block.as_slice()), 64)
+                .map(|block| block.expect("is whole").version)
+        };
+        assert_eq!(decode(versions(1, 7)), Ok(1));
+        assert_eq!(decode(versions(2, 7)), Err(BlockError::Version(2)));
+    }
+
+    #[test]
     fn a_larger_body_is_refused_before_it_is_there() {
-        let stream = Block::encode(BlockKind::Messages, &[0; 65]).0;
+        let stream = Block::encode(Versions::OURS, BlockKind::Messages, &[0; 65]).0;
         let decoded = Block::decode(&mut BytesMut::from(&stream[..HEADER_BYTES]), 64);
         assert_eq!(decoded, Err(BlockError::TooLarge { bytes: 65, bytes_max: 64 }));
     }

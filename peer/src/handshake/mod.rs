@@ -1,12 +1,14 @@
 //! The handshake: one block in each direction, before frames begin or the connection ends.
 //!
 //! ```text
-//! magic "FKMP" | protocol version u16 | kind u8 | zero u8 | body length u32 |
+//! magic "FKMP" | oldest version u16 | kind u8 | number of newer versions u8 | body length u32 |
 //! crc32c of all this and the body | body
 //! ```
 //!
-//! The first twelve bytes have the same meaning in all versions, so that members can report a version mismatch. The
-//! dialler requests a connection for messages, one for a snapshot, or one of two answers that need no membership; the
+//! The first twelve bytes have the same meaning in all versions. The dialler offers the versions that it speaks, and
+//! the acceptor answers in the newest one that it speaks, too. Without a common version, both report the mismatch.
+//!
+//! The dialler requests a connection for messages, one for a snapshot, or one of two answers that need no membership; the
 //! acceptor welcomes, answers, or refuses with a reason.
 //!
 //! No I/O. Decoders accept any bytes without a panic.
@@ -17,7 +19,7 @@ mod info;
 mod refusal;
 
 pub use block::BlockError;
-pub(crate) use block::{Block, BlockKind, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, VERSION};
+pub(crate) use block::{Block, BlockKind, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, Versions};
 pub(crate) use hello::{Hello, Welcome};
 pub use info::{ClusterInfo, MemberInfo, ProbeAnswer};
 pub use refusal::Refusal;

@@ -97,6 +97,9 @@ pub enum Refusal {
     /// The offer, a part or the files of the snapshot are invalid.
     #[error("invalid snapshot: {0}")]
     BadSnapshot(String),
+    /// The dialler's certificate belongs to another member, or its name is not allowed.
+    #[error("client certificate authentication failed, check the files of the dialler: {0}")]
+    Certificate(String),
     /// A received file does not match its checksum; a retry may succeed.
     #[error("snapshot file does not match its checksum: file={0}")]
     Corrupt(String),
@@ -119,6 +122,7 @@ impl Refusal {
             Self::WriteFailed(_) => "write_failed",
             Self::BadSnapshot(_) => "bad_snapshot",
             Self::Corrupt(_) => "corrupt",
+            Self::Certificate(_) => "certificate",
         }
     }
 
@@ -138,6 +142,7 @@ impl Refusal {
             Self::WriteFailed(text) => (11, 0, 0, text.as_str()),
             Self::BadSnapshot(text) => (12, 0, 0, text.as_str()),
             Self::Corrupt(text) => (13, 0, 0, text.as_str()),
+            Self::Certificate(text) => (14, 0, 0, text.as_str()),
         };
         let mut out = Vec::new();
         out.put_u8(code);
@@ -168,6 +173,7 @@ impl Refusal {
             11 => Self::WriteFailed(text),
             12 => Self::BadSnapshot(text),
             13 => Self::Corrupt(text),
+            14 => Self::Certificate(text),
             _ => return Err(Malformed("refusal")),
         })
     }
@@ -195,6 +201,7 @@ mod tests {
             Refusal::WriteFailed("why".to_owned()),
             Refusal::BadSnapshot("why".to_owned()),
             Refusal::Corrupt("file".to_owned()),
+            Refusal::Certificate("name".to_owned()),
         ];
         for refusal in refusals {
             assert_eq!(Refusal::decode(&refusal.encode()), Ok(refusal));

@@ -3,4 +3,5 @@
 mod common;
 mod messages;
 mod refusals;
+mod security;
 mod snapshots;

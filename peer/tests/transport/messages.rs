@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::common::{Member, Proxy, Setup, connect_all};
+use crate::common::{Member, PATIENCE, Proxy, Setup, connect_all};
 use bytes::Bytes;
 use folkmoot_core::types::MemberId;
-use folkmoot_peer::{Event, Flow, PeerHandle, PeerMember, Refusal, SnapshotToSend};
+use folkmoot_peer::{Event, Flow, PeerHandle, PeerListener, PeerMember, Refusal, SnapshotToSend};
 use tokio::runtime::Handle;
 
 fn numbered(number: u32, bytes: usize) -> Bytes {
@@ -142,6 +142,24 @@ async fn an_idle_connection_stays() {
     // An idle connection must outlive several read timeouts, so this test has to wait for real time to pass.
     let nothing = tokio::time::timeout(Duration::from_secs(1), a.events.recv()).await;
     assert!(nothing.is_err(), "{nothing:?}");
+}
+
+#[tokio::test]
+async fn round_trips_to_a_connected_peer_are_measured() {
+    let (mut a, mut b) = (Member::start(1), Member::start(2));
+    connect_all(&mut [&mut a, &mut b]).await;
+    let measured = async {
+        loop {
+            // Each is returned once.
+            if let [round_trip, ..] = a.handle.take_round_trips(b.id)[..] {
+                return round_trip;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let round_trip = tokio::time::timeout(PATIENCE, measured).await.expect("is measured every second");
+    assert!(!round_trip.is_zero() && round_trip < PATIENCE);
+    assert!(a.handle.take_round_trips(MemberId(99)).is_empty());
 }
 
 #[tokio::test]
@@ -320,9 +338,9 @@ async fn the_owner_may_use_the_handle_while_it_is_told() {
         Flow::Continue
     };
     let info = || unreachable!("nobody asks");
+    let listener = PeerListener { listener: setup.listener, acceptor: setup.acceptor };
     let started =
-        PeerHandle::start(setup.config, setup.me, vec![setup.listener], Handle::current(), on_event, info)
-            .unwrap();
+        PeerHandle::start(setup.config, setup.me, vec![listener], Handle::current(), on_event, info).unwrap();
     handle.set(started.clone()).unwrap();
     started.send(MemberId(9), Bytes::new());
     assert_eq!(tells.recv().await, Some(Event::Unreachable { peer: MemberId(9) }));

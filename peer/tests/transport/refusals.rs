@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{CLUSTER, Member, PATIENCE, Setup, connect_all};
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{DialError, Event, PeerMember, Refusal, fetch_cluster, probe};
+use folkmoot_peer::{DialError, Event, PeerMember, PeerTls, Refusal, fetch_cluster, probe};
 
 const WITHIN: Duration = Duration::from_secs(10);
 
@@ -147,7 +147,7 @@ async fn members_of_different_versions_tell_each_other_so() {
         stream.read_exact(&mut [0; 16]).unwrap();
         stream.write_all(b"FKMP\x02\x00\xfe\x00\x00\x00\x00\x00\x00\x00\x00\x00").unwrap();
     });
-    let error = probe(&url, WITHIN).await.unwrap_err();
+    let error = probe(&PeerTls::default(), &url, WITHIN).await.unwrap_err();
     assert_eq!(error.refusal(), Some(&Refusal::Version { acceptor: 2, dialler: 1 }));
     future.join().unwrap();
 
@@ -170,30 +170,30 @@ async fn anybody_may_ask_for_the_cluster() {
     let member = Member::start(1);
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let urls = vec![format!("http://{closed}"), member.url()];
-    let info = fetch_cluster(&urls, WITHIN).await.unwrap();
+    let info = fetch_cluster(&PeerTls::default(), &urls, WITHIN).await.unwrap();
     assert_eq!(info.cluster_id, CLUSTER);
     assert_eq!(info.members[0].peer_urls, [member.url()]);
     assert_eq!((info.removed, info.leader), (vec![MemberId(77)], Some(MemberId(1))));
-    let error = fetch_cluster(&urls[..1], WITHIN).await.unwrap_err();
+    let error = fetch_cluster(&PeerTls::default(), &urls[..1], WITHIN).await.unwrap_err();
     assert!(error.to_string().contains(&urls[0]), "{error}");
-    assert!(fetch_cluster(&[], WITHIN).await.is_err());
+    assert!(fetch_cluster(&PeerTls::default(), &[], WITHIN).await.is_err());
 }
 
 #[tokio::test]
 async fn a_probe_says_who_answers_or_why_nobody_does() {
     let member = Member::start(1);
-    let answer = probe(&member.url(), WITHIN).await.unwrap();
+    let answer = probe(&PeerTls::default(), &member.url(), WITHIN).await.unwrap();
     assert_eq!((answer.cluster_id, answer.member), (CLUSTER, MemberId(1)));
     assert_eq!((answer.disk_id, answer.boot), (101, 1));
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let silent = probe(&url, Duration::from_millis(50)).await;
+    let silent = probe(&PeerTls::default(), &url, Duration::from_millis(50)).await;
     assert!(matches!(silent, Err(DialError::TimedOut { .. })), "{silent:?}");
     drop(listener);
-    let closed = probe(&url, WITHIN).await;
+    let closed = probe(&PeerTls::default(), &url, WITHIN).await;
     assert!(matches!(closed, Err(DialError::Connect { .. })), "{closed:?}");
-    assert!(matches!(probe("ftp://a:1", WITHIN).await, Err(DialError::Url(_))));
+    assert!(matches!(probe(&PeerTls::default(), "ftp://a:1", WITHIN).await, Err(DialError::Url(_))));
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -202,7 +202,7 @@ async fn a_probe_says_who_answers_or_why_nobody_does() {
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
         let _ = stream.read_to_end(&mut Vec::new());
     });
-    let other = probe(&url, WITHIN).await;
+    let other = probe(&PeerTls::default(), &url, WITHIN).await;
     assert!(matches!(other, Err(DialError::NotAMember { .. })), "{other:?}");
     web_server.join().unwrap();
 }
@@ -232,7 +232,7 @@ async fn garbage_never_stops_the_listener() {
         }
     });
     vandal.await.unwrap();
-    assert!(probe(&a.url(), WITHIN).await.is_ok());
+    assert!(probe(&PeerTls::default(), &a.url(), WITHIN).await.is_ok());
     b.handle.send(a.id, "still here".into());
     assert_eq!(a.message().await.1, b"still here");
 }

@@ -111,6 +111,19 @@ async fn a_snapshot_arrives_whole_while_messages_go_on() {
 }
 
 #[tokio::test]
+async fn a_snapshot_arrives_over_tls() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut a, mut b) = crate::security::pair(&folkmoot_harness::Authority::create(folder.path(), "ca"));
+    connect_all(&mut [&mut a, &mut b]).await;
+    let files = [("one", 3 * MIB), ("two", 1)];
+    let dir = directory(&files);
+    a.handle.send_snapshot(b.id, order(1, &dir));
+    let (_, _, arrived_dir, _) = arrived(&mut b).await;
+    assert!(same(dir.path(), &arrived_dir, &files));
+    assert_eq!(sent(&mut a).await, (1, Ok(())));
+}
+
+#[tokio::test]
 async fn a_cut_snapshot_goes_on_where_it_was() {
     let (mut a, mut b, proxy) = pair(|_| {}).await;
     let dir = directory(&LARGE);

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The output is committed, so building Folkmoot needs neither a protobuf compiler nor a build script. The parser is
-//! `protox`, which is written in Rust, so this program does not need `protoc` either.
+//! `protox`, which is written in Rust, so this program does not need `protoc` either. Beside the Rust code, the output
+//! contains the description of all messages and services, from which the JSON gateway converts.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{env, fs, process};
+
+use protox::prost::Message as _;
 
 /// The files to compile, together with their imports.
 const PROTO_FILES: [&str; 6] = [
@@ -28,6 +31,9 @@ const PROTO_FILES: [&str; 6] = [
 /// Fields whose generated snake case is wrong, and their correct names. Only the Rust names change, because messages
 /// contain field numbers, not names.
 const RENAMED_FIELDS: [(&str, &str); 2] = [("peer_ur_ls", "peer_urls"), ("client_ur_ls", "client_urls")];
+
+/// Name of the generated file with the encoded `google.protobuf.FileDescriptorSet`.
+const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
 const STUBS_ONLY_WITH_GRPC: &str = "#[cfg(feature = \"grpc\")]";
 
@@ -68,36 +74,43 @@ fn run(check: bool) -> Result<bool, Box<dyn Error>> {
             fs::remove_file(committed_dir.join(stale))?;
         }
     }
-    for (name, text) in &wanted {
-        fs::write(committed_dir.join(name), text)?;
+    for (name, content) in &wanted {
+        fs::write(committed_dir.join(name), content)?;
         println!("wrote {}", committed_dir.join(name).display());
     }
     Ok(true)
 }
 
-/// Returns the generated Rust sources by file name, one file for each protobuf package.
-fn generate(proto_root: &Path) -> Result<BTreeMap<String, String>, Box<dyn Error>> {
+/// Returns the generated files by name: one Rust source for each protobuf package, and the descriptors.
+fn generate(proto_root: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
     let scratch = Scratch::new()?;
-    let descriptors = protox::compile(PROTO_FILES, [proto_root])?;
+    let mut descriptors = protox::compile(PROTO_FILES, [proto_root])?;
     tonic_prost_build::configure()
         .out_dir(&scratch.0)
         .bytes(".")
         .client_mod_attribute(".", STUBS_ONLY_WITH_GRPC)
         .server_mod_attribute(".", STUBS_ONLY_WITH_GRPC)
-        .compile_fds(descriptors)?;
+        .compile_fds(descriptors.clone())?;
     let mut files = read_dir(&scratch.0)?;
-    for text in files.values_mut() {
+    for content in files.values_mut() {
+        let mut text = String::from_utf8(std::mem::take(content))?;
         for (from, to) in RENAMED_FIELDS {
-            *text = text.replace(from, to);
+            text = text.replace(from, to);
         }
+        *content = text.into_bytes();
     }
+    for file in &mut descriptors.file {
+        // Comments and positions, which only the Rust sources need.
+        file.source_code_info = None;
+    }
+    files.insert(DESCRIPTOR_FILE.into(), descriptors.encode_to_vec());
     Ok(files)
 }
 
-fn report_differences(wanted: &BTreeMap<String, String>, committed: &BTreeMap<String, String>) -> bool {
+fn report_differences(wanted: &BTreeMap<String, Vec<u8>>, committed: &BTreeMap<String, Vec<u8>>) -> bool {
     let mut same = true;
-    for (name, text) in wanted {
-        if committed.get(name) != Some(text) {
+    for (name, content) in wanted {
+        if committed.get(name) != Some(content) {
             eprintln!("proto/src/gen/{name} is not what the .proto files say");
             same = false;
         }
@@ -114,12 +127,12 @@ fn report_differences(wanted: &BTreeMap<String, String>, committed: &BTreeMap<St
     same
 }
 
-fn read_dir(dir: &Path) -> Result<BTreeMap<String, String>, Box<dyn Error>> {
+fn read_dir(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        files.insert(name, fs::read_to_string(entry.path())?);
+        files.insert(name, fs::read(entry.path())?);
     }
     Ok(files)
 }

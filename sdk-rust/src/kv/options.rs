@@ -52,6 +52,13 @@ impl Keys {
         Self { key: key.into(), end: end.into() }
     }
 
+    /// Returns the key and the end of the range, as the protocol defines them: the end is exclusive, empty for a single
+    /// key, and `\0` for no upper bound. For the command line.
+    #[doc(hidden)]
+    pub fn bounds(&self) -> (Bytes, Bytes) {
+        (self.key.clone(), self.end.clone())
+    }
+
     /// Returns the key and the end of the range, as sent to the store.
     pub(crate) fn wire(&self, keys: &Namespace) -> (Bytes, Bytes) {
         // As the start of a range, `\0` means the first key; in a namespace, that is the prefix itself.

@@ -20,12 +20,15 @@ use tonic::Status;
 
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
+use crate::error::ErrorKind;
 use crate::session::{LeaseDeadline, LostReason};
 use crate::transport::status::{self, Fault};
-use crate::transport::{Connections, Consistency, Verdict};
+use crate::transport::{Connections, Consistency, Used, Verdict};
 
 const LEASES_MAX: usize = 64;
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Pause after a wrong password. Servers reject further logins after a few wrong ones within a minute.
+const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// Shortest pause between two rounds, however short the TTLs are.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
@@ -99,7 +102,7 @@ pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>
 /// Event from the connection of a stream.
 enum News {
     Answer(pb::LeaseKeepAliveResponse),
-    Down(Option<Status>),
+    Down { status: Option<Status>, is_login_refused: bool },
 }
 
 type Numbered = (u64, News);
@@ -154,7 +157,6 @@ struct Stream {
     backoff: Backoff,
     connect_at: BootInstant,
     avoid: Option<usize>,
-    renewing: bool,
 }
 
 impl Stream {
@@ -170,7 +172,6 @@ impl Stream {
             backoff: Backoff::new(Duration::from_millis(50), BACKOFF_MAX),
             connect_at: BootInstant::now(),
             avoid: None,
-            renewing: false,
         }
     }
 
@@ -201,13 +202,13 @@ impl Stream {
             }
             // Answers that have arrived are processed before deadlines are checked, however late this task runs.
             while let Ok((number, news)) = self.news.1.try_recv() {
-                self.hear_from(number, news).await;
+                self.hear_from(number, news);
             }
             self.beat(BootInstant::now());
             let pause = self.wake_at().since(BootInstant::now()).max(PAUSE_MIN);
             tokio::select! {
                 Some(command) = self.commands.recv() => self.obey(command),
-                Some((number, news)) = self.news.1.recv() => self.hear_from(number, news).await,
+                Some((number, news)) = self.news.1.recv() => self.hear_from(number, news),
                 Ok(()) = epochs.changed() => {
                     self.entries.values().for_each(|entry| entry.deadline.lose(LostReason::ClusterReset));
                 }
@@ -221,8 +222,9 @@ impl Stream {
     fn obey(&mut self, command: Command) {
         match command {
             Command::Add(deadline) => {
-                let now = BootInstant::now();
-                let due = now + interval(&deadline);
+                let due = BootInstant::now() + interval(&deadline);
+                // The store has just granted the lease, so a pause after a refused login is over.
+                self.connect_at = self.connect_at.min(due);
                 self.entries.insert(
                     deadline.lease,
                     Entry { deadline, due, unanswered: VecDeque::new(), asked: None, repeated: false },
@@ -295,23 +297,26 @@ impl Stream {
         self.number += 1;
         let number = self.number;
         let (orders, requests) = mpsc::unbounded_channel();
-        let request = connections.stream_request(outgoing(requests));
+        let token = connections.current_token();
+        let request = connections.stream_request(outgoing(requests), &token);
         let mut client = LeaseClient::new(link.channel.clone());
         let news = self.news.0.clone();
-        let reader = connections.handle.spawn(async move {
+        let reader = connections.handle.clone().spawn(async move {
             // The receiver may be gone, and the event is not needed then.
             let tell = |what| drop(news.send((number, what)));
-            let mut answers = match client.lease_keep_alive(request).await {
-                Ok(response) => response.into_inner(),
-                Err(status) => return tell(News::Down(Some(status))),
-            };
-            loop {
-                match answers.message().await {
-                    Ok(Some(answer)) => tell(News::Answer(answer)),
-                    Ok(None) => return tell(News::Down(None)),
-                    Err(status) => return tell(News::Down(Some(status))),
+            let answers = async {
+                let mut answers = client.lease_keep_alive(request).await?.into_inner();
+                while let Some(answer) = answers.message().await? {
+                    tell(News::Answer(answer));
                 }
-            }
+                Ok::<_, Status>(())
+            };
+            let status = answers.await.err();
+            let is_login_refused = match &status {
+                Some(status) if connections.needs_login(status, &token) => renew(connections, token).await,
+                _ => false,
+            };
+            tell(News::Down { status, is_login_refused });
         });
         let reader = reader.abort_handle();
         self.connection = Some(Connection { number, index, orders, reader, heard: None });
@@ -331,19 +336,18 @@ impl Stream {
         }
     }
 
-    async fn hear_from(&mut self, number: u64, news: News) {
+    fn hear_from(&mut self, number: u64, news: News) {
         if self.connection.as_ref().is_some_and(|connection| connection.number == number) {
-            self.hear(news).await;
+            self.hear(news);
         }
     }
 
-    async fn hear(&mut self, news: News) {
+    fn hear(&mut self, news: News) {
         let index = self.connection.as_ref().map_or(0, |connection| connection.index);
         match news {
             News::Answer(answer) => {
                 self.connections.succeeded(index);
                 self.backoff.reset();
-                self.renewing = false;
                 let now = BootInstant::now();
                 if let Some(connection) = &mut self.connection {
                     connection.heard = Some(now);
@@ -359,24 +363,28 @@ impl Stream {
                 (entry.asked, entry.repeated) = (entry.unanswered.front().copied(), false);
                 entry.deadline.acknowledged(sent, answer.ttl, now);
             }
-            News::Down(status) => {
-                match status.as_ref().map(status::fault) {
-                    Some(Fault::NotSent | Fault::Broken) => self.connections.failed(index),
-                    Some(Fault::Token) if !self.renewing => {
-                        self.renewing = true;
-                        // If the renewal fails, the next connection reports it.
-                        let connections = self.connections.clone();
-                        let renewal =
-                            tokio::time::timeout(BACKOFF_MAX, connections.renew_current_token()).await;
-                        tracing::debug!(?renewal, "token of a keepalive stream was rejected");
-                    }
-                    _ => {}
+            News::Down { status, is_login_refused } => {
+                if let Some(Fault::NotSent | Fault::Broken) = status.as_ref().map(status::fault) {
+                    self.connections.failed(index);
                 }
                 tracing::debug!(?status, "a keepalive stream ended");
                 self.down();
+                if is_login_refused {
+                    self.connect_at = BootInstant::now() + REFUSED_PAUSE;
+                }
             }
         }
     }
+}
+
+/// Renews the token of a keepalive stream. Returns whether the store has refused the password.
+async fn renew(connections: Arc<Connections>, token: Used) -> bool {
+    let has_password = connections.options.credentials.is_some();
+    // In a task of its own, because the caller is aborted if the connection seems dead. A login may take that long:
+    // when authentication is enabled, all clients log in at once.
+    let login = tokio::spawn(async move { connections.renew_token(&token).await }).await;
+    tracing::debug!(?login, "token of a keepalive stream was rejected");
+    has_password && matches!(login, Ok(Err(error)) if error.kind() == ErrorKind::AuthFailed)
 }
 
 /// Returns a third of the TTL, varied by up to 10 % so that many leases are not renewed at the same time.
@@ -402,8 +410,9 @@ async fn once(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, avoid
     let (index, link) = connections.pick(Some(avoid));
     let sent = BootInstant::now();
     let left = deadline.instant().since(sent);
-    let answer = tokio::time::timeout(left, single(&connections, link.channel.clone(), deadline.lease)).await;
-    match answer {
+    let token = connections.current_token();
+    let answer = single(&connections, link.channel.clone(), deadline.lease, &token);
+    match tokio::time::timeout(left, answer).await {
         Ok(Ok(Some(answer))) => {
             connections.succeeded(index);
             deadline.acknowledged(sent, answer.ttl, BootInstant::now());
@@ -420,11 +429,12 @@ pub(crate) async fn single(
     connections: &Connections,
     channel: tonic::transport::Channel,
     lease: i64,
+    token: &Used,
 ) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
     let (orders, requests) = mpsc::unbounded_channel();
     // Cannot fail, because the receiver exists.
     let _ = orders.send(pb::LeaseKeepAliveRequest { id: lease });
-    let request = connections.stream_request(outgoing(requests));
+    let request = connections.stream_request(outgoing(requests), token);
     let mut answers = LeaseClient::new(channel).lease_keep_alive(request).await?.into_inner();
     let answer = answers.message().await;
     drop(orders);

@@ -14,7 +14,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
 use crate::maintenance::Messages;
 use crate::runtime;
-use crate::transport::{Call, Connections};
+use crate::transport::status::{self, Fault};
+use crate::transport::{Call, Connections, RENEWALS_MAX};
 
 fn stub(channel: Channel) -> LeaseClient<Channel> {
     LeaseClient::new(channel).max_decoding_message_size(usize::MAX)
@@ -184,13 +185,14 @@ impl Messages {
         let timeout = connections.options.request_timeout;
         let attempt = async {
             let mut avoid = None;
-            let mut renewed = false;
+            let mut renewals = 0;
             // A member that accepts the request but does not answer must not use up the remaining time of the lease.
             // It may also be slow, so each attempt waits longer.
             let mut patience = timeout / 8;
             loop {
                 let (index, link) = connections.pick(avoid);
-                let answer = keeper::single(&connections, link.channel.clone(), id);
+                let token = connections.current_token();
+                let answer = keeper::single(&connections, link.channel.clone(), id, &token);
                 match tokio::time::timeout(patience, answer).await {
                     Ok(Ok(Some(answer))) if answer.ttl > 0 => {
                         connections.succeeded(index);
@@ -201,18 +203,18 @@ impl Messages {
                         return Err(Error::new(ErrorKind::LeaseNotFound, text).at(&link.name));
                     }
                     Ok(Ok(None)) => {}
-                    Ok(Err(status)) => {
-                        use crate::transport::status::{self, Fault};
-                        match status::fault(&status) {
-                            Fault::Refused => return Err(status::error(status, &link.name)),
-                            Fault::Token if renewed => return Err(status::error(status, &link.name)),
-                            Fault::Token => {
-                                renewed = true;
-                                connections.renew_current_token().await?;
-                            }
-                            _ => connections.failed(index),
-                        }
+                    Ok(Err(status))
+                        if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) =>
+                    {
+                        renewals += 1;
+                        connections.renew_token(&token).await?;
                     }
+                    Ok(Err(status)) => match status::fault(&status) {
+                        Fault::Refused | Fault::Denied | Fault::Token => {
+                            return Err(status::error(status, &link.name));
+                        }
+                        _ => connections.failed(index),
+                    },
                     Err(_) => {
                         connections.failed(index);
                         patience *= 2;

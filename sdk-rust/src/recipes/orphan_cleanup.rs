@@ -1,5 +1,6 @@
 //! Deletion of orphaned queue keys, put by requests whose answers were lost and which may still arrive.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,7 +90,8 @@ impl OrphanCleanup {
         }
     }
 
-    async fn run(&self, mut from: i64) -> Result<()> {
+    /// Runs until the client is closed.
+    async fn run(&self, mut from: i64) -> Result<Infallible> {
         let mut backoff = Backoff::default();
         loop {
             let error = match self.watch(&mut from, &mut backoff).await {
@@ -100,7 +102,6 @@ impl OrphanCleanup {
                     }
                 }
                 Err(error) => error,
-                Ok(()) => return Ok(()),
             };
             // Retries after any error, even a denied permission, because it may be temporary.
             tracing::debug!(%error, name = self.name, "orphan cleanup failed, will retry");
@@ -109,8 +110,8 @@ impl OrphanCleanup {
         }
     }
 
-    /// Deletes orphaned keys that are put after `from`, and advances `from`. Returns only with an error.
-    async fn watch(&self, from: &mut i64, backoff: &mut Backoff) -> Result<()> {
+    /// Deletes orphaned keys that are put after `from`, and advances `from`.
+    async fn watch(&self, from: &mut i64, backoff: &mut Backoff) -> Result<Infallible> {
         let keys = Keys::from(self.key.clone());
         let mut watcher = self.client.watch(keys).no_deletes().open_at(*from + 1)?;
         while let Some(batch) = watcher.next().await {

@@ -122,12 +122,12 @@ async fn wait_for_turn(
             withdraw(&session, &name).await;
             return;
         }
-        Ok(Some(Joined { mut waiter, is_first, ahead })) => {
+        Ok(Some(Joined { mut waiter, is_first, other_lease })) => {
             let waited = tokio::select! {
                 biased;
                 () = deliver.closed() => None,
                 () = std::future::ready(()), if is_first => Some(session.check()),
-                waited = waiter.wait(options.lock_delay, ahead) => Some(waited),
+                waited = waiter.wait(options.lock_delay, other_lease) => Some(waited),
             };
             let held = HeldLock::new(waiter, gate);
             match waited {
@@ -161,7 +161,7 @@ struct Joined {
     /// the same transaction found no other key.
     is_first: bool,
     /// Lease of some other key in the queue, if there is one. With a lock delay, it is the first key.
-    ahead: Option<i64>,
+    other_lease: Option<i64>,
 }
 
 /// Puts the key of this session. Returns `None` if the caller went away before the key was confirmed.
@@ -200,10 +200,11 @@ async fn join(
             }
             Err(error) => return Err(or_lost(session, error)),
         };
-        let at = usize::from(answer.succeeded);
-        let Some(kv) = answer.get(at).and_then(|get| get.first()) else { continue };
-        let Some(others) = answer.get(at + 1) else { continue };
-        let ahead = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
+        // If the key was absent, the put has the first response.
+        let first_get = usize::from(answer.succeeded);
+        let Some(kv) = answer.get(first_get).and_then(|get| get.first()) else { continue };
+        let Some(others) = answer.get(first_get + 1) else { continue };
+        let other_lease = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
         let has_value = kv.value == options.value;
         if kv.lease != session.lease() {
             return Err(Error::new(
@@ -228,6 +229,6 @@ async fn join(
             return Err(error);
         }
         // The key may have been deleted before its value was replaced.
-        return Ok(Some(Joined { waiter, is_first: ahead.is_none() && has_value, ahead }));
+        return Ok(Some(Joined { waiter, is_first: other_lease.is_none() && has_value, other_lease }));
     }
 }

@@ -132,17 +132,17 @@ impl Waiter {
 
     /// Waits for the turn.
     ///
-    /// `ahead` is the lease of the first key in the queue when this waiter joined it. The lock delay applies to that
-    /// holder even if its key is deleted before this method first reads the queue.
-    pub async fn wait(&mut self, lock_delay: Duration, mut ahead: Option<i64>) -> Result<()> {
+    /// `predecessor_lease` is the lease of the first key in the queue when this waiter joined it. The lock delay
+    /// applies to that holder even if its key is deleted before this method first reads the queue.
+    pub async fn wait(&mut self, lock_delay: Duration, mut predecessor_lease: Option<i64>) -> Result<()> {
         let mut own: Option<Watcher> = None;
         let session = self.session.clone();
         loop {
-            let key = match (self.read_position().await?, ahead) {
+            let key = match (self.read_position().await?, predecessor_lease) {
                 (Position::Deleted, _) => return Err(self.missing_key()),
                 (Position::First, Some(lease)) if !lock_delay.is_zero() => {
                     self.wait_lock_delay(lock_delay, lease).await?;
-                    ahead = None;
+                    predecessor_lease = None;
                     continue;
                 }
                 (Position::First, _) => return session.check(),
@@ -151,7 +151,7 @@ impl Waiter {
                     return Err(self.blocked_by(&key));
                 }
                 (Position::Behind { key, lease }, _) => {
-                    ahead = Some(lease);
+                    predecessor_lease = Some(lease);
                     key
                 }
             };

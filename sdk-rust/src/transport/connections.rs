@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{Call, Headed, Safety};
 use super::endpoint::{ChannelKind, Dialer, Given, Link, Target};
+use super::login::RENEWALS_MAX;
 use super::options::Options;
 use super::pool::{Failure, Pool};
 use super::roster::Roster;
@@ -293,12 +294,12 @@ impl Connections {
         refusers.len() >= self.pool.lock().len()
     }
 
-    /// Creates the request of a stream, with the token. Members without a leader reject it.
-    pub fn stream_request<T>(&self, body: T) -> Request<T> {
+    /// Creates the request of a stream, with this token. Members without a leader reject it.
+    pub fn stream_request<T>(&self, body: T, token: &Used) -> Request<T> {
         let mut request = Request::new(body);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        if let Some(token) = self.token.current() {
-            request.metadata_mut().insert("token", (*token).clone());
+        if let Some(token) = token {
+            request.metadata_mut().insert("token", (**token).clone());
         }
         request
     }
@@ -364,7 +365,7 @@ impl Connections {
         let mut backoff = Backoff::default();
         let mut avoid = None;
         let mut stale = 0;
-        let mut token_tries = 0;
+        let mut renewals = 0;
         let mut last: Option<Error> = None;
         // Whether the answer to a write attempt was lost.
         let mut is_in_doubt = false;
@@ -457,14 +458,23 @@ impl Connections {
             }
             match (fault, call.safety) {
                 (Fault::Refused, _) => return Err(error),
-                (Fault::Token, _) => {
-                    token_tries += 1;
-                    if self.options.credentials.is_none() || token_tries > 2 {
+                (Fault::Denied, _) if !self.lacks_login(&token) => return Err(error),
+                (Fault::Denied | Fault::Token, _) => {
+                    renewals += 1;
+                    if self.options.credentials.is_none() || renewals > RENEWALS_MAX {
                         return Err(error.with_kind(ErrorKind::AuthFailed));
                     }
                     tokio::time::timeout_at(until, self.renew_token(&token))
                         .await
-                        .map_err(|_| out_of_time(is_in_doubt, Some(error)))??;
+                        .map_err(|_| out_of_time(is_in_doubt, Some(error.clone())))??;
+                    // Authentication is disabled, so the error has another reason than the missing login.
+                    if fault == Fault::Denied && self.token.current().is_none() {
+                        return Err(error);
+                    }
+                    if renewals > 1 {
+                        let wait = backoff.next();
+                        tokio::time::sleep_until((Instant::now() + wait).min(until)).await;
+                    }
                     continue;
                 }
                 (Fault::NotSent | Fault::Busy, _) => {}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
+use tonic::Status;
 
 use super::connections::Connections;
 use super::endpoint::ChannelKind;
@@ -13,6 +14,10 @@ use super::token::Used;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
+
+/// Renewals of the token for one call. One is not always enough: the next change of users may make the new token old,
+/// and members do not apply the change that enables authentication at the same time.
+pub(crate) const RENEWALS_MAX: u32 = 5;
 
 impl Connections {
     /// Requests a token if there are credentials and no token yet.
@@ -23,14 +28,28 @@ impl Connections {
         runtime::within(&self.handle, self.renew_token(&None)).await
     }
 
-    /// Renews the token after it was rejected for a stream.
-    pub async fn renew_current_token(&self) -> Result<()> {
-        let current = self.token.current();
-        self.renew_token(&current).await
+    /// Returns the token for the next call.
+    pub fn current_token(&self) -> Used {
+        self.token.current()
+    }
+
+    /// Returns whether a call was sent without a token although there are credentials. A member then checks the
+    /// permissions of the user that the client certificate names, so a denied call may succeed after a login.
+    pub(super) fn lacks_login(&self, used: &Used) -> bool {
+        used.is_none() && self.options.credentials.is_some()
+    }
+
+    /// Returns whether a stream that was opened with this token has failed because of it.
+    pub fn needs_login(&self, status: &Status, used: &Used) -> bool {
+        match status::fault(status) {
+            Fault::Token => true,
+            Fault::Denied => self.lacks_login(used),
+            _ => false,
+        }
     }
 
     /// Replaces the rejected token, unless another task has replaced it already.
-    pub(super) async fn renew_token(&self, refused: &Used) -> Result<()> {
+    pub async fn renew_token(&self, refused: &Used) -> Result<()> {
         let Some((name, password)) = &self.options.credentials else {
             return Err(Error::new(ErrorKind::AuthFailed, "authentication required, set user and password"));
         };
@@ -64,8 +83,13 @@ impl Connections {
                 Ok(Err(status)) => {
                     let fault = status::fault(&status);
                     let error = status::error(status, &link.name);
-                    if fault == Fault::Refused {
-                        return Err(error.with_kind(ErrorKind::AuthFailed));
+                    match fault {
+                        Fault::Refused | Fault::Denied => {
+                            return Err(error.with_kind(ErrorKind::AuthFailed));
+                        }
+                        Fault::NotSent | Fault::Broken => self.failed(index),
+                        // A member that answers is healthy, even if too many clients log in at once.
+                        Fault::Busy | Fault::Unsure | Fault::Token => self.succeeded(index),
                     }
                     match link.refusal_since(ChannelKind::General, first_attempt) {
                         Some(refusal) if self.all_refuse(&mut refusers, index) => return Err(refusal),
@@ -73,9 +97,11 @@ impl Connections {
                         None => error,
                     }
                 }
-                Err(_) => Error::new(ErrorKind::DeadlineExceeded, "no response from the member in time"),
+                Err(_) => {
+                    self.failed(index);
+                    Error::new(ErrorKind::DeadlineExceeded, "no response from the member in time")
+                }
             };
-            self.failed(index);
             avoid = Some(index);
             let wait = backoff.next();
             if Instant::now() + wait >= until {

@@ -25,5 +25,7 @@ mod unary_channel;
 
 pub(crate) use self::call::{Call, Safety};
 pub(crate) use self::connections::Connections;
+pub(crate) use self::login::RENEWALS_MAX;
 pub(crate) use self::seen::{Consistency, Mark, Verdict};
+pub(crate) use self::token::Used;
 pub(crate) use self::unary_channel::Method;

@@ -21,6 +21,8 @@ pub(crate) enum Fault {
     Unsure,
     /// The token is missing, invalid or older than the permissions. The request was not applied.
     Token,
+    /// The user lacks a permission or does not exist. The request was not applied.
+    Denied,
     /// The member rejected the request, and a retry makes no difference.
     Refused,
 }
@@ -56,9 +58,23 @@ fn was_not_sent(status: &Status) -> bool {
 
 /// Returns whether an error text means that the token must be renewed.
 pub(crate) fn is_token_text(message: &str) -> bool {
-    message.contains("etcdserver: invalid auth token")
-        || message.contains("etcdserver: user name is empty")
-        || message.contains("etcdserver: revision of auth store is old")
+    const TEXTS: [&str; 6] = [
+        "etcdserver: invalid auth token",
+        "etcdserver: user name is empty",
+        "etcdserver: revision of auth store is old",
+        // From the maintenance calls of etcd 3.4 and 3.5.
+        "auth: invalid auth token",
+        "auth: user name is empty",
+        "auth: revision in header is old",
+    ];
+    TEXTS.iter().any(|text| message.contains(text))
+}
+
+/// Returns whether the user lacks a permission or, for some calls, does not exist.
+fn is_denied(status: &Status) -> bool {
+    const TEXTS: [&str; 3] =
+        ["etcdserver: user name not found", "auth: permission denied", "auth: user not found"];
+    status.code() == Code::PermissionDenied || TEXTS.contains(&status.message())
 }
 
 /// Classifies a status by what the transport does next.
@@ -86,6 +102,7 @@ pub(crate) fn fault(status: &Status) -> Fault {
             Fault::Busy
         }
         Code::Unknown if message == "not a primary lessor" => Fault::Unsure,
+        _ if is_denied(status) => Fault::Denied,
         _ => Fault::Refused,
     }
 }
@@ -116,7 +133,10 @@ fn kind(status: &Status) -> ErrorKind {
         Code::FailedPrecondition if message.contains("already exist") => ErrorKind::AlreadyExists,
         Code::FailedPrecondition if message.contains("not found") => ErrorKind::NotFound,
         Code::FailedPrecondition => ErrorKind::FailedPrecondition,
-        Code::Unknown if message.starts_with("auth: authentication failed") => ErrorKind::AuthFailed,
+        Code::Unknown if message.starts_with("auth: authentication failed") || is_token_text(message) => {
+            ErrorKind::AuthFailed
+        }
+        Code::Unknown if message == "auth: permission denied" => ErrorKind::PermissionDenied,
         Code::Unknown if message == "etcdserver: too many requests" => ErrorKind::Unavailable,
         Code::Unknown if message.contains("re-configuration failed") => ErrorKind::FailedPrecondition,
         Code::Unknown | Code::Internal | Code::Ok => ErrorKind::Internal,
@@ -150,13 +170,23 @@ mod tests {
     }
 
     #[test]
-    fn c_7_three_texts_ask_for_a_new_token() {
+    fn c_7_texts_about_the_token_ask_for_a_new_one() {
         for status in [
             Status::unauthenticated("etcdserver: invalid auth token"),
             Status::invalid_argument("etcdserver: user name is empty"),
             Status::invalid_argument("etcdserver: revision of auth store is old"),
+            Status::unknown("auth: user name is empty"),
+            // Ends a watch stream of Folkmoot.
+            Status::unavailable("etcdserver: user name is empty; the login of this watch stream has ended"),
         ] {
             assert_eq!(fault(&status), Fault::Token);
+        }
+        for status in [
+            Status::permission_denied("etcdserver: permission denied"),
+            Status::unknown("auth: permission denied"),
+            Status::failed_precondition("etcdserver: user name not found"),
+        ] {
+            assert_eq!(fault(&status), Fault::Denied);
         }
         let wrong =
             Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password");

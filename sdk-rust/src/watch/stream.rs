@@ -21,7 +21,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::kv::Header;
 use crate::transport::status::{self, Fault};
-use crate::transport::{Call, Connections, Consistency, Mark, Verdict};
+use crate::transport::{Call, Connections, Consistency, Mark, RENEWALS_MAX, Used, Verdict};
 
 /// Time without a message after which the member is sent a progress request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -35,8 +35,8 @@ struct Watch {
     /// Whether the current stream has delivered an event of this watch. The member must then answer progress
     /// requests.
     answerable: bool,
-    /// Whether the token was renewed because of this watch.
-    renewed: bool,
+    /// Renewals of the token because of this watch, since a member last accepted it.
+    renewals: u32,
     /// Newest revision that this watch has received, or 0. The store has certainly reached it.
     reached: i64,
     /// State of the store known when the watch was created on the current stream. Revisions seen later may be newer
@@ -65,6 +65,8 @@ struct Stream {
     unanswered: VecDeque<i64>,
     next_wire: i64,
     out: Option<mpsc::UnboundedSender<pb::WatchRequest>>,
+    /// Token that the stream was opened with.
+    token: Used,
     backoff: Backoff,
     avoid: Option<usize>,
     /// Index of the member that the stream is opened at.
@@ -92,6 +94,7 @@ pub(crate) async fn run(
         unanswered: VecDeque::new(),
         next_wire: 1,
         out: None,
+        token: None,
         backoff: Backoff::default(),
         avoid: None,
         member: 0,
@@ -161,7 +164,8 @@ impl Stream {
             orders.recv().await.map(|order| (order, orders))
         });
         let mut client = WatchClient::new(link.channel.clone()).max_decoding_message_size(usize::MAX);
-        let request = connections.stream_request(orders);
+        self.token = connections.current_token();
+        let request = connections.stream_request(orders, &self.token);
         let opening = async move { client.watch(request).await };
         let deadline = tokio::time::sleep(connections.options.connect_timeout + ANSWER_MAX);
         tokio::pin!(opening, deadline);
@@ -202,7 +206,9 @@ impl Stream {
                                 return why;
                             }
                             Next::Renew => {
-                                self.renew().await;
+                                // Also if the current token is newer than that of the stream. Old versions report an
+                                // old token as a denied permission, and the next denial is final.
+                                self.renew(&connections.current_token()).await;
                                 return "token rejected";
                             }
                         }
@@ -247,26 +253,26 @@ impl Stream {
 
     async fn broken(&mut self, index: usize, status: tonic::Status) -> &'static str {
         self.avoid = Some(index);
+        if self.connections.needs_login(&status, &self.token) {
+            self.renew(&self.token.clone()).await;
+            return "token rejected";
+        }
         match status::fault(&status) {
-            Fault::Token => {
-                self.renew().await;
-                return "token rejected";
-            }
             Fault::NotSent | Fault::Broken => self.connections.failed(index),
-            Fault::Refused => {
+            Fault::Refused | Fault::Denied => {
                 // The member would reject it again, for each watch.
                 if matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unimplemented) {
                     let name = self.connections.link(index).name.clone();
                     self.end_all(&status::error(status, &name));
                 }
             }
-            Fault::Busy | Fault::Unsure => {}
+            Fault::Busy | Fault::Unsure | Fault::Token => {}
         }
         "stream failed"
     }
 
-    async fn renew(&mut self) {
-        if let Err(error) = self.connections.renew_current_token().await
+    async fn renew(&mut self, refused: &Used) {
+        if let Err(error) = self.connections.renew_token(refused).await
             && error.kind() == ErrorKind::AuthFailed
         {
             self.end_all(&error);
@@ -329,7 +335,7 @@ impl Stream {
                 // The watch starts as connected, because its consumer has just read from the store. If the store does
                 // not answer now, the end of this stream is reported.
                 let watch =
-                    Watch { entry, wire: None, answerable: false, renewed: false, reached: 0, asked: None };
+                    Watch { entry, wire: None, answerable: false, renewals: 0, reached: 0, asked: None };
                 self.watches.insert(id, watch);
                 if self.out.is_some() {
                     self.create(id);
@@ -427,7 +433,7 @@ impl Stream {
             let revision = response.header.map_or(0, |header| header.revision);
             if let Some(watch) = self.watch_of(response.watch_id) {
                 // The token was valid. It may be renewed again when it expires.
-                watch.renewed = false;
+                watch.renewals = 0;
                 watch.entry.queue.push_heard(true);
                 if let Some(asked) = watch.asked.filter(|asked| asked.is_after(revision)) {
                     let (key, end) = (watch.entry.spec.key.clone(), watch.entry.spec.end.clone());
@@ -513,8 +519,9 @@ impl Stream {
         }
         let denied = reason.contains("permission denied");
         if status::is_token_text(&reason) || denied {
-            if !watch.renewed && self.connections.options.credentials.is_some() {
-                watch.renewed = true;
+            let renewals_max = if denied { 1 } else { RENEWALS_MAX };
+            if watch.renewals < renewals_max && self.connections.options.credentials.is_some() {
+                watch.renewals += 1;
                 return Next::Renew;
             }
             let kind = if denied { ErrorKind::PermissionDenied } else { ErrorKind::AuthFailed };

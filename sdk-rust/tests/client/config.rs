@@ -243,11 +243,7 @@ on_each! {
 
     async fn cf_6_a_store_that_refuses_this_client_is_not_away(server) {
         let direct = server.client().await;
-        let auth = direct.auth();
-        if let Err(error) = auth.user_add("root", Some("secret")).await {
-            assert!(error.message().contains("not supported yet"), "{error}");
-            continue;
-        }
+        support::create_root(&direct).await;
         direct.config("gw").publish().set("timeout_ms", "500").commit().await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let open = async || {
@@ -256,9 +252,7 @@ on_each! {
         };
         let mut watch = open().await.unwrap();
         changed(&mut watch, "the first").await;
-        auth.role_add("root").await.unwrap();
-        auth.user_grant_role("root", "root").await.unwrap();
-        auth.enable().await.unwrap();
+        direct.auth().enable().await.unwrap();
         let fresh = Client::builder().endpoints([server.endpoint()]).connect_lazy().unwrap();
         let refused = fresh.config("gw").typed::<Gateway>().cache_dir(dir.path()).open().await.unwrap_err();
         assert!(!refused.is_retryable(), "{refused:?}");

@@ -176,24 +176,18 @@ on_each! {
 
     async fn m_4_orphan_cleanup_is_retried_after_the_store_has_rejected_it(server) {
         let direct = server.client().await;
-        let auth = direct.auth();
-        if let Err(error) = auth.user_add("root", Some("secret")).await {
-            assert!(error.message().contains("not supported yet"), "{error}");
-            continue;
-        }
-        auth.role_add("root").await.unwrap();
-        auth.user_grant_role("root", "root").await.unwrap();
+        support::create_root(&direct).await;
         let (proxies, _client, session) = late_lock(&server, &direct).await;
-        auth.enable().await.unwrap();
+        direct.auth().enable().await.unwrap();
         let asked = || proxies.iter().map(Proxy::requests).sum::<u64>();
         let before = asked();
         for proxy in &proxies {
             proxy.interrupt().await;
         }
-        // Keepalives are not rejected and need one request. The others are attempts to clean the queue.
-        eventually("attempts", async || (asked() >= before + 4).then_some(())).await;
-        let root = Client::builder().endpoints([server.endpoint()]).auth("root", "secret");
-        root.connect().await.unwrap().auth().disable().await.unwrap();
+        // About half of these requests are keepalives, which Folkmoot rejects. The others are attempts to clean the
+        // queue.
+        eventually("attempts", async || (asked() >= before + 6).then_some(())).await;
+        server.root().await.auth().disable().await.unwrap();
         let late = format!("m/{:x}", session.lease());
         direct.put_with(Put::new(&late, "").lease(session.lease())).await.unwrap();
         eventually("the deletion", async || (direct.get(&late).await.unwrap().count == 0).then_some(())).await;

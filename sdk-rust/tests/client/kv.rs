@@ -155,17 +155,13 @@ on_each! {
     }
 
     async fn auth_is_used_and_tokens_are_renewed(server) {
-        let root = server.client().await;
-        if !support::has_root(&root).await {
-            continue;
-        }
-        let auth = root.auth();
-        auth.enable().await.unwrap();
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        anonymous.auth().enable().await.unwrap();
         let wrong = Client::builder().endpoints([server.endpoint()]).auth("root", "wrong").connect().await;
         assert_eq!(wrong.unwrap_err().kind(), ErrorKind::AuthFailed);
-        assert_eq!(root.get("k").await.unwrap_err().kind(), ErrorKind::AuthFailed);
-        let client =
-            Client::builder().endpoints([server.endpoint()]).auth("root", "secret").connect().await.unwrap();
+        assert_eq!(anonymous.get("k").await.unwrap_err().kind(), ErrorKind::AuthFailed);
+        let client = server.root().await;
         client.put("k", "1").await.unwrap();
         // The server keeps tokens in memory, so a restart invalidates them.
         server.restart();

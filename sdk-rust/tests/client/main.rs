@@ -11,6 +11,7 @@ mod faults;
 mod figures;
 mod kv;
 mod locks;
+mod login;
 mod promises;
 mod registry;
 mod session;

@@ -8,7 +8,7 @@ use crate::support::{self, eventually, soon};
 use folkmoot_client::recipes::registry::{
     Health, Instance, OnConflict, Outcome, Policy, RegistrationEvent, ServiceEvent, Subscription,
 };
-use folkmoot_client::{Client, ErrorKind, Put};
+use folkmoot_client::{ErrorKind, Put};
 use folkmoot_harness::Faults;
 use futures_util::StreamExt as _;
 
@@ -273,21 +273,15 @@ on_each! {
     }
 
     async fn r_5_a_balancer_whose_right_is_taken_away_goes_on_when_it_is_given_back(server) {
-        let root = server.client().await;
-        if let Err(error) = root.auth().user_add("root", Some("secret")).await {
-            assert!(error.message().contains("not supported yet"), "{error}");
-            eprintln!("skipped: {error}");
-            continue;
-        }
-        root.auth().role_add("root").await.unwrap();
-        root.auth().user_grant_role("root", "root").await.unwrap();
-        let known = Client::builder().endpoints([server.endpoint()]).auth("root", "secret").connect().await.unwrap();
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        let known = server.root().await;
         let one = known.registry("prod").register(Instance::new("gw", "h:1").id("one")).open().await.unwrap();
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         let balancer = client.registry("prod").balancer("gw", Policy::RoundRobin).await.unwrap();
-        root.auth().enable().await.unwrap();
-        eventually("the login", async || known.get("k").await.ok()).await;
+        anonymous.auth().enable().await.unwrap();
+        known.get("k").await.unwrap();
         // Permissions are checked when a watch starts, so it has to start again. More than one request means that it
         // was rejected.
         let before = proxy.requests();

@@ -2,11 +2,10 @@
 
 #![cfg(feature = "tls")]
 
-use std::process::Command;
 use std::time::Duration;
 
 use crate::authority::Authority;
-use crate::support::{self, eventually, folkmoot, soon};
+use crate::support::{self, eventually, kinds, soon};
 use folkmoot_client::{Client, ErrorKind, Result, Tls};
 use folkmoot_harness::Kind;
 
@@ -53,24 +52,6 @@ impl Server {
     }
 }
 
-/// Returns the available servers that support TLS.
-fn kinds() -> Vec<Kind> {
-    let says = |command: &mut Command, what: &str| {
-        let output = command.output();
-        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(what))
-    };
-    let mut kinds = Vec::new();
-    if says(Command::new("etcd").arg("--version"), "etcd") {
-        kinds.push(Kind::Etcd);
-    }
-    if folkmoot()
-        .is_some_and(|binary| says(Command::new(binary).args(["serve", "--help"]), "--client-cert-auth"))
-    {
-        kinds.push(Kind::Folkmoot);
-    }
-    kinds
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_trusted_by_its_authority_and_its_name() {
     for kind in kinds() {
@@ -104,6 +85,26 @@ async fn a_member_that_asks_who_the_client_is_takes_its_certificate_only() {
             assert!(!error.maybe_applied());
             assert_eq!(server.client(known.clone()).unwrap().get("k").await.unwrap().count, 0);
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn c_7_a_client_logs_in_although_its_certificate_names_a_user() {
+    for kind in kinds() {
+        let authority = Authority::new();
+        let server = Server::start(kind, &authority, &["127.0.0.1"], true);
+        let (certificate, key) = authority.sign(&["client"]);
+        let tls = Tls::from_pem(authority.pem.clone()).identity_pem(certificate, key);
+        server.answers(tls.clone()).await;
+        let by_certificate = server.client(tls.clone()).unwrap();
+        support::create_root(&by_certificate).await;
+        let builder = Client::builder().endpoints([server.0.endpoint()]).tls(tls).auth("root", "secret");
+        let [writer, admin] = [builder.clone().connect().await.unwrap(), builder.connect().await.unwrap()];
+        by_certificate.auth().enable().await.unwrap();
+        // The user that the certificate names does not exist.
+        assert_eq!(by_certificate.get("k").await.unwrap_err().kind(), ErrorKind::PermissionDenied);
+        writer.put("k", "").await.unwrap();
+        assert_eq!(admin.auth().users().await.unwrap(), ["root"]);
     }
 }
 

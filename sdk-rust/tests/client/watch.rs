@@ -139,11 +139,9 @@ on_each! {
     }
 
     async fn w_2_a_watch_that_is_not_permitted_says_so(server) {
-        let root = server.client().await;
-        if !support::has_root(&root).await {
-            continue;
-        }
-        let auth = root.auth();
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        let auth = anonymous.auth();
         auth.user_add("guest", Some("secret")).await.unwrap();
         auth.enable().await.unwrap();
         let guest = Client::builder().endpoints([server.endpoint()]).auth("guest", "secret").connect().await.unwrap();

@@ -1,19 +1,28 @@
-//! The `Auth` service. This version has no authentication.
+//! The `Auth` service: users, roles, permissions and logins.
 //!
-//! Calls that etcd answers while authentication is disabled are answered the same way. Creating users and roles fails
-//! with `UNIMPLEMENTED`, so that a store without protection is not mistaken for a protected one.
+//! Changes are commands in the log, with hashed passwords. Other calls read the published state after a read-index
+//! round; etcd sends them through the log, with the same result.
 
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folkmoot_core::auth::{Auth as State, Call, Caller};
+use folkmoot_core::codec;
+use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
+use folkmoot_core::limits::USER_NAME_BYTES_MAX;
+use folkmoot_core::node::Reply;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
 
-use super::header::header_now;
+use super::caller::caller_of;
+use super::header::{header, header_now};
 use super::status;
-use crate::node::NodeHandle;
-
-/// Auth revision of a store whose users and roles never changed, as in etcd.
-const AUTH_REVISION_FIRST: u64 = 1;
+use crate::auth::{Decision, NewToken, Secret};
+use crate::node::{CallError, NodeHandle};
+use crate::work::Client;
 
 /// The `Auth` service.
 pub struct Auth {
@@ -25,67 +34,191 @@ impl Auth {
     pub fn new(node: NodeHandle) -> Self {
         Self { node }
     }
+
+    /// Proposes a change and returns the header of its response.
+    async fn change(&self, caller: &Caller, command: Command) -> Result<Option<pb::ResponseHeader>, Status> {
+        match self.node.propose(caller, command).await.map_err(status)? {
+            Reply::Auth { revision } => Ok(header(&self.node, revision)),
+            other => unreachable!("unexpected reply to a change of users or roles: {other:?}"),
+        }
+    }
+
+    /// Returns the current state, if the caller may make the call.
+    async fn state(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<State>, Status> {
+        self.node.read_index().await.map_err(status)?;
+        self.node.authenticator().check(method, caller, call).map_err(status)
+    }
+
+    /// Returns the hash of a new password in the form in which it is sent and stored: base64 of the text of bcrypt.
+    async fn hash(&self, method: &str, caller: &Caller, password: String) -> Result<String, Status> {
+        let (authenticator, password) = (self.node.authenticator(), Secret::new(password));
+        // Clients without the permission must not occupy the threads for hashes, which logins need.
+        self.node.read_index().await.map_err(status)?;
+        authenticator.check_early(method, caller, &Call::Administer).map_err(status)?;
+        let hash = authenticator.passwords().hash(password).await.map_err(status)?;
+        Ok(STANDARD.encode(hash))
+    }
+
+    /// Checks a password and returns a token.
+    async fn log_in(&self, user: String, password: String) -> Result<(String, i64), CallError> {
+        let authenticator = self.node.authenticator();
+        let password = Secret::new(password);
+        let address = Client::current().and_then(|client| client.peer()).map(|peer| peer.ip());
+        self.node.read_index().await?;
+        loop {
+            let state = authenticator.load();
+            let hash = match state.password(&user) {
+                Ok(hash) => Some(hash),
+                // No user has a longer name. It would take up memory while its failures are counted.
+                Err(Error::AuthFailed) if user.len() <= USER_NAME_BYTES_MAX => None,
+                Err(error) => return Err(error.into()),
+            };
+            let checked_at = state.revision();
+            authenticator.passwords().check(&user, &password, hash, address).await?;
+            match authenticator.new_token(&user, checked_at)? {
+                // The password may have changed since it was read.
+                NewToken::Signed(token) if authenticator.load().is_valid_login(&user, checked_at) => {
+                    return Ok((token, self.node.reader().revision()));
+                }
+                NewToken::Signed(_) => {}
+                NewToken::Simple { token, hash } => {
+                    let login = codec::auth::Login { user: user.clone(), checked_at, token_hash: hash };
+                    let login = codec::auth::login(&login);
+                    match self.node.propose(&Caller::Anonymous, login).await {
+                        Ok(Reply::Auth { revision }) => return Ok((token, revision)),
+                        Ok(other) => unreachable!("unexpected reply to a login: {other:?}"),
+                        Err(CallError::Answer(Error::AuthOldRevision)) => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+            }
+        }
+    }
 }
 
-fn not_built(what: &str) -> Status {
-    Status::unimplemented(format!(
-        "folkmoot: {what} is not supported yet: this version has no users and roles"
-    ))
-}
-
-macro_rules! not_built {
-    ($($method:ident($request:ident) -> $response:ident: $what:literal;)*) => {
+/// Implements the changes whose requests enter the log unchanged.
+macro_rules! service {
+    ($($method:ident($request:ident) -> $response:ident = $kind:ident;)*) => {
         #[tonic::async_trait]
         impl auth_server::Auth for Auth {
-            $(async fn $method(&self, _: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
-                Err(not_built($what))
+            $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
+                let caller = caller_of(&request);
+                let command = codec::auth::encode(Kind::$kind, &request.into_inner());
+                Ok(Response::new(pb::$response { header: self.change(&caller, command).await? }))
             })*
 
             async fn auth_status(
                 &self,
                 _: Request<pb::AuthStatusRequest>,
             ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-                // etcd sends this request through the log. A linearizable read has the same result.
                 self.node.read_index().await.map_err(status)?;
+                let state = self.node.authenticator().load();
                 Ok(Response::new(pb::AuthStatusResponse {
                     header: header_now(&self.node),
-                    enabled: false,
-                    auth_revision: AUTH_REVISION_FIRST,
+                    enabled: state.is_enabled(),
+                    auth_revision: state.revision(),
                 }))
-            }
-
-            async fn auth_disable(
-                &self,
-                _: Request<pb::AuthDisableRequest>,
-            ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-                // Already disabled, for which etcd returns success.
-                self.node.read_index().await.map_err(status)?;
-                Ok(Response::new(pb::AuthDisableResponse { header: header_now(&self.node) }))
             }
 
             async fn authenticate(
                 &self,
-                _: Request<pb::AuthenticateRequest>,
+                request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-                Err(status(Error::AuthNotEnabled))
+                let pb::AuthenticateRequest { name, password } = request.into_inner();
+                let result = self.log_in(name.clone(), password).await.map_err(status);
+                if let Some(audit) = self.node.authenticator().audit() {
+                    let outcome = result.as_ref().map(|(_, revision)| *revision);
+                    let outcome = outcome.map_err(|error| error.message().to_owned());
+                    let decision = Decision::new("Authenticate").about_user(&name);
+                    audit.record(&Caller::Anonymous, decision.with_outcome(outcome));
+                }
+                let (token, revision) = result?;
+                Ok(Response::new(pb::AuthenticateResponse { header: header(&self.node, revision), token }))
+            }
+
+            async fn user_add(
+                &self,
+                request: Request<pb::AuthUserAddRequest>,
+            ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+                let caller = caller_of(&request);
+                let mut request = request.into_inner();
+                let has_password = !request.options.as_ref().is_some_and(|options| options.no_password);
+                let password = std::mem::take(&mut request.password);
+                if has_password {
+                    request.hashed_password = self.hash("UserAdd", &caller, password).await?;
+                }
+                let header = self.change(&caller, codec::auth::user_add(request)).await?;
+                Ok(Response::new(pb::AuthUserAddResponse { header }))
+            }
+
+            async fn user_change_password(
+                &self,
+                request: Request<pb::AuthUserChangePasswordRequest>,
+            ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+                let caller = caller_of(&request);
+                let mut request = request.into_inner();
+                let password = std::mem::take(&mut request.password);
+                // Without a password, etcd stores the hash that the client sent.
+                if !password.is_empty() {
+                    request.hashed_password = self.hash("UserChangePassword", &caller, password).await?;
+                }
+                let header = self.change(&caller, codec::auth::user_change_password(request)).await?;
+                Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+            }
+
+            async fn user_get(
+                &self,
+                request: Request<pb::AuthUserGetRequest>,
+            ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+                let caller = caller_of(&request);
+                let name = request.into_inner().name;
+                let state = self.state("UserGet", &caller, &Call::UserGet(&name)).await?;
+                let user = state.user(&name).ok_or_else(|| status(Error::UserNotFound))?;
+                let roles = user.roles.iter().map(|role| role.to_string()).collect();
+                Ok(Response::new(pb::AuthUserGetResponse { header: header_now(&self.node), roles }))
+            }
+
+            async fn user_list(
+                &self,
+                request: Request<pb::AuthUserListRequest>,
+            ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+                let state = self.state("UserList", &caller_of(&request), &Call::Administer).await?;
+                let users = state.users().map(|(name, _)| name.to_string()).collect();
+                Ok(Response::new(pb::AuthUserListResponse { header: header_now(&self.node), users }))
+            }
+
+            async fn role_get(
+                &self,
+                request: Request<pb::AuthRoleGetRequest>,
+            ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+                let caller = caller_of(&request);
+                let role = request.into_inner().role;
+                let state = self.state("RoleGet", &caller, &Call::RoleGet(&role)).await?;
+                let permissions = state.permissions(&role).map_err(status)?;
+                let perm = permissions.into_iter().map(codec::auth::permission_to_wire).collect();
+                Ok(Response::new(pb::AuthRoleGetResponse { header: header_now(&self.node), perm }))
+            }
+
+            async fn role_list(
+                &self,
+                request: Request<pb::AuthRoleListRequest>,
+            ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+                let state = self.state("RoleList", &caller_of(&request), &Call::Administer).await?;
+                let roles = state.roles().map(|(name, _)| name.to_string()).collect();
+                Ok(Response::new(pb::AuthRoleListResponse { header: header_now(&self.node), roles }))
             }
         }
     };
 }
 
-not_built! {
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse: "enabling authentication";
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse: "adding a user";
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse: "reading a user";
-    user_list(AuthUserListRequest) -> AuthUserListResponse: "listing users";
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse: "deleting a user";
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse: "changing a password";
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: "granting a role";
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse: "revoking a role";
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse: "adding a role";
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse: "reading a role";
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse: "listing roles";
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse: "deleting a role";
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse: "granting a permission";
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse: "revoking a permission";
+service! {
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse = AuthEnable;
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse = AuthDisable;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = UserDelete;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = UserGrantRole;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = UserRevokeRole;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = RoleAdd;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = RoleDelete;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = RoleGrantPermission;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = RoleRevokePermission;
 }

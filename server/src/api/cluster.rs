@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use folkmoot_core::auth::{Call, Caller};
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::Command;
@@ -13,6 +14,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::cluster_server;
 use tonic::{Request, Response, Status};
 
+use super::caller::caller_of;
 use super::header::header;
 use super::status;
 use crate::config::ServiceUrl;
@@ -34,8 +36,8 @@ impl Cluster {
     }
 
     /// Proposes a membership change and returns the resulting members.
-    async fn change(&self, command: Command) -> Result<Vec<Member>, Status> {
-        match self.node.propose(command).await.map_err(|error| self.explained(error))? {
+    async fn change(&self, caller: &Caller, command: Command) -> Result<Vec<Member>, Status> {
+        match self.node.propose(caller, command).await.map_err(|error| self.explained(error))? {
             Reply::Members(members) => Ok(members),
             other => unreachable!("unexpected reply to a membership change: {other:?}"),
         }
@@ -88,6 +90,7 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -99,7 +102,7 @@ impl cluster_server::Cluster for Cluster {
             learner: request.is_learner,
             disk_id: 0,
         };
-        let members = self.change(codec::cluster::member_add(&member)).await?;
+        let members = self.change(&caller, codec::cluster::member_add(&member)).await?;
         tracing::info!("added-member-id" = %member.id, learner = member.learner, "added member");
         Ok(Response::new(pb::MemberAddResponse {
             header: self.header(),
@@ -112,8 +115,9 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+        let caller = caller_of(&request);
         let id = MemberId(request.into_inner().id);
-        let members = self.change(codec::cluster::member_remove(id)).await?;
+        let members = self.change(&caller, codec::cluster::member_remove(id)).await?;
         tracing::info!("removed-member-id" = %id, "removed member");
         Ok(Response::new(pb::MemberRemoveResponse { header: self.header(), members: to_wire(&members) }))
     }
@@ -122,10 +126,11 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+        let caller = caller_of(&request);
         // etcd does not check the URLs here. One that cannot be dialed would cut the member off.
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
-        let members = self.change(codec::cluster::member_update(MemberId(request.id), urls)).await?;
+        let members = self.change(&caller, codec::cluster::member_update(MemberId(request.id), urls)).await?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: to_wire(&members) }))
     }
 
@@ -133,9 +138,11 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
+        let caller = caller_of(&request);
         if request.into_inner().linearizable {
             self.node.read_index().await.map_err(status)?;
         }
+        self.node.authenticator().check("MemberList", &caller, &Call::Inspect).map_err(status)?;
         let members = self.node.status().members();
         Ok(Response::new(pb::MemberListResponse { header: self.header(), members: to_wire(&members) }))
     }
@@ -144,8 +151,9 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+        let caller = caller_of(&request);
         let id = MemberId(request.into_inner().id);
-        let members = self.change(codec::cluster::member_promote(id)).await?;
+        let members = self.change(&caller, codec::cluster::member_promote(id)).await?;
         tracing::info!("promoted-member-id" = %id, "promoted member");
         Ok(Response::new(pb::MemberPromoteResponse { header: self.header(), members: to_wire(&members) }))
     }

@@ -88,21 +88,24 @@ impl election_server::Election for Election {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        Election::campaign(self, request.into_inner()).await.map(Response::new)
+        let service = Self { recipe: self.recipe.of(&request) };
+        Election::campaign(&service, request.into_inner()).await.map(Response::new)
     }
 
     async fn proclaim(
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
+        let service = Self { recipe: self.recipe.of(&request) };
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-        let answer = Election::proclaim(self, &key, rev, lease, value).await?;
+        let answer = Election::proclaim(&service, &key, rev, lease, value).await?;
         Ok(Response::new(ProclaimResponse { header: answer.header }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let answer = self.recipe.range(first_under(&queue_prefix(&request.into_inner().name))).await?;
+        let recipe = self.recipe.of(&request);
+        let answer = recipe.range(first_under(&queue_prefix(&request.into_inner().name))).await?;
         match answer.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(LeaderResponse { header: answer.header, kv: Some(kv) })),
             None => Err(Status::unknown("election: no leader")),
@@ -116,7 +119,7 @@ impl election_server::Election for Election {
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let observer = Observer {
-            recipe: self.recipe.clone(),
+            recipe: self.recipe.of(&request),
             prefix: queue_prefix(&request.into_inner().name),
             following: None,
         };
@@ -127,10 +130,11 @@ impl election_server::Election for Election {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+        let recipe = self.recipe.of(&request);
         let LeaderKey { key, rev, .. } = request.into_inner().leader.ok_or_else(no_leader_key)?;
         let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
         let answer =
-            self.recipe.if_created_at(&key, rev, vec![Op::RequestDeleteRange(delete)], Vec::new()).await?;
+            recipe.if_created_at(&key, rev, vec![Op::RequestDeleteRange(delete)], Vec::new()).await?;
         Ok(Response::new(ResignResponse { header: answer.header }))
     }
 }
@@ -168,7 +172,7 @@ impl Observer {
                         continue;
                     }
                     let frame = following.stream.next().await?;
-                    if frame.canceled {
+                    if frame.canceled || !self.recipe.may_read(&self.prefix) {
                         return None;
                     }
                     for (event, _) in frame.events() {
@@ -197,7 +201,7 @@ impl Observer {
         let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), now);
         loop {
             let frame = stream.next().await?;
-            if frame.canceled {
+            if frame.canceled || !self.recipe.may_read(&self.prefix) {
                 return None;
             }
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {
@@ -213,7 +217,8 @@ impl Observer {
 
     fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> WatchStream {
         let stream = self.recipe.node().watch();
-        stream.create(CreateRequest { key, range_end, start_revision, ..CreateRequest::default() });
+        let request = CreateRequest { key, range_end, start_revision, ..CreateRequest::default() };
+        stream.create(request, None);
         stream
     }
 }

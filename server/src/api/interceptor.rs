@@ -30,11 +30,11 @@ pub fn check_call(node: &NodeHandle, path: &str, metadata: &HeaderMap) -> Result
     if node.status().learner() && !LEARNER_METHODS.contains(&path) {
         return Err(status(Error::NotSupportedForLearner));
     }
-    if let Some(version) = metadata.get(CLIENT_API_VERSION)
-        && std::str::from_utf8(version.as_bytes()).is_err()
-    {
+    let version = metadata.get(CLIENT_API_VERSION);
+    if version.is_some_and(|version| std::str::from_utf8(version.as_bytes()).is_err()) {
         return Err(status(Error::InvalidClientApiVersion));
     }
+    node.metrics().client_request(path, version);
     if requires_leader(metadata) && node.status().leader().is_none() {
         return Err(status(Error::NoLeader));
     }

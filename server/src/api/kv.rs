@@ -1,5 +1,6 @@
 //! The `KV` service.
 
+use folkmoot_core::auth::{Call, Caller};
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
@@ -10,11 +11,13 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_server;
 use tonic::{Request, Response, Status};
 
+use super::caller::caller_of;
 use super::header::{bare_header, header};
-use super::response_stream::ResponseStream;
+use super::response_stream::{ResponseStream, while_permitted};
 use super::{quota, status};
 use crate::http::Received;
 use crate::node::{CallError, NodeHandle};
+use crate::observe::metrics::Operation;
 use crate::read::{self, RangeAnswer};
 use crate::work::{Length, in_background, read_in_background};
 
@@ -30,19 +33,35 @@ impl Kv {
     }
 
     /// Reads a range.
-    pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+    pub async fn range(
+        &self,
+        caller: &Caller,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Status> {
         let request = self.checked_range(request).await?;
-        let answer = read::range(&self.node, request).await.map_err(status)?;
+        let read = |request| read::range(&self.node, request);
+        let answer =
+            self.node.authenticator().read("Range", caller, request, |range| Call::Range(range), read);
+        let answer = answer.await.map_err(status)?;
         Ok(codec::kv::range_to_wire(answer, bare_header(&self.node)))
     }
 
     /// Reads a range. Returns a long response in pieces.
     pub async fn range_or_pieces(
         &self,
+        caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<RangeAnswer<pb::RangeResponse>, Status> {
+        let measured = self.node.metrics().read(Operation::Range);
         let request = self.checked_range(request).await?;
-        Ok(match read::range_or_pieces(&self.node, request).await? {
+        let read = |request| read::range_or_pieces(&self.node, request);
+        let answer = self
+            .node
+            .authenticator()
+            .read("Range", caller, request, |range| Call::Range(range), read)
+            .await?;
+        measured.succeeded();
+        Ok(match answer {
             RangeAnswer::Whole(answer) => {
                 RangeAnswer::Whole(codec::kv::range_to_wire(answer, bare_header(&self.node)))
             }
@@ -53,10 +72,18 @@ impl Kv {
     /// Reads a range for a response of several messages.
     pub async fn range_stream(
         &self,
+        caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
         let request = self.checked_range(request).await?;
-        read::range_stream(self.node.clone(), request).await
+        let kept = request.clone();
+        let read = |request| read::range_stream(self.node.clone(), request);
+        let authenticator = self.node.authenticator();
+        let stream =
+            authenticator.read("RangeStream", caller, request, |range| Call::Range(range), read).await?;
+        Ok(while_permitted(&self.node, caller, stream, move |state, caller| {
+            state.check(caller, &Call::Range(&kept))
+        }))
     }
 
     /// Checks a range request and waits until it may be read.
@@ -68,11 +95,15 @@ impl Kv {
     }
 
     /// Writes a key.
-    pub async fn put(&self, request: Received<pb::PutRequest>) -> Result<pb::PutResponse, Status> {
+    pub async fn put(
+        &self,
+        caller: &Caller,
+        request: Received<pb::PutRequest>,
+    ) -> Result<pb::PutResponse, Status> {
         let put = codec::kv::put_from_wire(request.message);
-        quota::check(&self.node, validate::quota_cost_put(&put)).await.map_err(status)?;
+        quota::check(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
-        match self.propose(Kind::Put, request.encoded).await.map_err(status)? {
+        match self.propose(caller, Kind::Put, request.encoded).await.map_err(status)? {
             Reply::Put(response) => Ok(codec::kv::put_to_wire(response, bare_header(&self.node))),
             other => unreachable!("unexpected reply to a put: {other:?}"),
         }
@@ -81,15 +112,18 @@ impl Kv {
     /// Deletes a range of keys.
     pub async fn delete_range(
         &self,
+        caller: &Caller,
         request: Received<pb::DeleteRangeRequest>,
     ) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = codec::kv::delete_range_from_wire(request.message);
         validate::check_delete_range(&delete).map_err(status)?;
         if delete.prev_kv {
             let success = vec![RequestOp::DeleteRange(delete)];
-            self.check_reads(&TxnRequest { success, ..TxnRequest::default() }).await.map_err(status)?;
+            self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() })
+                .await
+                .map_err(status)?;
         }
-        let answer = match self.propose(Kind::DeleteRange, request.encoded).await.map_err(status)? {
+        let answer = match self.propose(caller, Kind::DeleteRange, request.encoded).await.map_err(status)? {
             Reply::DeleteRange(answer) => answer,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
@@ -98,20 +132,29 @@ impl Kv {
     }
 
     /// Runs a transaction.
-    pub async fn txn(&self, request: Received<pb::TxnRequest>) -> Result<pb::TxnResponse, Status> {
+    pub async fn txn(
+        &self,
+        caller: &Caller,
+        request: Received<pb::TxnRequest>,
+    ) -> Result<pb::TxnResponse, Status> {
         let txn = codec::kv::txn_from_wire(request.message);
-        quota::check(&self.node, validate::quota_cost_txn(&txn)).await.map_err(status)?;
+        quota::check(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
         validate::check_txn(&txn, self.node.settings().config.max_txn_ops).map_err(status)?;
         let read_only = validate::is_read_only(&txn);
         // A single range returns the store once at most, like a range request. Several can return a multiple of it.
         if !read_only || txn.success.len().max(txn.failure.len()) > 1 {
-            self.check_reads(&txn).await.map_err(status)?;
+            self.check_reads(caller, &txn).await.map_err(status)?;
         }
         let response = if read_only {
+            let measured = self.node.metrics().read(Operation::ReadonlyTxn);
             self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
-            read::txn(&self.node, txn).await.map_err(status)?
+            let read = |txn| read::txn(&self.node, txn);
+            let answer = self.node.authenticator().read("Txn", caller, txn, |txn| Call::Txn(txn), read);
+            let response = answer.await.map_err(status)?;
+            measured.succeeded();
+            response
         } else {
-            let answer = match self.propose(Kind::Txn, request.encoded).await.map_err(status)? {
+            let answer = match self.propose(caller, Kind::Txn, request.encoded).await.map_err(status)? {
                 Reply::Txn(answer) => answer,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
             };
@@ -120,9 +163,13 @@ impl Kv {
         Ok(codec::kv::txn_to_wire(response, bare_header(&self.node)))
     }
 
-    async fn compact(&self, request: pb::CompactionRequest) -> Result<pb::CompactionResponse, CallError> {
+    async fn compact(
+        &self,
+        caller: &Caller,
+        request: pb::CompactionRequest,
+    ) -> Result<pb::CompactionResponse, CallError> {
         let encoded = Received::from_message(request).encoded;
-        let result = self.propose(Kind::Compact, encoded).await;
+        let result = self.propose(caller, Kind::Compact, encoded).await;
         if request.physical {
             match result {
                 Ok(_) => self.node.storage().garbage_collected(request.revision).await?,
@@ -150,7 +197,12 @@ impl Kv {
     }
 
     /// Refuses a transaction that would read more than [`ANSWER_BYTES_MAX`], before it is proposed.
-    async fn check_reads(&self, request: &TxnRequest) -> Result<(), CallError> {
+    async fn check_reads(&self, caller: &Caller, request: &TxnRequest) -> Result<(), CallError> {
+        // The error must not reveal the size of keys that the caller may not read. Such a transaction is denied when it
+        // is applied.
+        if !self.node.authenticator().may_use_keys(caller, request) {
+            return Ok(());
+        }
         if mvcc::reads_little(request, self.node.settings().config.max_request_bytes, ANSWER_BYTES_MAX) {
             return Ok(());
         }
@@ -178,18 +230,18 @@ impl Kv {
         result.map_err(|failure| self.node.failed(failure))
     }
 
-    async fn propose(&self, kind: Kind, body: bytes::Bytes) -> Result<Reply, CallError> {
+    async fn propose(&self, caller: &Caller, kind: Kind, body: bytes::Bytes) -> Result<Reply, CallError> {
         if body.len() > self.node.settings().config.max_request_bytes {
             return Err(Error::RequestTooLarge.into());
         }
-        self.node.propose(Command { kind, body }).await
+        self.node.propose(caller, Command::new(kind, body)).await
     }
 }
 
 #[tonic::async_trait]
 impl kv_server::Kv for Kv {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        Kv::range(self, request.into_inner()).await.map(Response::new)
+        Kv::range(self, &caller_of(&request), request.into_inner()).await.map(Response::new)
     }
 
     type RangeStreamStream = ResponseStream<pb::RangeStreamResponse>;
@@ -198,28 +250,34 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        Kv::range_stream(self, request.into_inner()).await.map(Response::new)
+        Kv::range_stream(self, &caller_of(&request), request.into_inner()).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        Kv::put(self, Received::from_message(request.into_inner())).await.map(Response::new)
+        Kv::put(self, &caller_of(&request), Received::from_message(request.into_inner()))
+            .await
+            .map(Response::new)
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        Kv::delete_range(self, Received::from_message(request.into_inner())).await.map(Response::new)
+        Kv::delete_range(self, &caller_of(&request), Received::from_message(request.into_inner()))
+            .await
+            .map(Response::new)
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        Kv::txn(self, Received::from_message(request.into_inner())).await.map(Response::new)
+        Kv::txn(self, &caller_of(&request), Received::from_message(request.into_inner()))
+            .await
+            .map(Response::new)
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        Kv::compact(self, request.into_inner()).await.map(Response::new).map_err(status)
+        Kv::compact(self, &caller_of(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 }

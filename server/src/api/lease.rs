@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::codec;
 use folkmoot_core::node::Reply;
 use folkmoot_core::types::{Instant64, LeaseId};
@@ -9,6 +10,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::caller::caller_of;
 use super::header::{header, header_now};
 use super::response_stream::{ResponseStream, respond_in_order};
 use super::{quota, status};
@@ -36,12 +38,13 @@ pub fn random_lease_id() -> i64 {
 /// Grants a lease. Returns its id, its time to live in seconds, and the revision.
 pub async fn grant(
     node: &NodeHandle,
+    caller: &Caller,
     id: i64,
     ttl: i64,
 ) -> Result<(LeaseId, i64, i64), crate::node::CallError> {
-    quota::check(node, quota::LEASE_COST_BYTES).await?;
+    quota::check(node, caller, quota::LEASE_COST_BYTES).await?;
     let id = if id == 0 { random_lease_id() } else { id };
-    match node.propose(codec::lease::grant(id, ttl)).await? {
+    match node.propose(caller, codec::lease::grant(id, ttl)).await? {
         Reply::LeaseGrant { id, ttl, revision } => Ok((id, ttl, revision)),
         other => unreachable!("unexpected reply to a lease grant: {other:?}"),
     }
@@ -54,13 +57,15 @@ fn soonest_first(mut leases: Vec<(Instant64, LeaseId)>) -> Vec<pb::LeaseStatus> 
 
 async fn keep_alive(
     node: &NodeHandle,
+    caller: &Caller,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     // Taken before the renewal: its revision must not include a revoke that follows the renewal.
     let header = header_now(node);
     let ttl = match LeaseId::from_wire(request.id) {
-        Some(id) => node.lease_renew(id).await.map_err(status)?,
-        None => 0,
+        Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
+        // There is no such lease, but the header is for users only, too.
+        None => node.authenticator().check_user(caller).map(|()| 0).map_err(status)?,
     };
     Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
 }
@@ -71,8 +76,9 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let caller = caller_of(&request);
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        let (id, ttl, revision) = grant(&self.node, id, ttl).await.map_err(status)?;
+        let (id, ttl, revision) = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
             header: header(&self.node, revision),
             id: id.get(),
@@ -85,8 +91,9 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let caller = caller_of(&request);
         let command = codec::lease::revoke(request.into_inner().id);
-        match self.node.propose(command).await.map_err(status)? {
+        match self.node.propose(&caller, command).await.map_err(status)? {
             Reply::LeaseRevoke { revision } => {
                 Ok(Response::new(pb::LeaseRevokeResponse { header: header(&self.node, revision) }))
             }
@@ -100,10 +107,10 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let node = self.node.clone();
+        let (node, caller) = (self.node.clone(), caller_of(&request));
         Ok(Response::new(respond_in_order(&self.node, request.into_inner(), move |request| {
-            let node = node.clone();
-            async move { keep_alive(&node, request).await }
+            let (node, caller) = (node.clone(), caller.clone());
+            async move { keep_alive(&node, &caller, request).await }
         })))
     }
 
@@ -111,13 +118,17 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let caller = caller_of(&request);
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let (ttl, granted_ttl, keys, revision) = match LeaseId::from_wire(id) {
             Some(lease) => {
-                let info = self.node.lease_time_to_live(lease, keys).await.map_err(status)?;
+                let info = self.node.lease_time_to_live(&caller, lease, keys).await.map_err(status)?;
                 (info.ttl, info.granted_ttl, info.keys, info.revision)
             }
-            None => (-1, 0, Vec::new(), self.node.reader().revision()),
+            None => {
+                self.node.authenticator().check_user(&caller).map_err(status)?;
+                (-1, 0, Vec::new(), self.node.reader().revision())
+            }
         };
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: header(&self.node, revision),
@@ -130,9 +141,9 @@ impl lease_server::Lease for Lease {
 
     async fn lease_leases(
         &self,
-        _: Request<pb::LeaseLeasesRequest>,
+        request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let (leases, revision) = self.node.lease_list().await.map_err(status)?;
+        let (leases, revision) = self.node.lease_list(&caller_of(&request)).await.map_err(status)?;
         // There may be a million leases to sort.
         let leases = in_background(Length::Short, move || soonest_first(Arc::unwrap_or_clone(leases))).await;
         Ok(Response::new(pb::LeaseLeasesResponse { header: header(&self.node, revision), leases }))

@@ -60,12 +60,14 @@ impl Lock {
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        Lock::lock(self, request.into_inner()).await.map(Response::new)
+        let service = Self { recipe: self.recipe.of(&request) };
+        Lock::lock(&service, request.into_inner()).await.map(Response::new)
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+        let recipe = self.recipe.of(&request);
         let key: Bytes = request.into_inner().key;
-        let answer = self.recipe.delete(key).await?;
+        let answer = recipe.delete(key).await?;
         Ok(Response::new(UnlockResponse { header: answer.header }))
     }
 }

@@ -1,5 +1,6 @@
 //! The `Maintenance` service.
 
+use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::codec;
 use folkmoot_core::error::Error;
@@ -9,8 +10,9 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_server;
 use tonic::{Request, Response, Status};
 
+use super::caller::caller_of;
 use super::header::{header, header_now};
-use super::response_stream::ResponseStream;
+use super::response_stream::{ResponseStream, while_permitted};
 use super::{snapshot, status};
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::node::{CallError, NodeHandle};
@@ -27,8 +29,17 @@ impl Maintenance {
         Self { node }
     }
 
-    async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, CallError> {
-        match self.node.propose(codec::cluster::alarm(&request)).await? {
+    fn check_root<T>(&self, method: &str, request: &Request<T>) -> Result<(), Status> {
+        let result = self.node.authenticator().check(method, &caller_of(request), &Call::Maintain);
+        result.map(drop).map_err(status)
+    }
+
+    async fn alarm(
+        &self,
+        caller: &Caller,
+        request: pb::AlarmRequest,
+    ) -> Result<pb::AlarmResponse, CallError> {
+        match self.node.propose(caller, codec::cluster::alarm(&request)).await? {
             Reply::Alarm { alarms, revision } => Ok(pb::AlarmResponse {
                 header: header(&self.node, revision),
                 alarms: alarms.into_iter().map(codec::cluster::alarm_to_wire).collect(),
@@ -100,6 +111,7 @@ impl Maintenance {
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+        let caller = caller_of(&request);
         let request = request.into_inner();
         if pb::alarm_request::AlarmAction::try_from(request.action).is_err() {
             // etcd crashes on an unknown action.
@@ -108,24 +120,30 @@ impl maintenance_server::Maintenance for Maintenance {
                 request.action
             )));
         }
-        Maintenance::alarm(self, request).await.map(Response::new).map_err(status)
+        Maintenance::alarm(self, &caller, request).await.map(Response::new).map_err(status)
     }
 
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(
+        &self,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
         Ok(Response::new(self.status_now()))
     }
 
     async fn defragment(
         &self,
-        _: Request<pb::DefragmentRequest>,
+        request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
+        self.check_root("Defragment", &request)?;
         tracing::info!("starting defragment");
         snapshot::defragment(&self.node).await?;
         tracing::info!("finished defragment");
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+        self.check_root("Hash", &request)?;
         let (hash, revision) = snapshot::hash_all(&self.node).await.map_err(status)?;
         Ok(Response::new(pb::HashResponse { header: header(&self.node, revision), hash }))
     }
@@ -134,6 +152,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
+        self.check_root("HashKV", &request)?;
         let hash = snapshot::hash_kv(&self.node, request.into_inner().revision).await.map_err(status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: header(&self.node, hash.revision),
@@ -147,15 +166,19 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn snapshot(
         &self,
-        _: Request<pb::SnapshotRequest>,
+        request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        snapshot::stream(&self.node).await.map(Response::new)
+        self.check_root("Snapshot", &request)?;
+        let stream = snapshot::stream(&self.node).await?;
+        let check = |state: &Auth, caller: &Caller| state.check(caller, &Call::Maintain);
+        Ok(Response::new(while_permitted(&self.node, &caller_of(&request), stream, check)))
     }
 
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+        self.check_root("MoveLeader", &request)?;
         let target = MemberId(request.into_inner().target_id);
         self.node.transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
@@ -165,6 +188,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
+        self.check_root("Downgrade", &request)?;
         Maintenance::downgrade(self, request.into_inner()).await.map(Response::new)
     }
 }

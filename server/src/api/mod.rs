@@ -4,6 +4,7 @@
 //! keeps no state between calls and makes no decisions of the state machine.
 
 mod auth;
+mod caller;
 mod cluster;
 mod election;
 mod header;
@@ -19,6 +20,7 @@ mod response_stream;
 mod snapshot;
 mod status;
 mod watch;
+mod watch_access;
 
 pub use auth::Auth;
 pub use cluster::Cluster;

@@ -1,5 +1,6 @@
 //! Quota check for requests, before they enter the log.
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 
 use crate::node::{CallError, NodeHandle};
@@ -12,13 +13,16 @@ pub const LEASE_COST_BYTES: u64 = 64;
 ///
 /// # Errors
 /// `NoSpace`. As in etcd, this is checked before anything else about the request.
-pub async fn check(node: &NodeHandle, cost: u64) -> Result<(), CallError> {
+pub async fn check(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
     let size = node.status().engine_total_bytes().saturating_add(cost);
     let is_full = node.status().disk_low() || node.settings().quota_bytes.is_some_and(|quota| size >= quota);
     if cost == 0 || !is_full {
         return Ok(());
     }
-    // The response does not depend on the result. The next request retries.
-    let _ = upkeep::raise_space_alarm(node).await;
+    // The alarm stops the writes of all clients, so only users may raise it.
+    if node.authenticator().check_user(caller).is_ok() {
+        // The response does not depend on the result. The next request retries.
+        let _ = upkeep::raise_space_alarm(node).await;
+    }
     Err(Error::NoSpace.into())
 }

@@ -6,17 +6,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use folkmoot_core::auth::{Call, Caller};
 use folkmoot_core::error::Error;
 use folkmoot_core::event::EventKind;
+use folkmoot_core::types::KeyRange;
 use folkmoot_core::watch::CreateRequest;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::Kv;
+use super::caller::caller_of;
 use super::status::without_code;
 use crate::http::Received;
 use crate::node::NodeHandle;
@@ -25,17 +28,29 @@ use crate::work::{Client, call_of_stream};
 /// Wire number of the watch filter that drops put events.
 const FILTER_NO_PUT: i32 = 0;
 
-/// The calls that the recipes consist of, on this member.
+/// The calls that the recipes consist of, on this member and for one caller.
 #[derive(Clone)]
 pub struct Recipe {
     node: NodeHandle,
     kv: Arc<Kv>,
+    caller: Caller,
 }
 
 impl Recipe {
-    /// Creates the recipes on this member.
+    /// Creates the recipes on this member, for callers without credentials.
     pub fn new(node: NodeHandle) -> Self {
-        Self { kv: Arc::new(Kv::new(node.clone())), node }
+        Self { kv: Arc::new(Kv::new(node.clone())), node, caller: Caller::Anonymous }
+    }
+
+    /// Returns the recipes for the caller of this request.
+    pub fn of<T>(&self, request: &Request<T>) -> Self {
+        Self { caller: caller_of(request), ..self.clone() }
+    }
+
+    /// Returns whether the caller may still read the keys under a prefix.
+    pub fn may_read(&self, prefix: &Bytes) -> bool {
+        let range = KeyRange::from_wire(prefix.clone(), prefix_end(prefix));
+        self.node.authenticator().load().check(&self.caller, &Call::Watch(&range)).is_ok()
     }
 
     /// Returns the handle of the member.
@@ -60,7 +75,7 @@ impl Recipe {
         };
         let ops = |ops: Vec<Op>| ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
         let request = pb::TxnRequest { compare: vec![compare], success: ops(then), failure: ops(otherwise) };
-        self.kv.txn(Received::from_message(request)).await.map_err(code_lost)
+        self.kv.txn(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
     /// Adds a key to a queue with [`Self::if_created_at`], unless it exists. The transaction completes even if the
@@ -72,24 +87,25 @@ impl Recipe {
         otherwise: Vec<Op>,
     ) -> Result<(pb::TxnResponse, Option<QueueEntry>), Status> {
         let (recipe, key) = (self.clone(), key.clone());
-        let step = tokio::spawn(async move {
+        let join = async move {
             let joined = recipe.if_created_at(&key, 0, then, otherwise).await?;
             let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key));
             Ok((joined, entry))
-        });
+        };
+        let step = tokio::spawn(call_of_stream(Client::current(), join));
         step.await.map_err(|error| Status::unknown(format!("folkmoot: request aborted: {error}")))?
     }
 
     /// Reads a range, linearizably.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         // Takes a permit for each read only: a call that waits in the queue must not hold one.
-        call_of_stream(Client::current(), self.kv.range(request)).await.map_err(code_lost)
+        call_of_stream(Client::current(), self.kv.range(&self.caller, request)).await.map_err(code_lost)
     }
 
     /// Deletes a key.
     pub async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let request = pb::DeleteRangeRequest { key, ..pb::DeleteRangeRequest::default() };
-        self.kv.delete_range(Received::from_message(request)).await.map_err(code_lost)
+        self.kv.delete_range(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
     /// Returns the lease for a key: the client's, or a new one of 60 seconds if the client gave none.
@@ -98,7 +114,8 @@ impl Recipe {
         if lease != 0 {
             return Ok(lease);
         }
-        let (id, ..) = super::lease::grant(&self.node, 0, TTL_SECONDS).await.map_err(without_code)?;
+        let (id, ..) =
+            super::lease::grant(&self.node, &self.caller, 0, TTL_SECONDS).await.map_err(without_code)?;
         Ok(id.get())
     }
 
@@ -123,12 +140,14 @@ impl Recipe {
     /// Waits until a key is deleted, at this revision or later.
     async fn wait_deleted(&self, key: Bytes, revision: i64) -> Result<(), Status> {
         let mut stream = self.node.watch();
-        stream.create(CreateRequest {
+        let request = CreateRequest {
             key,
             start_revision: revision,
             filters: vec![FILTER_NO_PUT],
             ..CreateRequest::default()
-        });
+        };
+        // The range that found the key had the permission.
+        stream.create(request, None);
         loop {
             let frame = stream.next().await.ok_or_else(|| without_code(Error::Stopped))?;
             if frame.events().any(|(event, _)| event.kind == EventKind::Delete) {
@@ -222,11 +241,12 @@ impl Drop for QueueEntry {
     fn drop(&mut self) {
         if let Some(key) = self.key.take() {
             let recipe = self.recipe.clone();
-            tokio::spawn(async move {
+            let delete = async move {
                 if let Err(error) = recipe.delete(key).await {
                     tracing::warn!(%error, "cannot delete a queue key, it stays until its lease expires");
                 }
-            });
+            };
+            tokio::spawn(call_of_stream(Client::current(), delete));
         }
     }
 }

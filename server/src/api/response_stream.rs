@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use folkmoot_core::auth::{Auth, Caller};
 use folkmoot_core::error::Error;
 use futures_util::stream::{FuturesOrdered, unfold};
 use futures_util::{Stream, StreamExt};
@@ -32,6 +33,29 @@ where
     let call =
         Call { requests, answer, stopping, under_way: FuturesOrdered::new(), end: None, failed: false };
     Box::pin(unfold(call, |mut call| async move { call.next().await.map(|response| (response, call)) }))
+}
+
+/// Ends a stream with an error once the caller has lost the permission for it. `check` runs before the first response,
+/// whose preparation may have taken long, and after each change of users, roles or permissions before the next one.
+pub fn while_permitted<A: Send + 'static>(
+    node: &NodeHandle,
+    caller: &Caller,
+    responses: ResponseStream<A>,
+    check: impl Fn(&Auth, &Caller) -> Result<(), Error> + Send + 'static,
+) -> ResponseStream<A> {
+    let guarded = Some((node.clone(), caller.clone(), 0, responses, check));
+    Box::pin(unfold(guarded, |guarded| async move {
+        let (node, caller, checked_version, mut responses, check) = guarded?;
+        let mut response = responses.next().await?;
+        let version = node.authenticator().version();
+        if version != checked_version
+            && let Err(error) = check(&node.authenticator().load(), &caller)
+        {
+            response = Err(status(error));
+        }
+        let is_last = response.is_err();
+        Some((response, (!is_last).then_some((node, caller, version, responses, check))))
+    }))
 }
 
 struct Call<Q, F, W: Future> {

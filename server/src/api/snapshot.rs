@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use bytes::Bytes;
 use folkmoot_core::apply::meta::Applied;
@@ -33,13 +34,17 @@ pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     // Waits until all applied rows are written.
     node.storage().run(|_| ()).await?;
     let revision = node.reader().revision();
+    let start = Instant::now();
     let hash = read_whole_store(node, Reader::hash_all).await;
+    node.shared().metrics.engine.hashes.observe(start.elapsed());
     Ok((hash.map_err(|failure| node.failed(failure))?, revision))
 }
 
 /// Returns the checksum of the history up to a revision. It is this member's state, which may lag behind the leader's.
 pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallError> {
+    let start = Instant::now();
     let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
+    node.shared().metrics.engine.revision_hashes.observe(start.elapsed());
     hash.map_err(|failure| node.failed(failure))
 }
 
@@ -63,14 +68,20 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     take_turn().await;
     let turn = node.whole_store_turn().await;
     let engine = node.storage().run(Arc::clone).await.map_err(status)?;
+    let (metrics, start) = (&node.shared().metrics.engine, Instant::now());
+    let _running = metrics.defragmenting.enter();
     let rewrite = in_background(Length::Long, move || {
         // Held until the engine is done, even if the call ends before.
         let _turn = turn;
         engine.compact_all()
     });
     rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
-    // The next write must be checked against the new size.
-    node.storage().measure().await.map_err(status)
+    metrics.defragmentations.observe(start.elapsed());
+    // The next write must be checked against the new size. While the disk is full, there is none.
+    match node.storage().measure().await {
+        Err(Error::DiskFull) => Ok(()),
+        measured => measured.map_err(status),
+    }
 }
 
 /// Returns the store as a stream of bytes: a backup archive of all rows at one moment after the call, followed by its
@@ -83,6 +94,7 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
     let path = node.data_dir().temp_path("snapshot");
     let member_id = node.member_id();
     let expected_bytes = node.status().engine_live_bytes();
+    let start = Instant::now();
     let waiting = Arc::new(());
     let waited_for = Arc::downgrade(&waiting);
     let archive = in_background(Length::Long, move || {
@@ -97,6 +109,7 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
         false => Status::internal(format!("folkmoot: cannot create the snapshot: {error}")),
     })?;
     drop(waiting);
+    node.shared().metrics.engine.snapshots.observe(start.elapsed());
     tracing::info!("total-bytes" = summary.bytes, "sending database snapshot to client");
     let copy = node.copies().finished(file, permit);
     let parts =

@@ -13,6 +13,12 @@ pub fn status(error: impl Into<CallError>) -> Status {
     }
 }
 
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        status(error)
+    }
+}
+
 /// Converts an error that occurred while the messages of a stream were read.
 pub fn stream_status(failure: Status) -> Status {
     crate::http::in_etcds_words(&failure).unwrap_or(failure)
@@ -33,12 +39,14 @@ fn wire_code(code: Code) -> tonic::Code {
         Code::InvalidArgument => tonic::Code::InvalidArgument,
         Code::DeadlineExceeded => tonic::Code::DeadlineExceeded,
         Code::NotFound => tonic::Code::NotFound,
+        Code::PermissionDenied => tonic::Code::PermissionDenied,
         Code::ResourceExhausted => tonic::Code::ResourceExhausted,
         Code::FailedPrecondition => tonic::Code::FailedPrecondition,
         Code::OutOfRange => tonic::Code::OutOfRange,
         Code::Unimplemented => tonic::Code::Unimplemented,
         Code::Unavailable => tonic::Code::Unavailable,
         Code::DataLoss => tonic::Code::DataLoss,
+        Code::Unauthenticated => tonic::Code::Unauthenticated,
     }
 }
 

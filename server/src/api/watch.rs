@@ -4,7 +4,7 @@
 //! followed by the shared bytes of the `events` field.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use folkmoot_core::codec;
@@ -19,6 +19,7 @@ use tonic::server::StreamingService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::header::header;
+use super::watch_access::WatchAccess;
 use super::{status, stream_status};
 use crate::node::NodeHandle;
 use crate::watch::WatchStream;
@@ -51,8 +52,10 @@ impl StreamingService<pb::WatchRequest> for Watch {
     type Future = std::future::Ready<Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<pb::WatchRequest>>) -> Self::Future {
+        let access = WatchAccess::new(self.node.clone(), &request);
         std::future::ready(Ok(Response::new(Responses {
             stream: self.node.watch(),
+            access,
             node: self.node.clone(),
             requests: Some(request.into_inner()),
             ended: false,
@@ -70,6 +73,7 @@ pub struct Framed {
 /// cannot send more and more requests.
 pub struct Responses {
     stream: WatchStream,
+    access: WatchAccess,
     node: NodeHandle,
     requests: Option<Streaming<pb::WatchRequest>>,
     ended: bool,
@@ -95,21 +99,39 @@ impl Responses {
         Ok(())
     }
 
-    fn follow(&self, request: pb::WatchRequest) {
+    fn follow(&mut self, request: pb::WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.stream.create(CreateRequest {
-                key: create.key,
-                range_end: create.range_end,
-                start_revision: create.start_revision,
-                watch_id: create.watch_id,
-                prev_kv: create.prev_kv,
-                progress_notify: create.progress_notify,
-                fragment: create.fragment,
-                filters: create.filters,
-            }),
+            Some(RequestUnion::CreateRequest(create)) => {
+                let denied = self.access.request(&create.key, &create.range_end);
+                let request = CreateRequest {
+                    key: create.key,
+                    range_end: create.range_end,
+                    start_revision: create.start_revision,
+                    watch_id: create.watch_id,
+                    prev_kv: create.prev_kv,
+                    progress_notify: create.progress_notify,
+                    fragment: create.fragment,
+                    filters: create.filters,
+                };
+                self.stream.create(request, denied);
+            }
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.stream.progress(),
             None => tracing::debug!("ignored an empty watch request"),
+        }
+    }
+
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Framed, Status>> {
+        self.read_requests(cx)?;
+        loop {
+            let frame = self.stream.poll_frame(cx);
+            self.access.follow_changes(cx, &self.stream)?;
+            let Some(frame) = ready!(frame) else { return Poll::Ready(Err(status(Error::Stopped))) };
+            if let Some(frame) = self.access.pass(frame, &self.stream) {
+                self.node.metrics().events.add(frame.event_count() as u64);
+                let header = header(&self.node, frame.revision);
+                return Poll::Ready(Ok(Framed { frame, header }));
+            }
         }
     }
 }
@@ -121,21 +143,9 @@ impl Stream for Responses {
         if self.ended {
             return Poll::Ready(None);
         }
-        if let Err(status) = self.read_requests(cx) {
-            self.ended = true;
-            return Poll::Ready(Some(Err(status)));
-        }
-        match self.stream.poll_frame(cx) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(frame)) => {
-                let header = header(&self.node, frame.revision);
-                Poll::Ready(Some(Ok(Framed { frame, header })))
-            }
-            Poll::Ready(None) => {
-                self.ended = true;
-                Poll::Ready(Some(Err(status(Error::Stopped))))
-            }
-        }
+        let response = ready!(self.poll_response(cx));
+        self.ended = response.is_err();
+        Poll::Ready(Some(response))
     }
 }
 

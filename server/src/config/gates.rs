@@ -52,6 +52,8 @@ const STAGES: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stag
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FeatureGates {
     set: BTreeMap<Gate, bool>,
+    /// Gates that were set by the flag that they had before etcd 3.6, with the name of that flag.
+    former: BTreeMap<Gate, (&'static str, bool)>,
 }
 
 impl FeatureGates {
@@ -84,12 +86,52 @@ impl FeatureGates {
                 return Err(format!("unrecognized feature gate: {name}"));
             }
         }
-        Ok(Self { set })
+        Ok(Self { set, former: BTreeMap::new() })
     }
 
-    /// Returns the value set for a gate, by its own name or its stage; `None` if neither was given.
+    /// Sets the gates to those of `text`, and keeps those that were set by [`Self::set_by_former_flag`].
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn set_from(&mut self, text: &str) -> Result<(), String> {
+        self.set = Self::parse(text)?.set;
+        Ok(())
+    }
+
+    /// Sets a gate by the flag that it had before etcd 3.6, such as `experimental-initial-corrupt-check`.
+    pub fn set_by_former_flag(&mut self, flag: &'static str, gate: Gate, on: bool) {
+        self.former.insert(gate, (flag, on));
+    }
+
+    /// Returns the value set for a gate, by its own name, its stage or its former flag; `None` if it was not set.
     pub fn given(&self, gate: Gate) -> Option<bool> {
-        self.set.get(&gate).copied()
+        self.set.get(&gate).copied().or_else(|| self.former.get(&gate).map(|(_, on)| *on))
+    }
+
+    /// Checks that no gate was set both by its name and by its former flag.
+    ///
+    /// # Errors
+    /// Names the flags, in etcd's words.
+    pub(super) fn check_spellings(&self) -> Result<(), String> {
+        let twice =
+            GATES.iter().find(|(gate, ..)| self.set.contains_key(gate) && self.former.contains_key(gate));
+        let Some((gate, name, ..)) = twice else { return Ok(()) };
+        let flag = self.former[gate].0;
+        Err(format!(
+            "cannot specify both flags: --{flag}=(true|false) and --feature-gates={name}=(true|false) at the same \
+             time, please just use --feature-gates={name}=(true|false)"
+        ))
+    }
+
+    /// Returns all gates and the names of stages in alphabetical order, each with its stage and whether it is enabled. A
+    /// stage counts as disabled, as in etcd: only its gates are set.
+    pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
+        let stage_name = |stage: Stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
+        let gates = GATES.iter().map(|(gate, name, stage, _)| (*name, stage_name(*stage), self.is_on(*gate)));
+        let stages = STAGES.iter().map(|(name, stage)| (*name, stage_name(*stage), false));
+        let mut states: Vec<_> = stages.chain(gates).collect();
+        states.sort_unstable();
+        states
     }
 
     /// Returns whether a gate is enabled.
@@ -126,6 +168,10 @@ mod tests {
         assert!(gates.is_on(Gate::InitialCorruptCheck));
         assert!(!gates.is_on(Gate::FastLeaseKeepAlive));
         assert_eq!(gates.given(Gate::CompactHashCheck), None);
+        let states = gates.states();
+        assert_eq!(states[0], ("AllAlpha", "ALPHA", false));
+        assert!(states.contains(&("InitialCorruptCheck", "ALPHA", true)));
+        assert!(states.contains(&("FastLeaseKeepAlive", "BETA", false)) && states.len() == 11);
     }
 
     #[test]
@@ -138,6 +184,22 @@ mod tests {
         let gates = FeatureGates::parse("AllBeta=false").expect("reads");
         assert!(!gates.is_on(Gate::FastLeaseKeepAlive));
         assert!(!gates.is_on(Gate::InitialCorruptCheck));
+    }
+
+    #[test]
+    fn a_gate_is_set_by_its_name_or_its_former_flag_but_not_by_both() {
+        let mut gates = FeatureGates::default();
+        gates.set_by_former_flag("experimental-initial-corrupt-check", Gate::InitialCorruptCheck, true);
+        gates.set_from("CompactHashCheck=true").expect("reads");
+        assert!(gates.is_on(Gate::InitialCorruptCheck) && gates.is_on(Gate::CompactHashCheck));
+        gates.check_spellings().expect("each is set once");
+        gates.set_from("InitialCorruptCheck=true").expect("reads");
+        let refusal = gates.check_spellings().expect_err("is set twice");
+        assert!(
+            refusal
+                .starts_with("cannot specify both flags: --experimental-initial-corrupt-check=(true|false)"),
+            "{refusal}"
+        );
     }
 
     #[test]

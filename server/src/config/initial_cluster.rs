@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{ClusterState, Config, ConfigError, ServiceUrl, Settings};
+use crate::identity;
 
 /// A member of the initial cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,13 +93,30 @@ impl Settings {
     /// # Errors
     /// `--initial-cluster` is invalid or does not match this member.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
-        let Config { name, initial_cluster, .. } = &self.config;
+        let Config { name, initial_cluster, discovery, .. } = &self.config;
+        if discovery.is_wanted() {
+            return Err(ConfigError(
+                "discovery is not resolved: find the members first, and pass them as the initial cluster"
+                    .into(),
+            ));
+        }
         let cluster = match initial_cluster.as_str() {
             "" => InitialCluster::alone(name, &self.advertise_peer),
             text => InitialCluster::parse(text)?,
         };
         cluster.check(name, &self.advertise_peer, self.cluster_state)?;
         Ok(cluster)
+    }
+
+    /// Returns how this member registers itself for the discovery of a cluster with this token: its id in hexadecimal,
+    /// and its entry in the initial cluster.
+    ///
+    /// # Errors
+    /// None for settings that were checked.
+    pub fn registration(&self, token: &str) -> Result<(String, String), ConfigError> {
+        let own = InitialCluster::alone(&self.config.name, &self.advertise_peer);
+        let new = identity::of_new_cluster(&own, &self.config.name, token)?;
+        Ok((format!("{:x}", new.identity.member_id.0), own.to_string()))
     }
 }
 
@@ -191,6 +209,18 @@ mod tests {
         assert_eq!(cluster.members[1].peer_urls, urls(&["http://h:1", "http://h:2"]));
         // The order of advertised URLs does not matter.
         cluster.check("b", &urls(&["http://h:2", "http://h:1"]), ClusterState::New).expect("is good");
+    }
+
+    #[test]
+    fn a_member_registers_as_in_etcd() {
+        let config = Config {
+            name: "a".into(),
+            initial_advertise_peer_urls: urls(&["http://127.0.0.1:15380"]),
+            ..Config::default()
+        };
+        // As etcd 3.7 registers it.
+        let (id, entry) = config.validate().expect("is good").registration("tok").expect("is good");
+        assert_eq!((id.as_str(), entry.as_str()), ("bc1cbc6bdd6bce8e", "a=http://127.0.0.1:15380"));
     }
 
     #[test]

@@ -4,9 +4,12 @@
 //! environment and files. [`Config::validate`] converts it to [`Settings`], which the rest of the server reads.
 //! Neither accesses disk or network.
 
+mod discovery;
 mod duration;
 mod gates;
 mod initial_cluster;
+mod listeners;
+mod log_rotation;
 mod url;
 mod validate;
 
@@ -14,12 +17,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use folkmoot_core::limits;
+use folkmoot_tls::{TlsOptions, TlsProtocol};
 
+pub use discovery::Discovery;
 pub use duration::parse_duration;
 pub use gates::{FeatureGates, Gate, parse_bool};
 pub use initial_cluster::{InitialCluster, InitialMember};
+pub use log_rotation::LogRotation;
 pub use url::{Scheme, ServiceUrl, UrlError};
 pub use validate::ConfigError;
+pub(crate) use validate::STREAM_OUTPUTS;
 
 /// Default of `--listen-client-urls`.
 pub const LISTEN_CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
@@ -61,6 +68,9 @@ pub struct Config {
     pub name: String,
     /// `--data-dir`: directory of all data.
     pub data_dir: PathBuf,
+    /// `--wal-dir`: directory for the write-ahead log, which then lies in a folder named by the member id. `None` for
+    /// the data directory.
+    pub wal_dir: Option<PathBuf>,
     /// `--listen-client-urls`: listeners for clients. Port 0 selects a free port.
     pub listen_client_urls: Vec<String>,
     /// `--advertise-client-urls`: URLs published to clients. Empty if not given.
@@ -75,6 +85,9 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// `--initial-cluster-state`: `new` or `existing`.
     pub initial_cluster_state: String,
+    /// `--discovery-*`: where to find the members of a new cluster. The binary turns this into `initial_cluster` before
+    /// the start; the server itself refuses to create a cluster with it.
+    pub discovery: Discovery,
     /// `--heartbeat-interval`, in milliseconds.
     pub heartbeat_ms: u64,
     /// `--election-timeout`, in milliseconds.
@@ -91,10 +104,8 @@ pub struct Config {
     pub snapshot_count: u64,
     /// `--snapshot-catchup-entries`: log entries kept for followers that lag behind.
     pub snapshot_catchup_entries: u64,
-    /// `--feature-gates`.
+    /// `--feature-gates`, and the flags that some gates had before etcd 3.6.
     pub feature_gates: FeatureGates,
-    /// `--experimental-initial-corrupt-check`: older name of a feature gate. `None` if not given.
-    pub experimental_initial_corrupt_check: Option<bool>,
     /// `--auto-repair`: replace a store that is found corrupt by the leader's state.
     pub auto_repair: bool,
     /// `--quota-backend-bytes`: quota in bytes. 0 means 2 GiB, a negative value no quota.
@@ -121,10 +132,47 @@ pub struct Config {
     pub compaction_sleep_interval: Duration,
     /// `--warning-unary-request-duration`: requests that take longer are logged. Zero means 300 ms.
     pub warning_unary_request_duration: Duration,
+    /// `--warning-apply-duration`: log entries that take longer to apply are logged. Zero means 100 ms.
+    pub warning_apply_duration: Duration,
     /// `--log-level`.
     pub log_level: LogLevel,
     /// `--log-format`.
     pub log_format: LogFormat,
+    /// `--log-outputs`: `default`, `stderr`, `stdout`, or paths of files.
+    pub log_outputs: Vec<String>,
+    /// `--enable-log-rotation`: whether to apply `log_rotation` to the file in `log_outputs`.
+    pub enable_log_rotation: bool,
+    /// `--log-rotation-config-json`.
+    pub log_rotation: LogRotation,
+    /// TLS for clients: `--cert-file`, `--trusted-ca-file` and related flags.
+    pub client_tls: TlsOptions,
+    /// TLS between members: `--peer-cert-file` and related flags.
+    pub peer_tls: TlsOptions,
+    /// `--tls-min-version`, `--tls-max-version`, `--cipher-suites`, `--self-signed-cert-validity`.
+    pub tls_protocol: TlsProtocol,
+    /// `--auth-token`: `simple`, or `jwt` with its options.
+    pub auth_token: String,
+    /// `--auth-token-ttl`: time without a request after which a simple token expires.
+    pub auth_token_ttl: Duration,
+    /// `--bcrypt-cost`: cost of password hashes, 4 to 31.
+    pub bcrypt_cost: u32,
+    /// `--audit-log`: file for one line per decision about a request. `None` for no audit log.
+    pub audit_log: Option<PathBuf>,
+    /// `--listen-client-http-urls`: listeners for plain HTTP requests only. If there is one, `listen_client_urls` serve
+    /// only gRPC.
+    pub listen_client_http_urls: Vec<String>,
+    /// `--listen-metrics-urls`: more listeners for metrics and health checks.
+    pub listen_metrics_urls: Vec<String>,
+    /// `--metrics`: whether to include histograms of gRPC calls (`extensive`).
+    pub extensive_metrics: bool,
+    /// `--enable-grpc-gateway`: serve the API as JSON over HTTP.
+    pub enable_grpc_gateway: bool,
+    /// `--cors`: origins that browsers may send requests from; `*` for all.
+    pub cors: Vec<String>,
+    /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all.
+    pub host_whitelist: Vec<String>,
+    /// `--memory-mlock`: keep the memory of the process in RAM. The binary does this before the start.
+    pub memory_mlock: bool,
     /// `--force-new-cluster`: remove all other members at the start. For clusters that have lost their quorum for good.
     pub force_new_cluster: bool,
     /// `--unsafe-no-fsync`: never sync the log. A crash of the machine may lose acknowledged writes; for tests only.
@@ -143,6 +191,7 @@ impl Default for Config {
         Self {
             name: "default".into(),
             data_dir: "default.folkmoot".into(),
+            wal_dir: None,
             listen_client_urls: vec![LISTEN_CLIENT_URL_DEFAULT.into()],
             advertise_client_urls: Vec::new(),
             listen_peer_urls: vec![LISTEN_PEER_URL_DEFAULT.into()],
@@ -150,6 +199,7 @@ impl Default for Config {
             initial_cluster: String::new(),
             initial_cluster_token: DEFAULT_CLUSTER_TOKEN.into(),
             initial_cluster_state: "new".into(),
+            discovery: Discovery::default(),
             heartbeat_ms: 100,
             election_ms: 1000,
             initial_election_tick_advance: true,
@@ -159,7 +209,6 @@ impl Default for Config {
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
             feature_gates: FeatureGates::default(),
-            experimental_initial_corrupt_check: None,
             auto_repair: false,
             quota_backend_bytes: 0,
             max_txn_ops: limits::TXN_OPS_MAX_DEFAULT,
@@ -173,8 +222,26 @@ impl Default for Config {
             compaction_batch_limit: 0,
             compaction_sleep_interval: Duration::ZERO,
             warning_unary_request_duration: Duration::ZERO,
+            warning_apply_duration: Duration::ZERO,
             log_level: LogLevel::default(),
             log_format: LogFormat::default(),
+            log_outputs: vec!["default".into()],
+            enable_log_rotation: false,
+            log_rotation: LogRotation::default(),
+            client_tls: TlsOptions::default(),
+            peer_tls: TlsOptions::default(),
+            tls_protocol: TlsProtocol::default(),
+            auth_token: "simple".into(),
+            auth_token_ttl: Duration::from_secs(300),
+            bcrypt_cost: 10,
+            audit_log: None,
+            listen_client_http_urls: Vec::new(),
+            listen_metrics_urls: Vec::new(),
+            extensive_metrics: false,
+            enable_grpc_gateway: true,
+            cors: vec!["*".into()],
+            host_whitelist: vec!["*".into()],
+            memory_mlock: false,
             force_new_cluster: false,
             unsafe_no_fsync: false,
             runtime_threads: 0,
@@ -228,6 +295,10 @@ pub struct Settings {
     pub config: Config,
     /// Listeners for clients.
     pub listen_client: Vec<ServiceUrl>,
+    /// Listeners for plain HTTP requests of clients. If there is one, `listen_client` serves only gRPC.
+    pub listen_client_http: Vec<ServiceUrl>,
+    /// Listeners for metrics and health checks.
+    pub listen_metrics: Vec<ServiceUrl>,
     /// URLs published to clients. If empty, those of the listeners are published.
     pub advertise_client: Vec<String>,
     /// Listeners for other members.
@@ -242,6 +313,8 @@ pub struct Settings {
     pub auto_compaction: AutoCompaction,
     /// Quota in bytes; `None` for no quota.
     pub quota_bytes: Option<u64>,
+    /// Duration from which on a log entry is logged as slow to apply.
+    pub warning_apply_duration: Duration,
     /// Time until the server gives up a request that its cluster does not answer: 5 seconds plus two
     /// election timeouts, as in etcd.
     pub request_timeout: Duration,

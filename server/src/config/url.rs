@@ -74,6 +74,24 @@ impl ServiceUrl {
         Ok(Self { scheme, host: host.to_owned(), port })
     }
 
+    /// Returns whether connections use TLS.
+    pub fn is_secure(&self) -> bool {
+        matches!(self.scheme, Scheme::Https | Scheme::Unixs)
+    }
+
+    /// Returns whether this is a Unix socket.
+    pub fn is_unix(&self) -> bool {
+        matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
+    }
+
+    /// Returns whether both URLs have the same address, so that one listener can serve them.
+    pub fn shares_address(&self, other: &Self) -> bool {
+        match self.is_unix() || other.is_unix() {
+            true => self.is_unix() == other.is_unix() && self.host == other.host,
+            false => (self.bind_ip(), self.port) == (other.bind_ip(), other.port),
+        }
+    }
+
     /// Returns the address to bind: an IP address, 127.0.0.1 for `localhost`, 0.0.0.0 for an empty
     /// host. `None` for other host names.
     pub fn bind_ip(&self) -> Option<IpAddr> {
@@ -105,6 +123,16 @@ mod tests {
         for text in ["http://localhost:2379", "https://10.0.0.1:1", "http://[::1]:2379", "unix://sock"] {
             assert_eq!(ServiceUrl::parse(text).expect(text).to_string(), text);
         }
+    }
+
+    #[test]
+    fn urls_of_one_address_differ_in_their_scheme_only() {
+        let shares =
+            |one, other| ServiceUrl::parse(one).unwrap().shares_address(&ServiceUrl::parse(other).unwrap());
+        assert!(shares("http://localhost:1", "https://127.0.0.1:1"));
+        assert!(shares("unix:///a", "unixs:///a"));
+        assert!(!shares("http://127.0.0.1:1", "http://127.0.0.1:2"));
+        assert!(!shares("unix://a:1", "http://a:1") && !shares("unix:///a", "unix:///b"));
     }
 
     #[test]

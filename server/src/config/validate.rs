@@ -5,8 +5,8 @@ use std::time::Duration;
 use folkmoot_core::limits;
 
 use super::{
-    AutoCompaction, ClusterState, Config, Gate, LISTEN_CLIENT_URL_DEFAULT, LISTEN_PEER_URL_DEFAULT,
-    QUOTA_BYTES_DEFAULT, Scheme, ServiceUrl, Settings, parse_duration,
+    AutoCompaction, ClusterState, Config, Discovery, Gate, LISTEN_CLIENT_URL_DEFAULT,
+    LISTEN_PEER_URL_DEFAULT, QUOTA_BYTES_DEFAULT, ServiceUrl, Settings, parse_duration,
 };
 
 /// Reason why the settings are invalid. It names the flag to change.
@@ -16,10 +16,12 @@ pub struct ConfigError(pub String);
 
 /// Longest election timeout, as in etcd.
 const ELECTION_MS_MAX: u64 = 50_000;
+/// Values of `--log-outputs` that are not files. Under systemd, standard error is connected to the journal.
+pub(crate) const STREAM_OUTPUTS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 /// A log segment must have room for two of the largest requests.
 const REQUEST_BYTES_MAX: usize = limits::WAL_SEGMENT_BYTES / 2;
 
-fn refuse<T>(text: impl Into<String>) -> Result<T, ConfigError> {
+pub(super) fn refuse<T>(text: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError(text.into()))
 }
 
@@ -29,9 +31,12 @@ impl Config {
     /// # Errors
     /// The first invalid setting.
     pub fn validate(&self) -> Result<Settings, ConfigError> {
-        let initial_corrupt_check = self.read_initial_corrupt_check()?;
+        self.feature_gates.check_spellings().map_err(ConfigError)?;
+        self.check_log_outputs()?;
         let listen_peer = bindable("--listen-peer-urls", &self.listen_peer_urls)?;
         let listen_client = bindable("--listen-client-urls", &self.listen_client_urls)?;
+        let listen_client_http = bindable("--listen-client-http-urls", &self.listen_client_http_urls)?;
+        let listen_metrics = bindable("--listen-metrics-urls", &self.listen_metrics_urls)?;
         let advertise_peer = self.advertised_peer_urls()?;
         let advertise_client = self.advertised_client_urls()?;
         let cluster_state = match self.initial_cluster_state.as_str() {
@@ -39,21 +44,29 @@ impl Config {
             "existing" => ClusterState::Existing,
             other => return refuse(format!("unexpected clusterState {other:?}")),
         };
+        self.check_discovery()?;
         self.check_timing()?;
         let auto_compaction = self.read_auto_compaction()?;
         self.check_gates()?;
+        self.tls_protocol.check().map_err(|error| ConfigError(error.to_string()))?;
         self.check_bounds()?;
-        Ok(Settings {
+        let settings = Settings {
             listen_client,
+            listen_client_http,
+            listen_metrics,
             advertise_client,
             listen_peer,
             advertise_peer,
             cluster_state,
-            initial_corrupt_check,
+            initial_corrupt_check: self.feature_gates.is_on(Gate::InitialCorruptCheck),
             auto_compaction,
             quota_bytes: match self.quota_backend_bytes {
                 0 => Some(QUOTA_BYTES_DEFAULT as u64),
                 bytes => u64::try_from(bytes).ok(),
+            },
+            warning_apply_duration: match self.warning_apply_duration {
+                Duration::ZERO => Duration::from_millis(100),
+                duration => duration,
             },
             request_timeout: Duration::from_secs(5) + 2 * Duration::from_millis(self.election_ms),
             runtime_threads: match self.runtime_threads {
@@ -61,7 +74,9 @@ impl Config {
                 count => count.min(64),
             },
             config: self.clone(),
-        })
+        };
+        settings.check_listeners()?;
+        Ok(settings)
     }
 
     fn advertised_peer_urls(&self) -> Result<Vec<String>, ConfigError> {
@@ -158,17 +173,43 @@ impl Config {
         }
     }
 
-    fn read_initial_corrupt_check(&self) -> Result<bool, ConfigError> {
-        let gate = Gate::InitialCorruptCheck;
-        match (self.experimental_initial_corrupt_check, self.feature_gates.given(gate)) {
-            (Some(_), Some(_)) => refuse(
-                "cannot specify both flags: --experimental-initial-corrupt-check=(true|false) and \
-                 --feature-gates=InitialCorruptCheck=(true|false) at the same time, please just use \
-                 --feature-gates=InitialCorruptCheck=(true|false)",
-            ),
-            (Some(on), None) => Ok(on),
-            (None, _) => Ok(self.feature_gates.is_on(gate)),
+    fn check_log_outputs(&self) -> Result<(), ConfigError> {
+        let is_stream = |name: &String| STREAM_OUTPUTS.contains(&name.as_str());
+        if self.log_outputs.len() > 1 && self.log_outputs.iter().any(|name| name == "default") {
+            return refuse("multi logoutput for \"default\" is not supported yet");
         }
+        if self.enable_log_rotation && self.log_outputs.iter().filter(|name| !is_stream(name)).count() != 1 {
+            return refuse(
+                "--log-outputs requires a single file path when --log-rotate-config-json is defined",
+            );
+        }
+        Ok(())
+    }
+
+    fn check_discovery(&self) -> Result<(), ConfigError> {
+        let Discovery { token, endpoints, srv, cert, key, user, password, .. } = &self.discovery;
+        let ways = [!self.initial_cluster.is_empty(), !srv.is_empty(), !endpoints.is_empty()];
+        if ways.into_iter().filter(|is_given| *is_given).count() > 1 {
+            return refuse(
+                "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
+                 \"discovery-endpoints\" or \"discovery-srv\"",
+            );
+        }
+        if token.is_empty() != endpoints.is_empty() {
+            return refuse("both --discovery-token and --discovery-endpoints must be set");
+        }
+        if cert.is_some() != key.is_some() {
+            return refuse("--discovery-cert and --discovery-key belong together: one of them is missing");
+        }
+        if user.is_empty() && !password.is_empty() {
+            return refuse("--discovery-password needs --discovery-user");
+        }
+        if !user.is_empty() && !user.contains(':') && password.is_empty() {
+            return refuse(
+                "--discovery-user needs a password: append it after a colon, or set --discovery-password",
+            );
+        }
+        Ok(())
     }
 
     fn check_gates(&self) -> Result<(), ConfigError> {
@@ -199,19 +240,18 @@ impl Config {
 }
 
 fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError> {
-    if urls.is_empty() {
-        return refuse(format!("{flag} must name at least one URL"));
-    }
     urls.iter()
         .map(|text| {
             let url = ServiceUrl::parse(text)
                 .map_err(|error| ConfigError(format!("invalid value \"{text}\" for flag {flag}: {error}")))?;
-            match url.scheme {
-                Scheme::Http if url.bind_ip().is_none() => {
+            match url.is_unix() {
+                true if url.host.is_empty() => {
+                    refuse(format!("{flag} needs a path for a Unix socket: url={text}"))
+                }
+                false if url.bind_ip().is_none() => {
                     refuse(format!("expected IP in URL for binding ({text})"))
                 }
-                Scheme::Http => Ok(url),
-                _ => refuse(format!("{flag} supports only http URLs in this version: url={text}")),
+                _ => Ok(url),
             }
         })
         .collect()
@@ -271,6 +311,10 @@ mod tests {
         assert_eq!(refusal(|c| c.initial_cluster_state = "old".into()), "unexpected clusterState \"old\"");
         assert_eq!(
             refusal(|c| c.listen_client_urls = vec!["http://example.com:1".into()]),
+            "expected IP in URL for binding (http://example.com:1)"
+        );
+        assert_eq!(
+            refusal(|c| c.listen_metrics_urls = vec!["http://example.com:1".into()]),
             "expected IP in URL for binding (http://example.com:1)"
         );
         assert_eq!(
@@ -379,17 +423,50 @@ mod tests {
     }
 
     #[test]
-    fn the_initial_corrupt_check_has_two_spellings_of_which_one_may_be_used() {
+    fn the_initial_corrupt_check_follows_its_gate() {
         let mut config = Config::default();
-        let read = |config: &Config| config.validate().map(|settings| settings.initial_corrupt_check);
-        assert_eq!(read(&config), Ok(false));
-        config.experimental_initial_corrupt_check = Some(true);
-        assert_eq!(read(&config), Ok(true));
-        config.feature_gates = FeatureGates::parse("InitialCorruptCheck=true").unwrap();
-        let refusal = read(&config).expect_err("both").0;
-        assert!(refusal.starts_with("cannot specify both flags: --experimental-initial-corrupt-check="));
-        config.experimental_initial_corrupt_check = None;
-        assert_eq!(read(&config), Ok(true));
+        assert!(!config.validate().unwrap().initial_corrupt_check);
+        config.feature_gates.set_from("InitialCorruptCheck=true").unwrap();
+        assert!(config.validate().unwrap().initial_corrupt_check);
+    }
+
+    #[test]
+    fn a_log_that_is_rotated_is_one_file() {
+        let rotated = |outputs: &[&str]| {
+            let log_outputs = outputs.iter().map(|name| (*name).to_owned()).collect();
+            Config { log_outputs, enable_log_rotation: true, ..Config::default() }.validate().map(|_| ())
+        };
+        rotated(&["/var/log/etcd.log"]).unwrap();
+        rotated(&["stderr", "/var/log/etcd.log"]).unwrap();
+        for outputs in [&["stderr"][..], &["a.log", "b.log"]] {
+            let refusal = rotated(outputs).expect_err("has no single file").0;
+            assert!(refusal.starts_with("--log-outputs requires a single file path"), "{refusal}");
+        }
+        let several = rotated(&["default", "a.log"]).expect_err("is not supported").0;
+        assert_eq!(several, "multi logoutput for \"default\" is not supported yet");
+    }
+
+    #[test]
+    fn the_members_are_found_in_one_way() {
+        let store = |c: &mut Config| {
+            (c.discovery.token, c.discovery.endpoints) = ("t".into(), vec!["a:1".into()]);
+        };
+        let mut config = Config::default();
+        store(&mut config);
+        config.validate().unwrap();
+        let both = refusal(|c| {
+            store(c);
+            c.discovery.srv = "example.com".into();
+        });
+        assert!(both.starts_with("multiple discovery or bootstrap flags are set."), "{both}");
+        let token = refusal(|c| c.discovery.token = "t".into());
+        assert_eq!(token, "both --discovery-token and --discovery-endpoints must be set");
+        let user = refusal(|c| c.discovery.user = "kim".into());
+        assert!(user.starts_with("--discovery-user needs a password"), "{user}");
+        let key = refusal(|c| c.discovery.key = Some("a.key".into()));
+        assert!(key.starts_with("--discovery-cert and --discovery-key belong together"), "{key}");
+        // Only the binary resolves it.
+        assert!(refusal(store).contains("is not resolved"));
     }
 
     #[test]

@@ -11,6 +11,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
+use crate::gateway::JsonResponse;
+use crate::observe::metrics::CountedResponse;
 use crate::read::Pieces;
 
 /// Trailer that ends every gRPC call.
@@ -31,6 +33,8 @@ pub enum ResponseBody {
     End,
     /// A plain HTTP body.
     Plain(Bytes),
+    /// A gRPC response that becomes JSON.
+    Json(Box<JsonResponse>),
     /// A response produced by tonic.
     Tonic(tonic::body::Body),
     /// A response produced by tonic, for a client that requires a leader.
@@ -60,6 +64,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
             Self::Tonic(body) => return Pin::new(body).poll_frame(cx),
+            Self::Json(body) => return Pin::new(&mut **body).poll_frame(cx),
             Self::NeedsLeader(guarded) => {
                 let Poll::Ready(status) = guarded.lost.as_mut().poll(cx) else {
                     return Pin::new(&mut guarded.body).poll_frame(cx);
@@ -100,6 +105,7 @@ impl Body for ResponseBody {
             Self::Plain(bytes) if !bytes.is_empty() => Some(Frame::data(bytes)),
             Self::Plain(_)
             | Self::End
+            | Self::Json(_)
             | Self::Pieces(_)
             | Self::Messages(_)
             | Self::Tonic(_)
@@ -110,7 +116,7 @@ impl Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Message(_) | Self::Pieces(_) | Self::Messages(_) | Self::OkTrailer => false,
+            Self::Message(_) | Self::Pieces(_) | Self::Messages(_) | Self::OkTrailer | Self::Json(_) => false,
             Self::End => true,
             Self::Plain(bytes) => bytes.is_empty(),
             Self::Tonic(body) => body.is_end_stream(),
@@ -133,7 +139,7 @@ fn trailers_of(status: &Status) -> Result<Frame<Bytes>, Status> {
 }
 
 /// Result of a service that never fails at the HTTP level.
-pub type Answer = Result<http::Response<ResponseBody>, Infallible>;
+pub type Answer = Result<http::Response<CountedResponse<ResponseBody>>, Infallible>;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! HTTP/2 and HTTP/1.1 on one port: gRPC calls and plain HTTP requests.
 //!
-//! [`Connection`] serves one TCP connection, [`Router`] passes each request to its service. The calls that make up
+//! [`Connection`] serves one connection, [`Router`] passes each request to its service. The calls that make up
 //! nearly all load (put, range, delete, txn) are read and answered by [`unary`], which implements only what gRPC
 //! requires of a unary call. All others go through tonic.
 
@@ -13,12 +13,16 @@ mod plain;
 mod request_body;
 mod router;
 mod serve;
+mod serves;
 mod unary;
 
 pub use body::ResponseBody;
+pub use plain::text as plain_text;
+pub use request_body::RequestBody;
 pub use router::Router;
 pub use serve::{Connection, ServeOptions};
-pub use unary::{PREFIX_BYTES, Received};
+pub use serves::Serves;
+pub use unary::{PREFIX_BYTES, Received, frame_message, too_large};
 
 use http::Response;
 use tonic::Status;

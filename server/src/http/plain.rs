@@ -1,37 +1,58 @@
-//! Plain HTTP endpoints: health checks and version, as etcd's tools and orchestrators request them.
+//! Plain HTTP endpoints: metrics, health checks and version, as etcd's tools, Prometheus and orchestrators request them.
 
 use bytes::Bytes;
 use folkmoot_core::cluster::AlarmKind;
+use folkmoot_core::error::Error;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use serde_json::json;
 
 use super::body::ResponseBody;
 use crate::node::NodeHandle;
+use crate::observe::metrics;
 use crate::version::{ETCD_VERSION, storage_version};
 
-/// Answers a request that is not gRPC.
+const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+
+/// Answers a request that is not gRPC, on a listener for clients.
 pub async fn answer(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
-    let path = uri.path();
-    if *method == Method::OPTIONS {
-        return text(StatusCode::OK, String::new());
+    match uri.path() {
+        "/version" if *method == Method::GET => version(node),
+        "/version" => not_allowed(),
+        _ => monitor(node, method, uri).await,
     }
-    let query = Query::read(uri.query().unwrap_or(""));
+}
+
+/// Answers a request for metrics or for a health check. Any other path is unknown. Listeners for metrics serve nothing
+/// else.
+pub async fn monitor(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
+    let path = uri.path();
     let slash = path.char_indices().skip(1).find(|(_, c)| *c == '/').map_or(path.len(), |(at, _)| at);
     let (group, check) = match path.split_at(slash) {
-        (group @ ("/livez" | "/readyz"), check) => (group, check.trim_start_matches('/')),
-        ("/health" | "/version", "") => (path, ""),
-        _ => return text(StatusCode::NOT_FOUND, "404 page not found\n".into()),
+        // As in etcd, any method returns the metrics.
+        ("/metrics", "") => return metrics::respond(node).await,
+        ("/health", "") => (path, ""),
+        (group @ ("/livez" | "/readyz"), check) if check != "/" => (group, check.trim_start_matches('/')),
+        _ => return unknown_path(),
     };
     if *method != Method::GET {
-        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".into());
-        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
-        return response;
+        return not_allowed();
     }
+    let query = Query::read(uri.query().unwrap_or(""));
     match group {
-        "/version" => version(node),
         "/health" => health(node, &query).await,
         _ => probe(node, group, check, &query).await,
     }
+}
+
+/// Returns the response to a path that does not exist.
+pub fn unknown_path() -> Response<ResponseBody> {
+    text(StatusCode::NOT_FOUND, "404 page not found\n".into())
+}
+
+fn not_allowed() -> Response<ResponseBody> {
+    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".into());
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
+    response
 }
 
 fn version(node: &NodeHandle) -> Response<ResponseBody> {
@@ -50,7 +71,9 @@ fn version(node: &NodeHandle) -> Response<ResponseBody> {
 }
 
 async fn health(node: &NodeHandle, query: &Query) -> Response<ResponseBody> {
-    match unhealthy_reason(node, query).await {
+    let reason = unhealthy_reason(node, query).await;
+    node.shared().metrics.health.answered(reason.is_none());
+    match reason {
         None => text(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}".into()),
         Some(reason) => {
             let body = json!({ "health": "false", "reason": reason });
@@ -83,7 +106,10 @@ async fn read(node: &NodeHandle, linearizable: bool) -> Result<(), String> {
     if linearizable {
         node.read_index().await.map_err(|error| crate::api::status(error).message().to_owned())?;
     }
-    // The published state is in memory, so a serializable read cannot fail.
+    if node.status().corrupt() {
+        return Err(Error::Corrupt.to_string());
+    }
+    // The published state is in memory, so a serializable read cannot fail otherwise.
     Ok(())
 }
 
@@ -93,7 +119,7 @@ const READY_CHECKS: &[&str] = &["data_corruption", "serializable_read", "lineari
 async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Response<ResponseBody> {
     let checks = if group == "/livez" { LIVE_CHECKS } else { READY_CHECKS };
     if !only.is_empty() && !checks.contains(&only) {
-        return text(StatusCode::NOT_FOUND, "404 page not found\n".into());
+        return unknown_path();
     }
     let mut lines = String::new();
     let mut all_good = true;
@@ -101,7 +127,9 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
         if (!only.is_empty() && *name != only) || (only.is_empty() && query.excluded(name)) {
             continue;
         }
-        match run_check(node, name).await {
+        let result = run_check(node, name).await;
+        node.shared().metrics.health.checked(&group[1..], name, result.is_ok());
+        match result {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(error) => {
                 all_good = false;
@@ -109,11 +137,14 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
             }
         }
     }
-    match (all_good, query.verbose) {
+    let mut response = match (all_good, query.verbose) {
         (true, true) => text(StatusCode::OK, format!("{lines}ok\n")),
         (true, false) => text(StatusCode::OK, "ok\n".into()),
         (false, _) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n")),
-    }
+    };
+    // As in etcd, also on success.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+    response
 }
 
 async fn run_check(node: &NodeHandle, name: &str) -> Result<(), String> {
@@ -131,13 +162,14 @@ async fn run_check(node: &NodeHandle, name: &str) -> Result<(), String> {
     }
 }
 
-fn text(status: StatusCode, body: String) -> Response<ResponseBody> {
+/// Returns a response of plain text.
+pub fn text(status: StatusCode, body: String) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::Plain(Bytes::from(body)));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     if !status.is_success() {
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     }
     response
 }

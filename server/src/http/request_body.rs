@@ -3,6 +3,7 @@
 
 use std::io::Read as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -12,6 +13,8 @@ use hyper::body::{Body, Frame, Incoming};
 use tonic::Status;
 
 use super::unary::{PREFIX_BYTES, too_large};
+use crate::gateway::JsonRequest;
+use crate::observe::metrics::{CountedRequest, RuntimeMetrics};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -20,15 +23,19 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Request body as services read it.
 pub enum RequestBody {
     /// Passed on unchanged.
-    Plain(Incoming),
+    Plain(CountedRequest<Incoming>),
     /// Body of a call whose messages may be compressed.
-    Gzip(Box<Unpacked<Incoming>>),
+    Gzip(Box<Unpacked<CountedRequest<Incoming>>>),
+    /// Body of a gateway call.
+    Json(Box<JsonRequest>),
 }
 
 impl RequestBody {
     /// Wraps the body of a request. Its messages may not exceed `limit` bytes, neither compressed nor decompressed.
-    pub fn of(request: Request<Incoming>, limit: usize) -> Request<Self> {
+    /// Counts them in `metrics`.
+    pub fn of(request: Request<Incoming>, limit: usize, metrics: &Arc<RuntimeMetrics>) -> Request<Self> {
         let (mut head, body) = request.into_parts();
+        let body = CountedRequest::new(body, metrics, head.uri.path());
         let body = match head.headers.get(&GRPC_ENCODING) {
             Some(encoding) if encoding == "gzip" => {
                 head.headers.remove(&GRPC_ENCODING);
@@ -51,6 +58,7 @@ impl Body for RequestBody {
         match &mut *self {
             Self::Plain(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
             Self::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
+            Self::Json(body) => Pin::new(&mut **body).poll_frame(cx),
         }
     }
 
@@ -58,6 +66,7 @@ impl Body for RequestBody {
         match self {
             Self::Plain(body) => body.is_end_stream(),
             Self::Gzip(body) => body.buffer.is_empty() && body.body.is_end_stream(),
+            Self::Json(body) => body.is_end_stream(),
         }
     }
 }

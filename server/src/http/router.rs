@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server::AuthServer;
@@ -16,21 +17,27 @@ use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
-use http::{HeaderMap, Request, Response, header};
+use http::{Request, Response, Version, header};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::Status;
 use tower::Service as _;
 
 use super::body::{Answer, ResponseBody};
 use super::request_body::RequestBody;
+use super::serves::Serves;
 use super::unary::{self, Received, failed, receive};
 use super::{deadline, plain, reworded};
 use crate::api;
-use crate::node::NodeHandle;
+use crate::gateway::{self, AccessRules, FromGateway, JsonBody, Security, WebSocket};
+use crate::node::{CallError, NodeHandle};
+use crate::observe::metrics::{Call, CountedResponse};
+use crate::observe::slow;
 use crate::read::RangeAnswer;
 use crate::work::{self, Client, Length, OngoingCall, in_background};
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses from this size on are encoded on a blocking thread.
 const LARGE_ANSWER_BYTES: usize = 1 << 20;
 
@@ -39,6 +46,9 @@ const LARGE_ANSWER_BYTES: usize = 1 << 20;
 pub struct Router {
     services: Arc<Services>,
     client: Arc<Client>,
+    serves: Serves,
+    /// Set once the connection has become a WebSocket.
+    websocket: Arc<Mutex<Option<WebSocket>>>,
 }
 
 struct Services {
@@ -53,6 +63,7 @@ struct Services {
     lock: LockServer<api::Lock>,
     election: ElectionServer<api::Election>,
     health: HealthServer<api::Health>,
+    access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
 }
@@ -77,33 +88,109 @@ impl Router {
             lock: LockServer::new(api::Lock::new(of(&node))).max_decoding_message_size(limit),
             election: ElectionServer::new(api::Election::new(of(&node))).max_decoding_message_size(limit),
             health: HealthServer::new(api::Health::new(of(&node))).max_decoding_message_size(limit),
+            access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { Duration::from_millis(300) } else { slow },
             node,
         };
-        Self { services: Arc::new(services), client: Client::new(None) }
+        Self {
+            services: Arc::new(services),
+            client: Client::new(None),
+            serves: Serves::Everything,
+            websocket: Arc::default(),
+        }
     }
 
-    /// Returns the same services for another connection.
-    pub fn for_client(&self, client: Arc<Client>) -> Self {
-        Self { services: Arc::clone(&self.services), client }
+    /// Returns the same services for another connection, whose listener answers only some requests.
+    pub fn for_client(&self, client: Arc<Client>, serves: Serves) -> Self {
+        Self { services: Arc::clone(&self.services), client, serves, websocket: Arc::default() }
+    }
+
+    /// Serves the WebSocket that the connection has become, if any.
+    pub async fn serve_websocket(&self) {
+        let Some(websocket) = self.websocket.lock().take() else { return };
+        let answer = |request| self.services.answer_json(request);
+        let serve = websocket.serve(self.services.receive_bytes_max, answer);
+        work::call(Arc::clone(&self.client), serve).await;
     }
 }
 
 impl hyper::service::Service<Request<Incoming>> for Router {
-    type Response = Response<ResponseBody>;
+    type Response = Response<CountedResponse<ResponseBody>>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let services = Arc::clone(&self.services);
         let client = Arc::clone(&self.client);
-        Box::pin(work::call(client, async move { Ok(services.answer(request).await) }))
+        let websocket = Arc::clone(&self.websocket);
+        let (serves, is_grpc) = (self.serves, is_grpc(&request));
+        let counted = Call::begin(services.node.metrics(), request.uri().path());
+        if let Some(refusal) = serves.refuse(is_grpc) {
+            return Box::pin(std::future::ready(Ok(counted.respond(refusal))));
+        }
+        Box::pin(work::call(client, async move {
+            let response = if is_grpc {
+                let limit = services.receive_bytes_max;
+                services.answer(RequestBody::of(request, limit, services.node.metrics())).await
+            } else if serves == Serves::Metrics {
+                // As in etcd, without the rules for browsers: Prometheus uses any name of the machine.
+                Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
+            } else {
+                Box::pin(services.answer_plain(request, &websocket)).await
+            };
+            Ok(counted.respond(response))
+        }))
     }
 }
 
 impl Services {
-    async fn answer(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+    /// Answers a request that is not gRPC.
+    async fn answer_plain(
+        &self,
+        request: Request<Incoming>,
+        websocket: &Mutex<Option<WebSocket>>,
+    ) -> Response<ResponseBody> {
+        let origin = match self.access.check(&request, self.security()) {
+            Ok(origin) => origin,
+            Err(response) => return *response,
+        };
+        if !self.access.is_gateway_call(request.uri().path()) {
+            return origin.add_to(plain::answer(&self.node, request.method(), request.uri()).await);
+        }
+        origin.add_to(match gateway::is_upgrade(request.headers()) {
+            true => match gateway::accept_websocket(request) {
+                Ok((response, accepted)) => {
+                    *websocket.lock() = Some(accepted);
+                    response
+                }
+                Err(response) => *response,
+            },
+            false => self.answer_json(request.map(JsonBody::Http)).await,
+        })
+    }
+
+    /// Describes the running call's connection for the access rules of plain requests.
+    fn security(&self) -> Security {
+        let client = Client::current();
+        let certificate = client.as_ref().and_then(|client| client.certificate());
+        Security {
+            tls: client.as_ref().is_some_and(|client| client.is_encrypted()),
+            certificate_login: self.node.settings().config.client_tls.client_cert_auth
+                && self.node.authenticator().is_enabled()
+                && certificate.is_some_and(|certificate| !certificate.common_name().is_empty()),
+        }
+    }
+
+    /// Answers a request with a path of the gateway.
+    async fn answer_json(&self, request: Request<JsonBody>) -> Response<ResponseBody> {
+        match gateway::open(request, self.receive_bytes_max) {
+            Ok((call, request)) => call.close(self.answer(request).await).await,
+            Err(response) => *response,
+        }
+    }
+
+    async fn answer(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let exceeded = || failed(Status::deadline_exceeded("context deadline exceeded"));
         match deadline::time_left(request.headers()) {
             Ok(None) => self.dispatch(request).await,
@@ -115,33 +202,56 @@ impl Services {
         }
     }
 
-    async fn dispatch(&self, request: Request<Incoming>) -> Response<ResponseBody> {
-        if !is_grpc(request.headers()) {
-            let (head, _) = request.into_parts();
-            return plain::answer(&self.node, &head.method, &head.uri).await;
-        }
+    async fn dispatch(&self, mut request: Request<RequestBody>) -> Response<ResponseBody> {
         if let Err(status) = api::check_call(&self.node, request.uri().path(), request.headers()) {
             return failed(status);
         }
-        let request = RequestBody::of(request, self.receive_bytes_max);
+        let caller = match self.caller(&request).await {
+            Ok(caller) => caller,
+            // As in etcd, the stream opens, and each watch on it is refused.
+            Err(CallError::Answer(error @ Error::InvalidAuthToken)) if request.uri().path() == WATCH => {
+                request.extensions_mut().insert(error);
+                Caller::Anonymous
+            }
+            Err(error) => return failed(api::status(error)),
+        };
         let started = Instant::now();
         let uri = request.uri().clone();
         let response = match uri.path() {
-            "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(message)).await,
-            "/etcdserverpb.KV/Range" => self.range(request).await,
-            "/etcdserverpb.KV/RangeStream" => self.range_stream(request).await,
-            "/etcdserverpb.KV/Txn" => self.unary(request, |message| self.kv.txn(message)).await,
+            "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(&caller, message)).await,
+            "/etcdserverpb.KV/Range" => self.range(&caller, request).await,
+            "/etcdserverpb.KV/RangeStream" => self.range_stream(&caller, request).await,
+            "/etcdserverpb.KV/Txn" => self.unary(request, |message| self.kv.txn(&caller, message)).await,
             "/etcdserverpb.KV/DeleteRange" => {
-                self.unary(request, |message| self.kv.delete_range(message)).await
+                self.unary(request, |message| self.kv.delete_range(&caller, message)).await
             }
-            _ => self.by_tonic(request).await,
+            _ => {
+                request.extensions_mut().insert(caller);
+                self.by_tonic(request).await
+            }
         };
         // For streaming calls, this covers the start only.
         let took = started.elapsed();
         if took >= self.slow {
-            tracing::warn!("response type" = uri.path(), "time spent" = format!("{took:?}"), "request stats");
+            slow::log_request(uri.path(), took, &response);
         }
         response
+    }
+
+    /// Returns the caller of a request, from its token or certificate.
+    async fn caller(&self, request: &Request<RequestBody>) -> Result<Caller, CallError> {
+        // A login must not fail because of an old token, and a health check needs no user.
+        let path = request.uri().path();
+        if path == "/etcdserverpb.Auth/Authenticate" || path.starts_with("/grpc.health.v1.Health/") {
+            return Ok(Caller::Anonymous);
+        }
+        let is_gateway = request.extensions().get::<FromGateway>().is_some();
+        let authenticator = self.node.authenticator();
+        let caller = authenticator.caller(&self.node, request.headers(), is_gateway).await;
+        if caller == Err(CallError::Answer(Error::InvalidAuthToken)) {
+            authenticator.record_invalid_token(path.rsplit('/').next().unwrap_or(path));
+        }
+        caller
     }
 
     async fn unary<Q, A, F>(
@@ -166,10 +276,10 @@ impl Services {
     }
 
     /// Like [`Self::unary`], but encodes a long response while it is sent.
-    async fn range(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
+    async fn range(&self, caller: &Caller, request: Request<RequestBody>) -> Response<ResponseBody> {
         let mut body = request.into_body();
         let answer = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
-            Ok(range) => self.kv.range_or_pieces(range.message).await,
+            Ok(range) => self.kv.range_or_pieces(caller, range.message).await,
             Err(status) => Err(status),
         };
         match answer {
@@ -179,11 +289,11 @@ impl Services {
         }
     }
 
-    async fn range_stream(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
+    async fn range_stream(&self, caller: &Caller, request: Request<RequestBody>) -> Response<ResponseBody> {
         let mut body = request.into_body();
         let call = OngoingCall::current();
         let messages = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
-            Ok(range) => self.kv.range_stream(range.message).await,
+            Ok(range) => self.kv.range_stream(caller, range.message).await,
             Err(status) => Err(status),
         };
         match messages {
@@ -247,9 +357,12 @@ async fn frame<A: Message + 'static>(answer: A) -> bytes::Bytes {
     in_background(Length::Short, move || unary::frame_message(&answer)).await
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let kind = request
+        .headers()
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
-    kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+    // gRPC needs HTTP/2. etcd does not look at the type of older requests.
+    request.version() == Version::HTTP_2
+        && kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }

@@ -2,19 +2,27 @@
 
 use std::time::Duration;
 
+use folkmoot_tls::Stream;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
 use super::fair::{Fair, Turn};
 use super::router::Router;
+use crate::observe::metrics::{Limit, limited};
 
 /// Bytes that a client may send on one stream before the server reads them.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that a client may send on one connection before the server reads them.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+
+/// Bytes with which every HTTP/2 connection begins. An HTTP/1 request is longer, too.
+const FIRST_BYTES: usize = 24;
+/// Time for the first bytes. A connection that sends none costs nothing else.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the headers of an HTTP/1 request, including the pause before it.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// HTTP/2 settings for all connections.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +37,8 @@ pub struct ServeOptions {
 
 /// An accepted connection.
 pub struct Connection {
-    /// The TCP stream.
-    pub stream: TcpStream,
+    /// The byte stream.
+    pub stream: Stream,
     /// Handles its requests.
     pub router: Router,
     /// HTTP/2 settings.
@@ -43,10 +51,6 @@ impl Connection {
     /// Serves until the client disconnects, an error occurs, or the server stops and the last call is answered.
     /// Errors are caused by the client and logged at debug level.
     pub async fn run(mut self) {
-        if let Err(error) = self.stream.set_nodelay(true) {
-            tracing::debug!(%error, "connection ended before it was served");
-            return;
-        }
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -60,27 +64,41 @@ impl Connection {
             .keep_alive_interval(self.options.keepalive_interval)
             .keep_alive_timeout(self.options.keepalive_timeout)
             .auto_date_header(false);
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(300));
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         let turn = Turn::default();
-        let connection = builder.serve_connection(
+        let connection = builder.serve_connection_with_upgrades(
             TokioIo::new(AnyAuthority::new(Fair::new(self.stream, turn.clone()))),
-            self.router,
+            self.router.clone(),
         );
         tokio::pin!(connection);
         let served = async {
-            tokio::select! {
+            let ended = tokio::select! {
                 ended = connection.as_mut() => ended,
+                () = silence(&turn) => {
+                    limited(Limit::SlowClients);
+                    Err("client sent no request".into())
+                }
                 () = stopped(&mut self.stopping) => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
-            }
+            };
+            self.router.serve_websocket().await;
+            ended
         };
         let ended = turn.each_poll(served).await;
         if let Err(error) = ended {
             let cause = std::error::Error::source(&*error).map(ToString::to_string);
             tracing::debug!(error, cause, "connection ended");
         }
+    }
+}
+
+/// Returns if the first bytes do not arrive in time.
+async fn silence(turn: &Turn) {
+    tokio::time::sleep(FIRST_BYTES_TIMEOUT).await;
+    if turn.received() >= FIRST_BYTES {
+        std::future::pending::<()>().await;
     }
 }
 

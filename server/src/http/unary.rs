@@ -16,7 +16,7 @@ use super::body::ResponseBody;
 use super::request_body::RequestBody;
 use crate::api::ResponseStream;
 use crate::read::Pieces;
-use crate::work::{OngoingCall, part_until_sent};
+use crate::work::{OngoingCall, part_until_sent, remember_request};
 
 /// Bytes of the prefix of a gRPC message: compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub const PREFIX_BYTES: usize = 5;
@@ -50,6 +50,7 @@ pub async fn receive<M: Message + Default>(
     limit: usize,
 ) -> Result<Received<M>, Status> {
     let encoded = receive_bytes(body, limit).await?;
+    remember_request(&encoded);
     let message = M::decode(encoded.clone()).map_err(|error| undecodable(&error.to_string()))?;
     Ok(Received { message, encoded })
 }

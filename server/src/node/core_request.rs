@@ -5,6 +5,7 @@ use folkmoot_core::node::{Input, Reply, Slot};
 
 use super::inbox::{Inbox, Refused};
 use super::reply_queue::{ReplyQueue, WaitEnd};
+use crate::observe::metrics::{Limit, limited};
 
 /// Sends a request to the core and waits for the reply.
 ///
@@ -18,7 +19,10 @@ pub async fn ask(
     let wait = reply_queue.wait();
     match inbox.request(input(wait.slot())) {
         Ok(()) => wait.await,
-        Err(Refused::Full) => Err(WaitEnd::Answer(Error::TooManyRequests)),
+        Err(Refused::Full) => {
+            limited(Limit::PendingRequests);
+            Err(WaitEnd::Answer(Error::TooManyRequests))
+        }
         Err(Refused::Closed) => Err(WaitEnd::Answer(Error::Stopped)),
     }
 }

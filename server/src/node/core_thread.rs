@@ -18,6 +18,8 @@ use super::published::Published;
 use super::reply_queue::{ReplyQueue, runtime_of};
 use super::storage_thread::StorageHandle;
 use super::wal_thread::WalJob;
+use crate::auth::Authenticator;
+use crate::observe::metrics::Metrics;
 use crate::peer::{Peers, SnapshotTable};
 use crate::tasks::FatalHandler;
 use crate::watch::HubHandle;
@@ -37,6 +39,8 @@ pub struct CoreThread {
     pub reply_queues: Vec<Arc<ReplyQueue>>,
     /// The status that other threads read.
     pub published: Arc<Published>,
+    /// Credentials of clients.
+    pub authenticator: Arc<Authenticator>,
     /// Jobs for the log thread.
     pub wal: Sender<WalJob>,
     /// Handle of the storage thread.
@@ -53,6 +57,8 @@ pub struct CoreThread {
     pub refused_logged: Option<Instant>,
     /// Stops the server when the member fails.
     pub fatal_handler: FatalHandler,
+    /// Counters for metrics.
+    pub metrics: Arc<Metrics>,
 }
 
 impl CoreThread {
@@ -73,6 +79,7 @@ impl CoreThread {
             loop {
                 let now = clock::now();
                 if now >= wakeup {
+                    self.metrics.core.woke(now.since(wakeup), self.node.status().leader);
                     self.node.step(now, Input::Tick);
                 }
                 for input in rest.by_ref().take(INPUTS_PER_TURN_MAX) {
@@ -98,6 +105,7 @@ impl CoreThread {
         replies: &mut [Vec<(Slot, Result<Reply, Error>)>],
     ) -> Result<(), Fatal> {
         let mut compacted = None;
+        let mut auth_changed = false;
         let mut events = Vec::new();
         let mut status = None;
         for output in outputs.drain(..) {
@@ -108,6 +116,10 @@ impl CoreThread {
                 Output::Flush => self.storage.flush_and_report(),
                 Output::Reply { slot, result } => replies[runtime_of(slot)].push((slot, result)),
                 Output::Events(batch) => events.push(batch),
+                Output::AuthChanged => auth_changed = true,
+                Output::LoggedIn { token_hash, identity } => {
+                    self.authenticator.logged_in(token_hash, identity);
+                }
                 Output::Compacted { revision } => compacted = Some(revision),
                 Output::Send { to, message } => self.peers.send(to, message),
                 Output::MakeSnapshot { id } => self.storage.make_snapshot(id),
@@ -128,6 +140,9 @@ impl CoreThread {
                 Output::Status(new) => status = Some(new),
                 Output::Fatal(fatal) => return Err(fatal),
             }
+        }
+        if auth_changed {
+            self.authenticator.changed();
         }
         if !events.is_empty() {
             self.hub.publish(&mut events);

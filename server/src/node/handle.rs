@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use folkmoot_core::command::Command;
+use folkmoot_core::auth::Caller;
+use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
-use folkmoot_storage::DataDir;
+use folkmoot_storage::{DataDir, EngineSlot};
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, watch};
 
 use super::core_request::ask;
@@ -20,7 +21,9 @@ use super::read_batcher::ReadBatcher;
 use super::reply_queue::{ReplyQueue, WaitEnd};
 use super::storage_thread::StorageHandle;
 use super::timeout::Wait;
+use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::Settings;
+use crate::observe::metrics::{Limit, Metrics, RuntimeMetrics, limited};
 use crate::peer::Peers;
 use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
@@ -47,8 +50,14 @@ pub struct Shared {
     pub published: Arc<Published>,
     /// Reader of the key space.
     pub reader: Reader,
+    /// Credentials of clients.
+    pub authenticator: Arc<Authenticator>,
     /// The data directory, locked for as long as any handle exists.
     pub dir: Arc<DataDir>,
+    /// The engine, for metrics.
+    pub engine: Arc<EngineSlot>,
+    /// Counters for metrics.
+    pub metrics: Arc<Metrics>,
     /// Handle of the storage thread.
     pub storage: StorageHandle,
     /// Handle of the watch hub's thread.
@@ -78,6 +87,7 @@ pub struct NodeHandle {
     reply_queue: Arc<ReplyQueue>,
     wake_queue: Arc<WakeQueue>,
     reads: Arc<ReadBatcher>,
+    metrics: Arc<RuntimeMetrics>,
 }
 
 /// Reason why a call to the member failed.
@@ -111,8 +121,10 @@ pub struct LeaseInfo {
 impl NodeHandle {
     /// Creates the handle of one runtime: `reply_queue` delivers its replies, `wake_queue` wakes its watch streams.
     pub fn new(shared: Arc<Shared>, reply_queue: Arc<ReplyQueue>, wake_queue: Arc<WakeQueue>) -> Self {
-        let reads = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&shared.inbox)));
-        Self { shared, reply_queue, wake_queue, reads }
+        let metrics = shared.metrics.add_runtime(Arc::clone(&wake_queue));
+        let (replies, inbox) = (Arc::clone(&reply_queue), Arc::clone(&shared.inbox));
+        let reads = Arc::new(ReadBatcher::new(replies, inbox, Arc::clone(&metrics)));
+        Self { shared, reply_queue, wake_queue, reads, metrics }
     }
 
     /// Runs the read-index requests of this handle and never returns. Spawn it once, on the handle's runtime.
@@ -143,6 +155,21 @@ impl NodeHandle {
     /// Returns a reader of the published key space.
     pub fn reader(&self) -> &Reader {
         &self.shared.reader
+    }
+
+    /// Returns the counters of this runtime.
+    pub fn metrics(&self) -> &Arc<RuntimeMetrics> {
+        &self.metrics
+    }
+
+    /// Returns the state shared by all handles of the member.
+    pub fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    /// Returns the checks of credentials and of permissions for reads.
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.shared.authenticator
     }
 
     /// Returns the data directory.
@@ -193,15 +220,40 @@ impl NodeHandle {
         }
     }
 
-    /// Replicates a command and returns its result once it is applied on this member.
+    /// Replicates a command of `caller` and returns its result once it is applied on this member. Every member decides
+    /// about the permission when it applies the command.
     ///
     /// # Errors
     /// The command's own error; `TooManyRequests` if there is no room for it; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
-    pub async fn propose(&self, command: Command) -> Result<Reply, CallError> {
+    pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+        // `Authenticate` records logins, also those that fail before this.
+        let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
+        let Some(audit) = audit else { return self.replicate(caller, command).await };
+        let decision = Decision::of_command(&command);
+        let result = self.replicate(caller, command).await;
+        // A transaction's own revision is known once its values are read; the store has at least this one.
+        let revision = |reply| revision_of(reply).unwrap_or_else(|| self.reader().revision());
+        let outcome = result.as_ref().map(revision);
+        let outcome = outcome.map_err(|error| crate::api::status(*error).message().to_owned());
+        audit.record(caller, decision.with_outcome(outcome));
+        result
+    }
+
+    async fn replicate(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+        // While authentication is disabled, commands have no caller: older members can read them.
+        let command = match self.authenticator().is_enabled() {
+            true => command.by(caller.clone()),
+            false => command,
+        };
         let _room = self.room_for(command.body.len()).await?;
         let since = Instant::now();
-        match self.ask(|slot| Input::Propose { slot, command }).await {
+        let counted = self.metrics.proposal(command.kind, since);
+        let result = self.ask(|slot| Input::Propose { slot, command }).await;
+        if !matches!(result, Err(WaitEnd::Expired)) {
+            counted.answered(result.is_ok());
+        }
+        match result {
             Ok(reply) => Ok(reply),
             Err(WaitEnd::Answer(error)) => Err(CallError::Answer(error)),
             Err(WaitEnd::Expired) if self.status().leader().is_none() => Err(CallError::DeadlineExceeded),
@@ -240,7 +292,10 @@ impl NodeHandle {
         match tokio::time::timeout(self.settings().request_timeout, room).await {
             Ok(Ok(permit)) => Ok(Some(permit)),
             Ok(Err(_)) => Err(CallError::Answer(Error::Stopped)),
-            Err(_) => Err(CallError::Answer(Error::TooManyRequests)),
+            Err(_) => {
+                limited(Limit::PendingBytes);
+                Err(CallError::Answer(Error::TooManyRequests))
+            }
         }
     }
 
@@ -254,16 +309,26 @@ impl NodeHandle {
     }
 
     /// Renews a lease. Returns its granted time to live in seconds, or 0 if it does not exist.
-    pub async fn lease_renew(&self, id: LeaseId) -> Result<i64, CallError> {
-        match self.ask_lessor(|slot| Input::LeaseRenew { slot, id }).await? {
-            Reply::LeaseRenewed { ttl, .. } => Ok(ttl),
+    pub async fn lease_renew(&self, caller: &Caller, id: LeaseId) -> Result<i64, CallError> {
+        let caller = caller.clone();
+        match self.ask_lessor(|slot| Input::LeaseRenew { slot, id, caller }).await? {
+            Reply::LeaseRenewed { ttl, .. } => {
+                self.metrics.leases_renewed.add(u64::from(ttl > 0));
+                Ok(ttl)
+            }
             other => unreachable!("unexpected reply to a lease renewal: {other:?}"),
         }
     }
 
     /// Returns the remaining and granted time to live of a lease, and its keys if `keys` is set.
-    pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<LeaseInfo, CallError> {
-        match self.ask_lessor(|slot| Input::LeaseTimeToLive { slot, id, keys }).await? {
+    pub async fn lease_time_to_live(
+        &self,
+        caller: &Caller,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<LeaseInfo, CallError> {
+        let caller = caller.clone();
+        match self.ask_lessor(|slot| Input::LeaseTimeToLive { slot, id, keys, caller }).await? {
             Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => {
                 Ok(LeaseInfo { ttl, granted_ttl, keys, revision })
             }
@@ -272,8 +337,12 @@ impl NodeHandle {
     }
 
     /// Returns the leases stored by this member, each with its expiry time, and the revision.
-    pub async fn lease_list(&self) -> Result<(Arc<Vec<(Instant64, LeaseId)>>, i64), CallError> {
-        match self.ask_in_time(|slot| Input::LeaseList { slot }).await? {
+    pub async fn lease_list(
+        &self,
+        caller: &Caller,
+    ) -> Result<(Arc<Vec<(Instant64, LeaseId)>>, i64), CallError> {
+        let caller = caller.clone();
+        match self.ask_in_time(|slot| Input::LeaseList { slot, caller }).await? {
             Reply::LeaseList { leases, revision } => Ok((leases, revision)),
             other => unreachable!("unexpected reply to a lease list request: {other:?}"),
         }

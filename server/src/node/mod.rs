@@ -20,5 +20,5 @@ pub use handle::{CallError, LeaseInfo, NodeHandle, ROOM_UNITS, Shared};
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;
-pub use storage_thread::{Reports, StorageHandle, StorageThread, storage_thread};
+pub use storage_thread::{StorageContext, StorageHandle, StorageThread, storage_thread};
 pub use wal_thread::{WalJob, run as run_wal};

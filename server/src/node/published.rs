@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use folkmoot_core::cluster::{Alarm, AlarmKind, Member};
-use folkmoot_core::node::Status;
+use folkmoot_core::node::{Status, StatusCounts};
 use folkmoot_core::types::MemberId;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -33,6 +33,8 @@ pub struct Published {
     engine_total_bytes: AtomicU64,
     engine_live_bytes: AtomicU64,
     unhealthy_reason: RwLock<String>,
+    leader_changes: AtomicU64,
+    counts: RwLock<StatusCounts>,
 }
 
 #[derive(Clone)]
@@ -72,6 +74,8 @@ impl Published {
             engine_total_bytes: AtomicU64::new(0),
             engine_live_bytes: AtomicU64::new(0),
             unhealthy_reason: RwLock::new(String::new()),
+            leader_changes: AtomicU64::new(0),
+            counts: RwLock::default(),
         };
         published.set(status);
         published
@@ -90,6 +94,7 @@ impl Published {
         self.comparison.send_if_modified(|known| std::mem::replace(known, comparison) != comparison);
         *self.state_hash.write() = (status.state_hash.0.0, status.state_hash.1);
         self.growths.store(status.growths, Ordering::Release);
+        *self.counts.write() = status.counts;
         let lists = self.lists.read();
         let changed = !Arc::ptr_eq(&lists.members, &status.members)
             || !Arc::ptr_eq(&lists.alarms, &status.alarms)
@@ -110,6 +115,9 @@ impl Published {
             let changed = *known != now;
             if changed {
                 *self.leader_since.write() = Instant::now();
+            }
+            if now.1.is_some() && now.1 != known.1 {
+                self.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
             *known = now;
             changed
@@ -185,6 +193,16 @@ impl Published {
     /// Returns how many applied commands and snapshots may have grown the store since the start.
     pub fn growths(&self) -> u64 {
         self.growths.load(Ordering::Acquire)
+    }
+
+    /// Returns how often this member got another leader since its start.
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the numbers for metrics.
+    pub fn counts(&self) -> StatusCounts {
+        *self.counts.read()
     }
 
     /// Returns the ids of removed members.

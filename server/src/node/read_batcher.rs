@@ -7,7 +7,7 @@
 //! The core runs the read-index round with the other members; the reads themselves run elsewhere.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use folkmoot_core::node::{Input, Reply, Slot};
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use super::core_request::ask;
 use super::inbox::Inbox;
 use super::reply_queue::{ReplyQueue, WaitEnd};
+use crate::observe::metrics::RuntimeMetrics;
 
 /// Longest wait for the pending request before the next one is sent. A slow core batches the requests itself, and
 /// each one times out on its own.
@@ -25,14 +26,15 @@ const PENDING_MAX: Duration = Duration::from_millis(20);
 pub struct ReadBatcher {
     reply_queue: Arc<ReplyQueue>,
     inbox: Arc<Inbox>,
+    metrics: Arc<RuntimeMetrics>,
     waiting: Mutex<Vec<Slot>>,
     notify: Notify,
 }
 
 impl ReadBatcher {
     /// Creates the batcher of the runtime whose replies arrive through `reply_queue`.
-    pub fn new(reply_queue: Arc<ReplyQueue>, inbox: Arc<Inbox>) -> Self {
-        Self { reply_queue, inbox, waiting: Mutex::default(), notify: Notify::new() }
+    pub fn new(reply_queue: Arc<ReplyQueue>, inbox: Arc<Inbox>, metrics: Arc<RuntimeMetrics>) -> Self {
+        Self { reply_queue, inbox, metrics, waiting: Mutex::default(), notify: Notify::new() }
     }
 
     /// Waits until a read of the published state is linearizable.
@@ -58,8 +60,10 @@ impl ReadBatcher {
             let slots = std::mem::take(&mut *self.waiting.lock());
             let batcher = Arc::clone(&self);
             let mut request = Box::pin(async move {
+                let start = Instant::now();
                 let result =
                     ask(&batcher.reply_queue, &batcher.inbox, |slot| Input::ReadIndex { slot }).await;
+                batcher.metrics.read_index(start.elapsed(), result.is_ok());
                 batcher.reply_queue.end_all(&slots, &result);
             });
             if tokio::time::timeout(PENDING_MAX, &mut request).await.is_err() {
@@ -71,8 +75,6 @@ impl ReadBatcher {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use folkmoot_core::error::Error;
 
     use super::*;
@@ -86,7 +88,8 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let (reply_queue, inbox) = (Arc::new(ReplyQueue::new(0)), Arc::new(Inbox::new()));
-            let batcher = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&inbox)));
+            let metrics = Arc::new(RuntimeMetrics::new(false, Arc::default()));
+            let batcher = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&inbox), metrics));
             tokio::spawn(Arc::clone(&reply_queue).deliver());
             tokio::spawn(Arc::clone(&batcher).work());
             Self { batcher, reply_queue, inbox }

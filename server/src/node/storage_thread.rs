@@ -4,6 +4,7 @@
 //! No request waits for a row batch, so small batches are collected for a moment and written together. Garbage
 //! collection runs in small steps between batches.
 
+use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ use tokio::sync::{oneshot, watch};
 use super::inbox::Inbox;
 use super::published::Published;
 use crate::config::Config;
+use crate::observe::metrics::{EngineMetrics, Metrics};
 use crate::peer::SnapshotTable;
 use crate::tasks::FatalHandler;
 use crate::watch::HubHandle;
@@ -74,7 +76,10 @@ pub struct StorageHandle {
 #[derive(Default)]
 struct Flags {
     stopping: AtomicBool,
-    waits_for_room: AtomicBool,
+    /// Whether a flush failed for lack of disk space and must be retried.
+    flush_due: AtomicBool,
+    /// Whether the engine rejects writes for lack of disk space. The thread then does nothing else.
+    writes_rejected: watch::Sender<bool>,
 }
 
 impl StorageHandle {
@@ -113,7 +118,7 @@ impl StorageHandle {
     /// Runs `work` after all queued writes, while nothing else writes.
     ///
     /// # Errors
-    /// `Stopped` if the thread has ended.
+    /// `DiskFull` while the queued writes wait for disk space, `Stopped` if the thread has ended.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Arc<RocksEngine>) -> T + Send + 'static,
@@ -123,35 +128,50 @@ impl StorageHandle {
             // Fails if the caller no longer waits.
             let _ = sender.send(work(engine));
         })));
-        receiver.await.map_err(|_| Error::Stopped)
+        self.unless_full(receiver).await
     }
 
     /// Publishes the engine's size now.
     ///
     /// # Errors
-    /// `Stopped` if the thread has ended.
+    /// As [`Self::run`].
     pub async fn measure(&self) -> Result<(), Error> {
         let (sender, receiver) = oneshot::channel();
         self.send(Job::Measure(sender));
-        receiver.await.map_err(|_| Error::Stopped)
+        self.unless_full(receiver).await
     }
 
     /// Returns whether the engine cannot write or flush until the disk has more room.
     pub fn waits_for_room(&self) -> bool {
-        self.flags.waits_for_room.load(Ordering::Acquire)
+        self.flags.flush_due.load(Ordering::Acquire) || *self.flags.writes_rejected.borrow()
     }
 
     /// Waits until the versions superseded at this compacted revision are removed.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
     pub async fn garbage_collected(&self, compact_revision: i64) -> Result<(), Error> {
         let mut garbage = self.garbage.clone();
-        let done = garbage.wait_for(|garbage| garbage.finished >= compact_revision).await;
-        done.map(|_| ()).map_err(|_| Error::Stopped)
+        self.unless_full(garbage.wait_for(|garbage| garbage.finished >= compact_revision)).await.map(drop)
     }
 
     /// Waits until garbage collection is idle.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
     pub async fn garbage_idle(&self) -> Result<(), Error> {
         let mut garbage = self.garbage.clone();
-        garbage.wait_for(|garbage| !garbage.running).await.map(|_| ()).map_err(|_| Error::Stopped)
+        self.unless_full(garbage.wait_for(|garbage| !garbage.running)).await.map(drop)
+    }
+
+    /// Waits for the thread, whose end makes `done` fail, but not for disk space.
+    async fn unless_full<T, E>(&self, done: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
+        let mut writes_rejected = self.flags.writes_rejected.subscribe();
+        tokio::select! {
+            biased;
+            done = done => done.map_err(|_| Error::Stopped),
+            Ok(_) = writes_rejected.wait_for(|rejected| *rejected) => Err(Error::DiskFull),
+        }
     }
 
     fn send(&self, job: Job) {
@@ -188,9 +208,10 @@ pub fn storage_thread(
         rows_max,
         gc_pause,
         compact_revision,
-        stored: (LogIndex(0), revision),
-        walk: None,
-        flush_due: false,
+        stored_index: LogIndex(0),
+        stored_revision: revision,
+        gc_state: None,
+        gc_began: None,
         usage_at: None,
     };
     (handle, thread)
@@ -206,15 +227,17 @@ pub struct StorageThread {
     rows_max: usize,
     gc_pause: Duration,
     compact_revision: i64,
-    stored: (LogIndex, i64),
-    walk: Option<GcState>,
-    /// Whether a flush failed for lack of disk space and must be retried.
-    flush_due: bool,
+    /// Last log entry whose rows are in the engine; 0 before the first write.
+    stored_index: LogIndex,
+    stored_revision: i64,
+    gc_state: Option<GcState>,
+    /// Time of the first step of the current compaction.
+    gc_began: Option<Instant>,
     usage_at: Option<Instant>,
 }
 
-/// Destinations of the thread's reports, and the snapshots it works on.
-pub struct Reports {
+/// Destinations of the reports of the storage thread, and the snapshots it works on.
+pub struct StorageContext {
     /// Inbox of the core thread.
     pub inbox: Arc<Inbox>,
     /// Handle of the watch hub's thread.
@@ -225,23 +248,25 @@ pub struct Reports {
     pub snapshots: Arc<SnapshotTable>,
     /// Data directory, where snapshots are made and received.
     pub dir: Arc<DataDir>,
+    /// Counters for metrics.
+    pub metrics: Arc<Metrics>,
 }
 
 impl StorageThread {
     /// Runs until stopped. If the engine fails, the server stops.
-    pub fn run(mut self, reports: &Reports, fatal_handler: &FatalHandler) {
-        if let Err(fatal) = self.work(reports) {
+    pub fn run(mut self, context: &StorageContext, fatal_handler: &FatalHandler) {
+        if let Err(fatal) = self.work(context) {
             fatal_handler.fail("storage", &fatal);
-            reports.inbox.close();
+            context.inbox.close();
         }
     }
 
-    fn work(&mut self, reports: &Reports) -> Result<(), Fatal> {
+    fn work(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         self.plan_garbage()?;
-        self.publish_usage(&reports.published);
+        self.publish_usage(&context.published);
         loop {
-            let job = match self.walk {
-                None if self.flush_due => self.jobs.recv_timeout(FLUSH_RETRY),
+            let job = match self.gc_state {
+                None if self.flush_due() => self.jobs.recv_timeout(FLUSH_RETRY),
                 None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 Some(_) => self.jobs.recv_timeout(self.gc_pause),
             };
@@ -251,35 +276,35 @@ impl StorageThread {
                 Err(RecvTimeoutError::Disconnected) => return self.stop(),
             };
             if let Some(Job::Store(first)) = job {
-                job = self.write(first, reports)?;
+                job = self.write(first, context)?;
             }
             match job {
-                None if self.flush_due => self.flush_and_report(reports)?,
+                None if self.flush_due() => self.flush_and_report(context)?,
                 None | Some(Job::Store(_)) => {}
-                Some(Job::FlushAndReport) => self.flush_and_report(reports)?,
+                Some(Job::FlushAndReport) => self.flush_and_report(context)?,
                 Some(Job::CollectGarbage(revision)) => {
                     self.compact_revision = self.compact_revision.max(revision);
                     self.plan_garbage()?;
                 }
                 Some(Job::Run(work)) => work(&self.engine.current()),
-                Some(Job::MakeSnapshot(id)) => self.make_snapshot(id, reports),
-                Some(Job::InstallSnapshot(staged, index)) => self.install_snapshot(staged, index, reports)?,
+                Some(Job::MakeSnapshot(id)) => self.make_snapshot(id, context),
+                Some(Job::InstallSnapshot(staged, index)) => self.install_snapshot(staged, index, context)?,
                 Some(Job::Measure(done)) => {
                     self.usage_at = None;
-                    self.publish_usage(&reports.published);
+                    self.publish_usage(&context.published);
                     // Fails if the caller no longer waits.
                     let _ = done.send(());
                 }
                 Some(Job::Stop) => return self.stop(),
             }
-            self.step_garbage()?;
-            self.publish_usage(&reports.published);
+            self.step_garbage(&context.metrics.engine)?;
+            self.publish_usage(&context.published);
         }
     }
 
     /// Writes a batch together with those that arrive within [`GATHER_TIME`]. Returns the next job if
     /// it is not a batch.
-    fn write(&mut self, first: StoreWrite, reports: &Reports) -> Result<Option<Job>, Fatal> {
+    fn write(&mut self, first: StoreWrite, context: &StorageContext) -> Result<Option<Job>, Fatal> {
         let StoreWrite { mut index, mut revision, mut batch } = first;
         let deadline = Instant::now() + GATHER_TIME;
         let mut next = None;
@@ -296,13 +321,15 @@ impl StorageThread {
                 Err(_) => break,
             }
         }
+        let start = Instant::now();
         if !self.write_rows(&batch)? {
             return Ok(Some(Job::Stop));
         }
-        self.stored = (index, revision);
-        reports.inbox.complete(Input::Stored { index, revision });
-        reports.hub.stored(revision);
-        if self.walk.is_none() {
+        context.metrics.engine.commits.observe(start.elapsed());
+        (self.stored_index, self.stored_revision) = (index, revision);
+        context.inbox.complete(Input::Stored { index, revision });
+        context.hub.stored(revision);
+        if self.gc_state.is_none() {
             self.plan_garbage()?;
         }
         Ok(next)
@@ -318,7 +345,7 @@ impl StorageThread {
                 Err(error) if RocksEngine::is_no_space(&error) => {
                     if !std::mem::replace(&mut was_refused, true) {
                         tracing::warn!(%error, "no disk space for the database, waiting until there is some");
-                        self.flags.waits_for_room.store(true, Ordering::Release);
+                        self.flags.writes_rejected.send_replace(true);
                     }
                     if self.flags.stopping.load(Ordering::Acquire) {
                         return Ok(false);
@@ -328,7 +355,7 @@ impl StorageThread {
                 Ok(()) => {
                     if was_refused {
                         tracing::info!("disk space for the database is available again");
-                        self.flags.waits_for_room.store(self.flush_due, Ordering::Release);
+                        self.flags.writes_rejected.send_replace(false);
                     }
                     return Ok(true);
                 }
@@ -339,21 +366,22 @@ impl StorageThread {
 
     /// Flushes the engine and reports it to the core. While the disk has no room, the flush is retried and the log
     /// keeps the entries. After a failed flush the engine also refuses writes until it finds room.
-    fn flush_and_report(&mut self, reports: &Reports) -> Result<(), Fatal> {
+    fn flush_and_report(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         if !self.flush_if_there_is_room()? {
-            if !std::mem::replace(&mut self.flush_due, true) {
+            if !self.flags.flush_due.swap(true, Ordering::AcqRel) {
                 tracing::warn!("no disk space to flush the database, retrying until there is some");
-                self.flags.waits_for_room.store(true, Ordering::Release);
             }
             return Ok(());
         }
-        if std::mem::take(&mut self.flush_due) {
-            self.flags.waits_for_room.store(false, Ordering::Release);
-        }
-        if self.stored.0 > LogIndex(0) {
-            reports.inbox.complete(Input::Flushed { index: self.stored.0 });
+        self.flags.flush_due.store(false, Ordering::Release);
+        if self.stored_index > LogIndex(0) {
+            context.inbox.complete(Input::Flushed { index: self.stored_index });
         }
         Ok(())
+    }
+
+    fn flush_due(&self) -> bool {
+        self.flags.flush_due.load(Ordering::Acquire)
     }
 
     /// Flushes if the disk has room, and returns whether it did. The flush may still run out of space: other
@@ -371,8 +399,8 @@ impl StorageThread {
 
     /// Takes a snapshot for another member. A failure is not fatal: the follower waits, and a later
     /// attempt may succeed.
-    fn make_snapshot(&self, id: SnapshotId, reports: &Reports) {
-        let dir = reports.dir.temp_path("copy");
+    fn make_snapshot(&self, id: SnapshotId, context: &StorageContext) {
+        let dir = context.dir.temp_path("copy");
         match snapshot::make(&self.engine.current(), &dir) {
             Ok(files) => {
                 tracing::info!(
@@ -380,12 +408,12 @@ impl StorageThread {
                     "applied-index" = files.applied.index.0,
                     "created a snapshot for another member"
                 );
-                reports.snapshots.made(id, files.dir);
-                reports.inbox.complete(Input::SnapshotMade { id, position: files.applied });
+                context.snapshots.made(id, files.dir);
+                context.inbox.complete(Input::SnapshotMade { id, position: files.applied });
             }
             Err(error) => {
                 tracing::error!(%error, "cannot create a snapshot for another member");
-                reports.inbox.complete(Input::SnapshotNotMade { id });
+                context.inbox.complete(Input::SnapshotNotMade { id });
             }
         }
     }
@@ -395,21 +423,22 @@ impl StorageThread {
         &mut self,
         staged: SnapshotId,
         index: LogIndex,
-        reports: &Reports,
+        context: &StorageContext,
     ) -> Result<(), Fatal> {
+        let _running = context.metrics.engine.installing.enter();
         let failed = |error: StorageError| Fatal::Engine(EngineError(error.to_string()));
-        let staged_dir = reports
+        let staged_dir = context
             .snapshots
             .take_staged(staged)
             .ok_or_else(|| Fatal::Damaged("received snapshot is missing".into()))?;
         snapshot::mark_installed(&staged_dir, index).map_err(failed)?;
-        let dir = reports.dir.install_engine(&staged_dir).map_err(failed)?;
+        let dir = context.dir.install_engine(&staged_dir).map_err(failed)?;
         let new = RocksEngine::open(&dir, self.engine_options).map_err(failed)?;
         let applied = Applied::load(&new)?
             .ok_or_else(|| Fatal::Damaged("no applied position in the snapshot".into()))?;
-        self.walk = None;
+        (self.gc_state, self.gc_began) = (None, None);
         self.compact_revision = applied.compact_revision;
-        self.stored = (applied.index, applied.revision);
+        (self.stored_index, self.stored_revision) = (applied.index, applied.revision);
         let old = self.engine.swap(Arc::new(new));
         self.garbage.send_replace(Garbage { finished: 0, running: applied.compact_revision > 0 });
         self.plan_garbage()?;
@@ -418,16 +447,16 @@ impl StorageThread {
             revision = applied.revision,
             "installed a snapshot"
         );
-        reports.inbox.complete(Input::SnapshotInstalled { staged });
-        remove_when_unused(old, Arc::downgrade(&reports.dir));
+        context.inbox.complete(Input::SnapshotInstalled { staged });
+        remove_when_unused(old, Arc::downgrade(&context.dir));
         Ok(())
     }
 
     fn plan_garbage(&mut self) -> Result<(), Fatal> {
-        if self.walk.is_none() && self.compact_revision > self.garbage.borrow().finished {
+        if self.gc_state.is_none() && self.compact_revision > self.garbage.borrow().finished {
             let state = gc::load(self.engine.as_ref())?;
-            self.walk = gc::plan(state, self.compact_revision, self.stored.1);
-            if self.walk.is_none() && state.is_some_and(|state| state.to >= self.compact_revision) {
+            self.gc_state = gc::plan(state, self.compact_revision, self.stored_revision);
+            if self.gc_state.is_none() && state.is_some_and(|state| state.to >= self.compact_revision) {
                 self.garbage_finished(self.compact_revision);
             }
         }
@@ -436,8 +465,10 @@ impl StorageThread {
         Ok(())
     }
 
-    fn step_garbage(&mut self) -> Result<(), Fatal> {
-        let Some(state) = self.walk else { return Ok(()) };
+    fn step_garbage(&mut self, metrics: &EngineMetrics) -> Result<(), Fatal> {
+        let Some(state) = self.gc_state else { return Ok(()) };
+        let start = Instant::now();
+        let began = *self.gc_began.get_or_insert(start);
         let step = gc::step(self.engine.as_ref(), state, self.rows_max).map_err(|failure| match failure {
             Failure::Fatal(fatal) => fatal,
             Failure::Answer(error) => Fatal::Damaged(format!("compaction failed: {error}")),
@@ -445,8 +476,12 @@ impl StorageThread {
         if !self.write_rows(&step.batch)? {
             return Ok(());
         }
-        self.walk = step.next;
-        if self.walk.is_none() {
+        metrics.compaction_steps.observe(start.elapsed());
+        metrics.compacted_keys.add(step.removed);
+        self.gc_state = step.next;
+        if self.gc_state.is_none() {
+            metrics.compacted(began.elapsed());
+            self.gc_began = None;
             self.garbage_finished(state.to);
             tracing::info!("compact-revision" = state.to, "finished scheduled compaction");
             self.plan_garbage()?;
@@ -500,4 +535,24 @@ fn remove_when_unused(old: Arc<RocksEngine>, dir: Weak<DataDir>) {
             std::thread::sleep(LOOK_EVERY);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn calls_fail_instead_of_waiting_for_disk_space() {
+        let (jobs, _queued) = unbounded();
+        let (_progress, garbage) = watch::channel(Garbage { finished: 0, running: true });
+        let handle = StorageHandle { jobs, garbage, flags: Arc::default() };
+        let full = async { handle.flags.writes_rejected.send_replace(true) };
+        let (ran, collected, _) = tokio::join!(handle.run(|_| ()), handle.garbage_collected(5), full);
+        assert_eq!(
+            (ran, collected),
+            (Err(Error::DiskFull), Err(Error::DiskFull)),
+            "calls that waited already"
+        );
+        assert_eq!(handle.garbage_idle().await, Err(Error::DiskFull), "a later call");
+    }
 }

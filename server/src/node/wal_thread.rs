@@ -1,13 +1,16 @@
 //! The thread that writes the log: one append and one sync for all queued writes.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use crossbeam_channel::Receiver;
 use folkmoot_core::node::{Input, WalWrite};
 use folkmoot_core::types::LogIndex;
-use folkmoot_storage::{Wal, boost_current_thread};
+use folkmoot_core::wal::WalBatch;
+use folkmoot_storage::{StorageError, Wal, boost_current_thread};
 
 use super::inbox::Inbox;
+use crate::observe::metrics::LogMetrics;
 use crate::tasks::FatalHandler;
 
 /// A job for the log thread.
@@ -29,6 +32,7 @@ pub fn run(
     inbox: &Arc<Inbox>,
     fatal_handler: &FatalHandler,
     may_sync: bool,
+    metrics: &LogMetrics,
 ) {
     // On a busy machine, a thread of normal priority waits milliseconds for a processor after each sync, and
     // every pending write waits with it.
@@ -49,7 +53,7 @@ pub fn run(
             }
         }
         if let Some(number) = number {
-            if let Err(error) = wal.append(&batches, sync && may_sync) {
+            if let Err(error) = append(&mut wal, &batches, sync && may_sync, metrics) {
                 fatal_handler.fail("wal", &error);
                 inbox.close();
                 return;
@@ -65,4 +69,19 @@ pub fn run(
             return;
         }
     }
+}
+
+/// Appends the batches, then syncs them. Both are measured, because only a sync depends on the disk.
+fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics) -> Result<(), StorageError> {
+    let start = Instant::now();
+    wal.append(batches, false)?;
+    let written = Instant::now();
+    metrics.writes.observe(written - start);
+    metrics.written_bytes.add(batches.iter().map(|batch| batch.bytes.len() as u64).sum());
+    metrics.size_bytes.set(wal.size_bytes());
+    if sync {
+        wal.append([], true)?;
+        metrics.synced(written.elapsed());
+    }
+    Ok(())
 }

@@ -1,10 +1,12 @@
 //! Log output in etcd's format.
 //!
-//! Each event is one line on standard error: a JSON object with `level`, `ts`, `caller`, `msg` and the event's
-//! fields, or the same tab-separated. A line is written in one piece.
+//! Each event is one line: a JSON object with `level`, `ts`, `caller`, `msg` and the event's fields, or the same
+//! tab-separated. A line is written in one piece to each output.
 
 use std::fmt::{self, Write as _};
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value};
@@ -13,13 +15,24 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::config::{LogFormat, LogLevel};
+use super::log_file::RotatedFile;
+use crate::config::{Config, LogFormat, LogLevel, STREAM_OUTPUTS};
 
-/// Installs the log output for this process. Only the first call has an effect.
-pub fn init(level: LogLevel, format: LogFormat) {
-    let layer = LineLayer { level: tracing_level(level), format };
+/// Installs the log output for this process, as set by `--log-level`, `--log-format`, `--log-outputs` and the rotation.
+/// Only the first call that succeeds has an effect.
+///
+/// # Errors
+/// Names the log file that cannot be opened. Nothing is installed.
+pub fn init(config: &Config) -> Result<(), String> {
+    let outputs = config.log_outputs.iter().map(|name| Output::open(name, config));
+    let layer = LineLayer {
+        level: tracing_level(config.log_level),
+        format: config.log_format,
+        outputs: outputs.collect::<Result<_, _>>()?,
+    };
     // Fails if the embedding program has its own subscriber, which then receives the events.
     let _ = tracing_subscriber::registry().with(layer).try_init();
+    Ok(())
 }
 
 fn tracing_level(level: LogLevel) -> Level {
@@ -31,9 +44,49 @@ fn tracing_level(level: LogLevel) -> Level {
     }
 }
 
+/// Destination of log lines.
+enum Output {
+    Stderr,
+    Stdout,
+    File(File),
+    Rotated(RotatedFile),
+}
+
+impl Output {
+    /// Opens an output by its name in `--log-outputs`.
+    fn open(name: &str, config: &Config) -> Result<Self, String> {
+        match name {
+            "stdout" => return Ok(Self::Stdout),
+            name if STREAM_OUTPUTS.contains(&name) => return Ok(Self::Stderr),
+            _ => {}
+        }
+        let opened = match config.enable_log_rotation {
+            true => RotatedFile::open(Path::new(name), config.log_rotation.clone()).map(Self::Rotated),
+            false => File::options().create(true).append(true).open(name).map(Self::File),
+        };
+        opened.map_err(|error| format!("cannot open the log file of --log-outputs: {error}; path={name}"))
+    }
+
+    fn write(&self, line: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Stderr => io::stderr().lock().write_all(line),
+            Self::Stdout => {
+                let mut stdout = io::stdout().lock();
+                stdout.write_all(line).and_then(|()| stdout.flush())
+            }
+            Self::File(file) => {
+                let mut file = file;
+                file.write_all(line)
+            }
+            Self::Rotated(file) => file.write(line),
+        }
+    }
+}
+
 struct LineLayer {
     level: Level,
     format: LogFormat,
+    outputs: Vec<Output>,
 }
 
 impl<S: Subscriber> Layer<S> for LineLayer {
@@ -44,8 +97,10 @@ impl<S: Subscriber> Layer<S> for LineLayer {
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = render(event, self.format, SystemTime::now());
-        // Nothing can be reported if standard error is closed.
-        let _ = std::io::stderr().lock().write_all(line.as_bytes());
+        for output in &self.outputs {
+            // There is no place to report a closed stream or a full disk to.
+            let _ = output.write(line.as_bytes());
+        }
     }
 }
 
@@ -92,7 +147,7 @@ fn caller(file: &str, line: u32) -> String {
 }
 
 /// Formats a time as `2026-08-20T10:11:12.123456Z`.
-fn timestamp(now: SystemTime) -> String {
+pub fn timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, seconds) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
     let (year, month, day) = civil_date(days);
@@ -208,6 +263,29 @@ mod tests {
         let parts: Vec<&str> = lines[0].trim_end().split('\t').collect();
         assert_eq!(parts.len(), 5);
         assert_eq!((parts[1], parts[3], parts[4]), ("info", "done", "{\"a\":1}"));
+    }
+
+    #[test]
+    fn every_output_receives_the_whole_line() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let paths = ["a.log", "b.log"].map(|name| dir.path().join(name).display().to_string());
+        let config = Config { log_outputs: paths.to_vec(), ..Config::default() };
+        for _ in 0..2 {
+            // A restart appends.
+            let outputs = config.log_outputs.iter().map(|name| Output::open(name, &config));
+            let outputs = outputs.collect::<Result<_, _>>().expect("the folder exists");
+            let layer = LineLayer { level: Level::INFO, format: LogFormat::Json, outputs };
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
+                tracing::info!("started");
+            });
+        }
+        for path in &paths {
+            let text = std::fs::read_to_string(path).expect("is there");
+            assert_eq!(text.lines().filter(|line| line.contains("\"msg\":\"started\"")).count(), 2, "{text}");
+        }
+        let absent = dir.path().join("absent/x.log").display().to_string();
+        let refusal = Output::open(&absent, &config).err().expect("has no folder");
+        assert!(refusal.ends_with(&format!("path={absent}")), "{refusal}");
     }
 
     #[test]

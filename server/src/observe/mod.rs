@@ -1,3 +1,8 @@
-//! Output for operators: the log.
+//! Output for operators: the log, its lines about slow requests, and metrics.
 
 pub mod log;
+mod log_file;
+pub mod metrics;
+pub mod slow;
+
+pub use log_file::RotatedFile;

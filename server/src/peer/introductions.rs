@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, MemberInfo, PeerHandle, PeerMember, fetch_cluster};
+use folkmoot_peer::{ClusterInfo, MemberInfo, PeerHandle, PeerMember, PeerTls, fetch_cluster};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -68,6 +68,7 @@ pub(super) struct Introductions {
     pub cluster_id: ClusterId,
     pub contacts: Arc<Contacts>,
     pub handle: PeerHandle,
+    pub tls: PeerTls,
 }
 
 /// Looks up unknown members that try to connect, until the transport ends.
@@ -82,7 +83,7 @@ pub(super) async fn run(introductions: Introductions, mut strangers: watch::Rece
 impl Introductions {
     async fn ask_about(&self, stranger: MemberId) {
         for member in self.contacts.all() {
-            let Ok(info) = fetch_cluster(&member.urls, WITHIN).await else { continue };
+            let Ok(info) = fetch_cluster(&self.tls, &member.urls, WITHIN).await else { continue };
             if info.cluster_id == self.cluster_id && info.members.iter().any(|one| one.id == stranger) {
                 tracing::info!(
                     "remote-peer-id" = %stranger, "reported-by" = %member.id,

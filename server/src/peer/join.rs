@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, FetchError, MemberInfo};
+use folkmoot_peer::{ClusterInfo, FetchError, MemberInfo, PeerTls};
 use folkmoot_storage::DirIdentity;
 use futures_util::future::join_all;
 
@@ -89,10 +89,10 @@ pub enum JoinError {
 
 /// Requests the cluster description from all URLs in parallel. Uses its own thread, because the caller
 /// may run inside a tokio runtime.
-fn ask_all(urls: &[String]) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
+fn ask_all(tls: &PeerTls, urls: &[String]) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
     let ask = |url: &String| {
         let url = url.clone();
-        async move { folkmoot_peer::fetch_cluster(&[url], WITHIN).await }
+        async move { folkmoot_peer::fetch_cluster(tls, &[url], WITHIN).await }
     };
     std::thread::scope(|scope| {
         let asking = std::thread::Builder::new().name("join".into()).spawn_scoped(scope, || {
@@ -118,11 +118,12 @@ fn urls_of_others(cluster: &InitialCluster, own_name: &str, own_urls: &[String])
 /// # Errors
 /// No other member responds, or `--initial-cluster` does not match the cluster's members. The texts are etcd's.
 pub fn find_cluster(
+    tls: &PeerTls,
     cluster: &InitialCluster,
     own_name: &str,
     own_urls: &[String],
 ) -> Result<(DirIdentity, ClusterInfo), JoinError> {
-    choose(ask_all(&urls_of_others(cluster, own_name, own_urls))?, cluster, own_name)
+    choose(ask_all(tls, &urls_of_others(cluster, own_name, own_urls))?, cluster, own_name)
 }
 
 /// Selects the response that describes the cluster to join. One response that matches `--initial-cluster` is enough:
@@ -224,13 +225,14 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
 /// `Bootstrapped` or `Awaited`. No error if no other member responds: the cluster may really be new. Responses of
 /// members whose cluster token differs from `given` are ignored: they belong to an earlier cluster.
 pub fn check_not_bootstrapped(
+    tls: &PeerTls,
     cluster: &InitialCluster,
     own_name: &str,
     own_urls: &[String],
     identity: DirIdentity,
     given: Option<&str>,
 ) -> Result<(), JoinError> {
-    let answers = ask_all(&urls_of_others(cluster, own_name, own_urls))?;
+    let answers = ask_all(tls, &urls_of_others(cluster, own_name, own_urls))?;
     let known = answers.into_iter().flatten().filter(|info| !is_earlier(info, given)).collect::<Vec<_>>();
     check_new(&known, cluster, own_name, identity)
 }

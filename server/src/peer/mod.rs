@@ -8,9 +8,8 @@ mod join;
 mod snapshots;
 
 use std::io;
-use std::net::TcpListener;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_core::cluster::rows::load_cluster_token;
@@ -18,15 +17,19 @@ use folkmoot_core::env::Engine;
 use folkmoot_core::node::{Input, SnapshotId, Status};
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_peer::{
-    ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerMember, Refusal,
-    SnapshotError,
+    ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember,
+    PeerTls, Refusal, SnapshotError,
 };
 use folkmoot_storage::DataDir;
+use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use super::node::{Inbox, Published};
+use crate::config::ServiceUrl;
+use crate::listener::acceptor_for;
+use crate::observe::metrics::Metrics;
 use crate::tasks::{FatalHandler, spawn_thread};
 
 use introductions::Contacts;
@@ -40,6 +43,7 @@ pub struct Peers {
     handle: PeerHandle,
     snapshots: Arc<SnapshotTable>,
     contacts: Arc<Contacts>,
+    metrics: Arc<Metrics>,
 }
 
 /// Length of the queue of connections that are not accepted yet.
@@ -47,8 +51,8 @@ const BACKLOG: u32 = 1024;
 
 /// A bound socket that does not listen yet.
 pub struct PeerSocket {
-    /// The URL from the settings.
-    pub url: String,
+    /// Its URLs from the settings, at least one. They differ only in their scheme.
+    pub urls: Vec<ServiceUrl>,
     /// The bound socket.
     pub socket: TcpSocket,
 }
@@ -78,6 +82,10 @@ pub struct PeersSetup {
     pub identity: Identity,
     /// Bound sockets for connections from other members. They do not listen yet.
     pub sockets: Vec<PeerSocket>,
+    /// Certificates for connections to other members.
+    pub tls: PeerTls,
+    /// Prepares the connections of other members that use TLS; `None` without an https URL.
+    pub acceptor: Option<Acceptor>,
     /// The data directory, where received snapshots are stored.
     pub dir: Arc<DataDir>,
     /// Snapshot files by id.
@@ -90,6 +98,8 @@ pub struct PeersSetup {
     pub engine: Arc<dyn Engine>,
     /// Limit for sending a snapshot, in bytes per second; `None` for no limit.
     pub snapshot_rate: Option<u64>,
+    /// Counters for metrics.
+    pub metrics: Arc<Metrics>,
 }
 
 /// The transport's thread. Dropping it sends what is queued, as far as possible, and ends the thread.
@@ -125,13 +135,25 @@ impl Drop for PeersThread {
 /// # Errors
 /// A port is in use, the operating system refused a thread, or the snapshot directory cannot be used.
 pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, PeersThread), PeersError> {
-    let PeersSetup { identity, sockets, dir, snapshots, inbox, published, engine, snapshot_rate } = setup;
+    let PeersSetup {
+        identity,
+        sockets,
+        tls,
+        acceptor,
+        dir,
+        snapshots,
+        inbox,
+        published,
+        engine,
+        snapshot_rate,
+        metrics,
+    } = setup;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(4)
         .thread_name("peers-files")
         .build()?;
-    let listeners = listen(sockets, &runtime)?;
+    let listeners = listen(sockets, acceptor.as_ref(), &runtime)?;
     let (strangers, strangers_heard) = watch::channel(None);
     let events = Events {
         strangers,
@@ -140,9 +162,11 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         snapshots: Arc::clone(&snapshots),
         published: Arc::clone(&published),
         fatal_handler: fatal_handler.clone(),
+        metrics: Arc::clone(&metrics),
     };
     let mut config = PeerConfig::new(dir.snap_dir());
     config.queue_frames_max = 65_536;
+    config.tls = tls.clone();
     let handle = PeerHandle::start(
         config,
         identity,
@@ -161,9 +185,9 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     )?;
     snapshots.set_rate(snapshot_rate);
     let contacts = Arc::new(Contacts::default());
-    let peers = Peers { handle: handle.clone(), snapshots, contacts: Arc::clone(&contacts) };
+    let peers = Peers { handle: handle.clone(), snapshots, contacts: Arc::clone(&contacts), metrics };
     runtime.spawn(introductions::run(
-        introductions::Introductions { cluster_id: identity.cluster, contacts, handle: handle.clone() },
+        introductions::Introductions { cluster_id: identity.cluster, contacts, handle: handle.clone(), tls },
         strangers_heard,
     ));
     let (stop, mut stopped) = watch::channel(false);
@@ -177,11 +201,16 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     Ok((peers, PeersThread { handle, runtime: runtime_handle, stop, thread: Some(thread) }))
 }
 
-fn listen(sockets: Vec<PeerSocket>, runtime: &Runtime) -> Result<Vec<TcpListener>, PeersError> {
+fn listen(
+    sockets: Vec<PeerSocket>,
+    tls: Option<&Acceptor>,
+    runtime: &Runtime,
+) -> Result<Vec<PeerListener>, PeersError> {
     let _inside = runtime.enter();
-    let listen = |PeerSocket { url, socket }| {
+    let listen = |PeerSocket { urls, socket }| {
         let listener = socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
-        listener.map_err(|source| PeersError::Listen { url, source })
+        let listener = listener.map_err(|source| PeersError::Listen { url: urls[0].to_string(), source })?;
+        Ok(PeerListener { listener, acceptor: acceptor_for(&urls, tls) })
     };
     sockets.into_iter().map(listen).collect()
 }
@@ -216,23 +245,29 @@ struct Events {
     snapshots: Arc<SnapshotTable>,
     published: Arc<Published>,
     fatal_handler: FatalHandler,
+    metrics: Arc<Metrics>,
 }
 
 impl Events {
     fn take(&self, event: Event) -> Flow {
         match event {
             Event::Message { from, bytes } => {
+                self.metrics.peers.of(from).received_bytes.add(bytes.len() as u64);
                 return match self.inbox.peer(from, bytes) {
                     true => Flow::Continue,
                     false => Flow::Pause,
                 };
             }
-            Event::Unreachable { peer } => self.inbox.complete(Input::PeerUnreachable { peer }),
+            Event::Unreachable { peer } => {
+                self.metrics.peers.of(peer).send_failures.increment();
+                self.inbox.complete(Input::PeerUnreachable { peer });
+            }
             Event::Connected { peer, boot, .. } => {
                 tracing::info!("remote-peer-id" = %peer, boot, "established TCP streaming connection with remote peer");
             }
             Event::Disconnected { peer } => {
                 tracing::warn!("remote-peer-id" = %peer, "lost TCP streaming connection with remote peer");
+                self.metrics.peers.of(peer).disconnects.increment();
                 self.inbox.complete(Input::PeerLost { peer });
             }
             Event::Removed { by } => {
@@ -245,9 +280,12 @@ impl Events {
             Event::SnapshotArrived { from, message, dir, bytes, .. } => {
                 tracing::info!("remote-peer-id" = %from, bytes, "received and saved database snapshot");
                 let arrived = self.snapshots.arrived(self.cluster_id, from, message, dir, &self.inbox);
+                let peer = self.metrics.peers.of(from);
                 if let Err(error) = arrived {
+                    peer.snapshots_refused.increment();
                     return Flow::Refuse(error.to_string());
                 }
+                peer.snapshots_received.increment();
             }
             Event::SnapshotSent { to, id, outcome } => {
                 match &outcome {
@@ -256,6 +294,7 @@ impl Events {
                         tracing::warn!("remote-peer-id" = %to, %error, "failed to send merged snapshot");
                     }
                 }
+                self.metrics.peers.of(to).snapshot_ended(outcome.is_ok());
                 let id = SnapshotId(id);
                 if let Err(SnapshotError::Refused(Refusal::BadSnapshot(_))) = &outcome {
                     self.snapshots.suspect(id, self.cluster_id, &self.fatal_handler);
@@ -271,13 +310,17 @@ impl Events {
 impl Peers {
     /// Sends a message. It may be lost.
     pub fn send(&self, to: MemberId, message: Bytes) {
+        self.metrics.peers.of(to).sent_bytes.add(message.len() as u64);
         self.handle.send(to, message);
     }
 
     /// Sends a copy of the engine. The result arrives as an input of the core.
     pub fn send_snapshot(&self, to: MemberId, id: SnapshotId, message: Bytes, inbox: &Inbox) {
         match self.snapshots.to_send(id, message) {
-            Some(snapshot) => self.handle.send_snapshot(to, snapshot),
+            Some(snapshot) => {
+                self.metrics.peers.of(to).snapshot_begins();
+                self.handle.send_snapshot(to, snapshot);
+            }
             None => inbox.complete(Input::SnapshotSent { to, id, ok: false }),
         }
     }
@@ -299,6 +342,11 @@ impl Peers {
     /// Connects to members that are not in this member's own member table yet.
     pub fn set_first_contacts(&self, members: Vec<PeerMember>) {
         self.contacts.add(&self.handle, members);
+    }
+
+    /// Returns the round trips to a member that were measured since the last call.
+    pub fn take_round_trips(&self, member: MemberId) -> Vec<Duration> {
+        self.handle.take_round_trips(member)
     }
 
     /// Returns since when a member has been connected.

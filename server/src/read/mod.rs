@@ -6,6 +6,8 @@
 mod pieces;
 mod stream;
 
+use std::time::Instant;
+
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::request::sort_target;
 use folkmoot_core::mvcc::{Compare, RangeRequest, RangeResponse, Reader, RequestOp, TxnRequest, TxnResponse};
@@ -60,6 +62,13 @@ pub async fn range_or_pieces(
     request: RangeRequest,
 ) -> Result<RangeAnswer<RangeResponse>, Status> {
     room_for_answer().await;
+    let start = Instant::now();
+    let answer = read_range(node, request).await;
+    node.metrics().range(start, answer.is_ok());
+    answer
+}
+
+async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeAnswer<RangeResponse>, Status> {
     if is_light(node, &request) {
         let answer = node.reader().range(&request).map_err(|failure| status(node.failed(failure)))?;
         return Ok(RangeAnswer::Whole(answer));
@@ -96,6 +105,7 @@ fn read(reader: &Reader, request: &RangeRequest) -> Result<Read, Failure> {
 /// Runs a read-only transaction.
 pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, CallError> {
     room_for_answer().await;
+    node.metrics().txn_ranges.add(request.success.len().max(request.failure.len()) as u64);
     let light = request.success.iter().chain(&request.failure).all(|op| match op {
         RequestOp::Range(range) => is_light(node, range),
         _ => true,

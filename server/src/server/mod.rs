@@ -1,36 +1,42 @@
 //! Starts and stops a server.
 //!
-//! Start: check the settings, bind the ports, contact the other members if this one is new, lock the data directory,
-//! open engine and log, start the threads, wait for a leader, publish this member's name and URLs, and accept clients.
+//! Start: check the settings, read the certificates, bind the ports, contact the other members if this one is new, lock
+//! the data directory, open engine and log, start the threads, wait for a leader, publish this member's name and URLs,
+//! and accept clients.
 //!
 //! Stop: hand leadership over, end watch streams and calls, then stop the core, the transport and the log. The engine
 //! is last: it is flushed, so that the next start replays less of the log.
 
+mod certificates;
 mod signals;
 mod store;
 mod threads;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Fatal;
 use folkmoot_storage::{DataDir, StorageError};
-use rustix::net::sockopt;
+use folkmoot_tls::Acceptor;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
 use crate::config::{Config, ConfigError, ServiceUrl, Settings};
+use crate::http::Serves;
+use crate::listener::{self, Listener, Service, acceptor_for, by_address};
 use crate::node::NodeHandle;
 use crate::peer::PeerSocket;
 use crate::runtimes::Runtimes;
 use crate::tasks::FatalHandler;
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
+use certificates::Certificates;
 use threads::Threads;
 
 /// Reason why a server could not be started.
@@ -42,12 +48,20 @@ pub enum StartError {
     /// The address of a listener cannot be used.
     #[error("cannot listen for {whom}: {source}; url={url}")]
     Listen {
-        /// `clients` or `peers`.
+        /// `clients`, `metrics` or `peers`.
         whom: &'static str,
         /// URL of the listener.
         url: String,
         /// Error of the operating system.
         source: io::Error,
+    },
+    /// A certificate, or another file or setting of TLS, cannot be used.
+    #[error("cannot use TLS for {whom}: {source}")]
+    Tls {
+        /// `clients` or `peers`.
+        whom: &'static str,
+        /// The reason, with the name of the file.
+        source: folkmoot_tls::TlsError,
     },
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -58,6 +72,9 @@ pub enum StartError {
     /// This member may not join or found the cluster.
     #[error(transparent)]
     Join(#[from] crate::peer::JoinError),
+    /// Credentials cannot be checked as configured.
+    #[error(transparent)]
+    Auth(#[from] crate::auth::AuthTokenError),
     /// The transport to the other members could not be started.
     #[error(transparent)]
     Peers(#[from] crate::peer::PeersError),
@@ -83,6 +100,7 @@ pub enum RunError {
 /// A server in this process. Dropping it shuts it down.
 pub struct Server {
     addresses: Vec<SocketAddr>,
+    metrics_addresses: Vec<SocketAddr>,
     node: NodeHandle,
     fatal_handler: FatalHandler,
     stopping: watch::Sender<bool>,
@@ -100,26 +118,46 @@ impl Server {
     pub fn start(config: Config) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
-        let listeners = bind(&settings.listen_client, "clients")?;
+        let mut certificates = Certificates::load(&settings)?;
+        let listeners = listener::bind(&settings)?;
         let peer_sockets = take_ports(&settings.listen_peer)?;
         if settings.advertise_client.is_empty() {
-            settings.advertise_client = advertised(&settings, &listeners);
+            settings.advertise_client = advertised(&listeners);
         }
-        let opened = store::open(&settings)?;
-        let mut server = threads::start(settings, opened, peer_sockets)?;
+        let opened = store::open(&settings, &certificates.peers)?;
+        certificates.add_self_signed(&settings, opened.dir.path())?;
+        let client_acceptor = certificates.client_acceptor.clone();
+        let mut server = threads::start(settings, opened, peer_sockets, certificates)?;
+        let (for_metrics, for_clients) =
+            listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
+        // Before there is a leader: health checks must also report that there is none.
+        server.accept(for_metrics, client_acceptor.as_ref())?;
         server.announce()?;
-        server.accept(listeners)?;
+        server.accept(for_clients, client_acceptor.as_ref())?;
         Ok(server)
     }
 
     /// Returns the first address on which clients are served.
+    ///
+    /// # Panics
+    /// If clients are served only on Unix sockets.
     pub fn client_addr(&self) -> SocketAddr {
         self.addresses[0]
     }
 
-    /// Returns all addresses on which clients are served.
+    /// Returns the URLs that are published to clients, at least one.
+    pub fn client_urls(&self) -> &[String] {
+        &self.node.settings().advertise_client
+    }
+
+    /// Returns all addresses on which clients are served with gRPC.
     pub fn client_addrs(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// Returns the addresses that serve only metrics and health checks.
+    pub fn metrics_addrs(&self) -> &[SocketAddr] {
+        &self.metrics_addresses
     }
 
     /// Returns this member's id.
@@ -174,18 +212,18 @@ impl Server {
         }
     }
 
-    fn accept(&mut self, listeners: Vec<TcpListener>) -> Result<(), StartError> {
+    fn accept(&mut self, listeners: Vec<Listener>, tls: Option<&Acceptor>) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         for listener in listeners {
-            let address = runtimes.accept(listener, self.stopping.subscribe()).map_err(StartError::Thread)?;
-            tracing::info!("ready to serve client requests");
-            let text = address.to_string();
-            tracing::info!(
-                traffic = "grpc+http",
-                address = text,
-                "serving client traffic insecurely; this is strongly discouraged!"
-            );
-            self.addresses.push(address);
+            let (urls, serves, place) = (listener.urls.clone(), listener.serves, listener.place());
+            if matches!(serves, Serves::Everything | Serves::Grpc) {
+                self.addresses.extend(listener.address());
+            } else if serves == Serves::Metrics {
+                self.metrics_addresses.extend(listener.address());
+            }
+            let service = Service::new(acceptor_for(&urls, tls), serves);
+            runtimes.accept(listener, service, self.stopping.subscribe()).map_err(StartError::Thread)?;
+            log_serving(&urls, serves, &place);
         }
         Ok(())
     }
@@ -338,33 +376,27 @@ fn log_settings(settings: &Settings) {
     }
 }
 
-fn bind(urls: &[ServiceUrl], whom: &'static str) -> Result<Vec<TcpListener>, StartError> {
-    urls.iter()
-        .map(|url| {
-            let ip = url.bind_ip().expect("checked with the settings");
-            let listener = TcpListener::bind((ip, url.port)).and_then(|listener| {
-                notice_vanished_clients(&listener)?;
-                Ok(listener)
-            });
-            listener.map_err(|source| StartError::Listen { whom, url: url.to_string(), source })
-        })
-        .collect()
-}
-
-/// Enables TCP keepalive, so that connections of vanished clients end within minutes even while idle.
-/// Accepted connections inherit it.
-fn notice_vanished_clients(listener: &TcpListener) -> std::io::Result<()> {
-    const EVERY: Duration = Duration::from_secs(30);
-    sockopt::set_socket_keepalive(listener, true)?;
-    sockopt::set_tcp_keepidle(listener, EVERY)?;
-    sockopt::set_tcp_keepintvl(listener, EVERY)?;
-    Ok(())
+/// Logs that a listener accepts connections, in etcd's words: tools wait for these lines.
+fn log_serving(urls: &[ServiceUrl], serves: Serves, address: &str) {
+    if serves == Serves::Metrics {
+        tracing::info!(address = urls[0].to_string(), "serving metrics");
+        return;
+    }
+    tracing::info!("ready to serve client requests");
+    let traffic = serves.traffic();
+    if urls.iter().any(|url| !url.is_secure()) {
+        tracing::info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
+    }
+    if urls.iter().any(ServiceUrl::is_secure) {
+        tracing::info!(traffic, address, "serving client traffic securely");
+    }
 }
 
 /// Binds the ports for other members without listening. Until this member can respond, connections must be refused at
 /// once, because members that found a cluster together contact each other.
 fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
-    let take = |url: &ServiceUrl| {
+    let take = |urls: &[&ServiceUrl]| {
+        let url = urls[0];
         let ip = url.bind_ip().expect("checked with the settings");
         let socket = match ip {
             IpAddr::V4(_) => TcpSocket::new_v4()?,
@@ -373,22 +405,18 @@ fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
         // As in the standard library: recently closed connections must not block the port.
         socket.set_reuseaddr(true)?;
         socket.bind((ip, url.port).into())?;
-        Ok(PeerSocket { url: url.to_string(), socket })
+        Ok(PeerSocket { urls: urls.iter().map(|url| (*url).clone()).collect(), socket })
     };
     let failed =
         |url: &ServiceUrl, source| StartError::Listen { whom: "peers", url: url.to_string(), source };
-    urls.iter().map(|url| take(url).map_err(|source| failed(url, source))).collect()
+    by_address(urls).iter().map(|urls| take(urls).map_err(|source| failed(urls[0], source))).collect()
 }
 
-/// Returns the default of the advertised client URLs: those of the listeners, with the ports they are bound to.
-fn advertised(settings: &Settings, listeners: &[TcpListener]) -> Vec<String> {
-    let bound = settings.listen_client.iter().zip(listeners);
-    bound
-        .map(|(url, listener)| {
-            let port = listener.local_addr().map_or(url.port, |address| address.port());
-            crate::config::ServiceUrl { port, ..url.clone() }.to_string()
-        })
-        .collect()
+/// Returns the default of the advertised client URLs: those of the listeners for gRPC, with the ports they are bound
+/// to.
+fn advertised(listeners: &[Listener]) -> Vec<String> {
+    let for_calls = listeners.iter().filter(|one| matches!(one.serves, Serves::Everything | Serves::Grpc));
+    for_calls.flat_map(|listener| &listener.urls).map(ToString::to_string).collect()
 }
 
 /// Waits until the member has been removed.
@@ -420,7 +448,7 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     propose_until_done(node, disk, "publish the member's disk").await;
     // The first member of a new version raises the cluster version.
     if major_minor(&node.status().cluster_version()) < major_minor(CLUSTER_VERSION) {
-        let version = Command { kind: Kind::ClusterVersion, body: CLUSTER_VERSION.into() };
+        let version = Command::new(Kind::ClusterVersion, CLUSTER_VERSION);
         propose_until_done(node, version, "set the cluster version").await;
     }
     Ok(())
@@ -462,7 +490,7 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
 
 async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
     const PAUSE: Duration = Duration::from_millis(100);
-    while let Err(error) = node.propose(command.clone()).await {
+    while let Err(error) = node.propose(&Caller::Member, command.clone()).await {
         tracing::warn!(?error, "cannot {what}, retrying");
         tokio::time::sleep(PAUSE).await;
     }

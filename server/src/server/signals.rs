@@ -1,7 +1,11 @@
-//! Signals that end the process.
+//! Signals that end the process, and the notices to systemd about its start and end.
 
+use std::ffi::OsStr;
 use std::future::Future;
 use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -61,18 +65,39 @@ impl StopSignals {
         }
     }
 
-    /// Waits for a signal, the server's failure, or the member's removal.
+    /// Waits for a signal, the server's failure, or the member's removal. The server must accept clients: this call
+    /// reports the start to systemd, and the end when it returns.
     pub async fn wait(
         &mut self,
         failed: impl Future<Output = String>,
         removed: impl Future<Output = ()>,
     ) -> Ended {
-        tokio::select! {
+        notify_systemd("READY=1");
+        let ended = tokio::select! {
             signal = self.next() => Ended::Signal(signal),
             reason = failed => Ended::Failed(reason),
             () = removed => Ended::Removed,
-        }
+        };
+        notify_systemd("STOPPING=1");
+        ended
     }
+}
+
+/// Reports a state to the supervisor, if it wants to know: systemd does for a service with `Type=notify`.
+fn notify_systemd(state: &str) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
+    if let Err(error) = send_state(&socket, state) {
+        tracing::warn!(%error, socket = %socket.display(), "cannot notify systemd: {state}");
+    }
+}
+
+fn send_state(socket: &OsStr, state: &str) -> io::Result<()> {
+    let address = match socket.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)?;
+    Ok(())
 }
 
 /// Ends this process at once, where no signal can end it and its threads cannot be stopped. As after a kill, all
@@ -107,5 +132,32 @@ impl StopSignal {
             libc::signal(number, libc::SIG_DFL);
             libc::raise(number);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn received(socket: &UnixDatagram) -> String {
+        let mut bytes = [0; 64];
+        let length = socket.recv(&mut bytes).expect("was sent before");
+        String::from_utf8_lossy(&bytes[..length]).into_owned()
+    }
+
+    #[test]
+    fn systemd_is_notified_at_a_path_or_an_abstract_address() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("notify");
+        let socket = UnixDatagram::bind(&path).expect("binds");
+        send_state(path.as_os_str(), "READY=1").expect("is sent");
+        assert_eq!(received(&socket), "READY=1");
+
+        let name = format!("folkmoot-notify-{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(&name).expect("is a name");
+        let socket = UnixDatagram::bind_addr(&address).expect("binds");
+        send_state(OsStr::new(&format!("@{name}")), "STOPPING=1").expect("is sent");
+        assert_eq!(received(&socket), "STOPPING=1");
+        send_state(OsStr::new("/nowhere/notify"), "READY=1").expect_err("has no receiver");
     }
 }

@@ -11,7 +11,7 @@ use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap, go_on_alone};
 use folkmoot_core::types::LogIndex;
 use folkmoot_core::wal::Recovered;
-use folkmoot_peer::PeerMember;
+use folkmoot_peer::{PeerMember, PeerTls};
 use folkmoot_storage::{
     DataDir, DirIdentity, EngineSlot, OpenOptions, RocksEngine, RocksOptions, Wal, WalOptions,
 };
@@ -47,18 +47,20 @@ struct Beginner {
     contacts: Vec<PeerMember>,
 }
 
-/// Opens the store. Creates it for a member that founds a cluster or joins one.
+/// Opens the store. Creates it for a member that founds a cluster or joins one, and then contacts the other members
+/// with the certificates of `tls`.
 ///
 /// # Errors
 /// The reason why the directory cannot be used. Existing data is unchanged.
-pub fn open(settings: &Settings) -> Result<Opened, StartError> {
+pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let config = &settings.config;
     // A member with data keeps its ids. Only one without data derives them from the settings, and may
     // have to contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
-    let mut beginner = if has_data { None } else { Some(begin(settings)?) };
+    let mut beginner = if has_data { None } else { Some(begin(settings, tls)?) };
     let create = beginner.as_ref().map(|beginner| beginner.identity);
-    let dir = DataDir::open(&config.data_dir, OpenOptions { create, ..OpenOptions::default() })?;
+    let wal_dir = config.wal_dir.as_deref();
+    let dir = DataDir::open(&config.data_dir, OpenOptions { create, wal_dir, ..OpenOptions::default() })?;
     let identity = dir.identity();
     let engine = RocksEngine::open(&dir.db_dir(), RocksOptions::for_machine(config.block_cache_bytes))?;
     let applied = match Applied::load(&engine)? {
@@ -67,7 +69,7 @@ pub fn open(settings: &Settings) -> Result<Opened, StartError> {
             // The engine is also empty if the first start was interrupted.
             let beginner = match &mut beginner {
                 Some(beginner) => beginner,
-                None => beginner.insert(begin(settings)?),
+                None => beginner.insert(begin(settings, tls)?),
             };
             if let Some(token) = &beginner.token {
                 let mut batch = WriteBatch::new();
@@ -81,7 +83,7 @@ pub fn open(settings: &Settings) -> Result<Opened, StartError> {
     };
     if applied.conf_state.voters.is_empty() && beginner.is_none() {
         // The member was stopped before it received the member table of the cluster it joins.
-        beginner = Some(begin(settings)?);
+        beginner = Some(begin(settings, tls)?);
     }
     // The log is kept for followers that lag a little, so that they need no snapshot after a restart.
     let alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
@@ -123,20 +125,20 @@ pub fn open(settings: &Settings) -> Result<Opened, StartError> {
     })
 }
 
-fn begin(settings: &Settings) -> Result<Beginner, StartError> {
+fn begin(settings: &Settings, tls: &PeerTls) -> Result<Beginner, StartError> {
     let (cluster, name) = (settings.initial_cluster()?, &settings.config.name);
     match settings.cluster_state {
         ClusterState::New => {
             let token = &settings.config.initial_cluster_token;
             let new = identity::of_new_cluster(&cluster, name, token)?;
             let given = Some(token.as_str()).filter(|token| *token != DEFAULT_CLUSTER_TOKEN);
-            peer::check_not_bootstrapped(&cluster, name, &settings.advertise_peer, new.identity, given)?;
+            peer::check_not_bootstrapped(tls, &cluster, name, &settings.advertise_peer, new.identity, given)?;
             let first_rows = Bootstrap { cluster_id: new.identity.cluster_id, members: new.members };
             let token = Some(token.clone());
             Ok(Beginner { identity: new.identity, first_rows, token, contacts: Vec::new() })
         }
         ClusterState::Existing => {
-            let (identity, info) = peer::find_cluster(&cluster, name, &settings.advertise_peer)?;
+            let (identity, info) = peer::find_cluster(tls, &cluster, name, &settings.advertise_peer)?;
             let contacts = peer::contacts(info);
             let first_rows = Bootstrap { cluster_id: identity.cluster_id, members: Vec::new() };
             Ok(Beginner { identity, first_rows, token: None, contacts })

@@ -11,13 +11,16 @@ use folkmoot_core::node::{Node, NodeConfig};
 use folkmoot_core::watch::{Hub, HubConfig};
 use tokio::sync::watch;
 
+use super::certificates::Certificates;
 use super::store::Opened;
 use super::{Server, StartError};
+use crate::auth::Authenticator;
 use crate::config::{Gate, Settings};
 use crate::node::{
-    CoreThread, Inbox, NodeHandle, Published, ReplyQueue, Reports, Shared, StorageHandle, run_wal,
+    CoreThread, Inbox, NodeHandle, Published, ReplyQueue, Shared, StorageContext, StorageHandle, run_wal,
     storage_thread,
 };
+use crate::observe::metrics::{ApplyTimer, Metrics};
 use crate::peer::{self, PeerSocket, PeersSetup, PeersThread, SnapshotTable};
 use crate::runtimes::{self, RuntimeParts, Runtimes};
 use crate::tasks::{FatalHandler, spawn_thread};
@@ -73,6 +76,7 @@ pub fn start(
     settings: Settings,
     opened: Opened,
     peer_sockets: Vec<PeerSocket>,
+    certificates: Certificates,
 ) -> Result<Server, StartError> {
     let Opened { dir, engine, wal, recovered, identity, boot, contacts } = opened;
     let config = &settings.config;
@@ -89,7 +93,12 @@ pub fn start(
         kept_entries: config.kept_entries(),
         ..NodeConfig::new(identity.cluster_id, identity.member_id, boot, rand::random())
     };
-    let node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
+    let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
+    let heartbeat = Duration::from_millis(config.heartbeat_ms);
+    let mut metrics = Metrics::new(identity.member_id, heartbeat, config.extensive_metrics);
+    metrics.acceptors = certificates.acceptors();
+    let metrics = Arc::new(metrics);
+    node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
     let reader = node.reader();
     let hub_state = new_hub(&settings, &reader);
     let published = Arc::new(Published::new(node.status()));
@@ -114,12 +123,15 @@ pub fn start(
             disk_id: dir.disk_id(),
         },
         sockets: peer_sockets,
+        tls: certificates.peers,
+        acceptor: certificates.peer_acceptor,
         dir: Arc::clone(&dir),
         snapshots: Arc::clone(&snapshots),
         inbox: Arc::clone(&inbox),
         published: Arc::clone(&published),
         engine: Arc::clone(&engine) as Arc<dyn Engine>,
         snapshot_rate: Some(SNAPSHOT_BYTES_PER_SECOND),
+        metrics: Arc::clone(&metrics),
     };
     let (peers, peers_thread) = peer::start(setup, &fatal_handler)?;
     match node.status().members.is_empty() {
@@ -127,6 +139,7 @@ pub fn start(
         true => peers.set_first_contacts(contacts),
         false => peers.set_members(node.status()),
     }
+    let authenticator = Arc::new(Authenticator::new(node.auth(), &settings.config)?);
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
 
@@ -136,7 +149,10 @@ pub fn start(
         settings,
         published: Arc::clone(&published),
         reader,
+        authenticator: Arc::clone(&authenticator),
         dir: Arc::clone(&dir),
+        engine,
+        metrics: Arc::clone(&metrics),
         storage: storage.clone(),
         hub: hub.clone(),
         peers: peers.clone(),
@@ -153,6 +169,7 @@ pub fn start(
         inbox: Arc::clone(&inbox),
         reply_queues: reply_queues.clone(),
         published: Arc::clone(&published),
+        authenticator,
         wal: wal_jobs,
         storage: storage.clone(),
         hub: hub.clone(),
@@ -161,9 +178,16 @@ pub fn start(
         known_members: None,
         refused_logged: None,
         fatal_handler: fatal_handler.clone(),
+        metrics: Arc::clone(&metrics),
     };
-    let reports =
-        Reports { inbox: Arc::clone(&inbox), hub: hub.clone(), published, snapshots, dir: Arc::clone(&dir) };
+    let storage_context = StorageContext {
+        inbox: Arc::clone(&inbox),
+        hub: hub.clone(),
+        published,
+        snapshots,
+        dir: Arc::clone(&dir),
+        metrics: Arc::clone(&metrics),
+    };
 
     // When one of the member's threads ends early, the core thread must end, too: that ends all pending requests.
     let close_inbox = || {
@@ -185,9 +209,9 @@ pub fn start(
     };
     let may_sync = !shared.settings.config.unsafe_no_fsync;
     let (wal_inbox, wal_fatal_handler) = (Arc::clone(&inbox), fatal_handler.clone());
-    let wal_work = move || run_wal(wal, &wal_queue, &wal_inbox, &wal_fatal_handler, may_sync);
+    let wal_work = move || run_wal(wal, &wal_queue, &wal_inbox, &wal_fatal_handler, may_sync, &metrics.log);
     let (storage_fatal_handler, hub_fatal_handler) = (fatal_handler.clone(), fatal_handler.clone());
-    let storage_work = move || storage_work.run(&reports, &storage_fatal_handler);
+    let storage_work = move || storage_work.run(&storage_context, &storage_fatal_handler);
     let hub_work = move || hub_work.run(hub_state, &hub_fatal_handler);
     let started = |result: std::io::Result<JoinHandle<()>>| result.map(Some).map_err(StartError::Thread);
     let threads = Threads {
@@ -220,6 +244,7 @@ pub fn start(
     runtimes.spawn(upkeep::watch_the_disk(node.clone()));
     Ok(Server {
         addresses: Vec::new(),
+        metrics_addresses: Vec::new(),
         node,
         fatal_handler,
         stopping,

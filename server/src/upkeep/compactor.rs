@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 use folkmoot_proto::etcdserverpb::CompactionRequest;
@@ -62,7 +63,7 @@ async fn compact(node: &NodeHandle, revision: i64, mode: &str) -> bool {
     }
     tracing::info!(revision, "starting auto {mode} compaction");
     let command = codec::kv::compact(&CompactionRequest { revision, physical: false });
-    match node.propose(command).await {
+    match node.propose(&Caller::Member, command).await {
         Ok(_) | Err(CallError::Answer(Error::Compacted)) => {
             tracing::info!(revision, "completed auto {mode} compaction");
             true

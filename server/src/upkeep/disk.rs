@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind};
 use folkmoot_core::codec;
 use folkmoot_storage::{DiskRoom, RoomFile};
@@ -43,7 +44,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
             let size_bytes = node.status().engine_total_bytes();
             let is_within_quota = node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota);
             if is_ours && is_within_quota && room.free_bytes > room.reserved_bytes() / 8 * 9 {
-                is_ours = node.propose(codec::cluster::deactivate(alarm)).await.is_err();
+                is_ours = node.propose(&Caller::Member, codec::cluster::deactivate(alarm)).await.is_err();
             }
             continue;
         }

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind};
 use folkmoot_core::codec;
+use folkmoot_core::error::Error;
 
 use crate::node::{CallError, NodeHandle};
 
@@ -26,9 +28,12 @@ pub async fn watch_the_quota(node: NodeHandle) {
         if growths == looked_at {
             continue;
         }
-        if node.storage().measure().await.is_err() {
+        match node.storage().measure().await {
+            Ok(()) => {}
+            // The next check retries. Meanwhile `watch_the_disk` has raised the alarm.
+            Err(Error::DiskFull) => continue,
             // The server is stopping.
-            return;
+            Err(_) => return,
         }
         let is_full = node.status().engine_total_bytes() >= quota;
         // Fails without a leader; the next check retries.
@@ -47,7 +52,7 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
     if node.status().alarms().contains(&alarm) {
         return Ok(());
     }
-    node.propose(codec::cluster::activate(alarm)).await?;
+    node.propose(&Caller::Member, codec::cluster::activate(alarm)).await?;
     tracing::warn!(
         "db-size-bytes" = node.status().engine_total_bytes(),
         "disk-low" = node.status().disk_low(),

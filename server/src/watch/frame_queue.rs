@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use folkmoot_core::watch::WatchFrame;
@@ -41,6 +42,7 @@ impl FrameQueue {
 
     /// Adds frames and wakes the stream.
     pub fn put(self: &Arc<Self>, frames: Vec<WatchFrame>) {
+        self.wake_queue.pending_events.fetch_add(event_count(&frames), Ordering::Relaxed);
         self.state.lock().frames.extend(frames);
         self.wake_queue.wake(self);
     }
@@ -76,6 +78,7 @@ impl FrameQueue {
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<(Found, bool)> {
         let mut state = self.state.lock();
         if let Some(frame) = state.frames.pop_front() {
+            self.wake_queue.pending_events.fetch_sub(frame.event_count() as u64, Ordering::Relaxed);
             return Poll::Ready((Found::Frame(frame), state.frames.is_empty()));
         }
         if state.ended {
@@ -96,17 +99,35 @@ impl FrameQueue {
     }
 }
 
+impl Drop for FrameQueue {
+    fn drop(&mut self) {
+        let unsent = event_count(&self.state.get_mut().frames);
+        self.wake_queue.pending_events.fetch_sub(unsent, Ordering::Relaxed);
+    }
+}
+
+fn event_count<'a>(frames: impl IntoIterator<Item = &'a WatchFrame>) -> u64 {
+    frames.into_iter().map(|frame| frame.event_count() as u64).sum()
+}
+
 /// The watch streams of one runtime that must be woken.
 #[derive(Default)]
 pub struct WakeQueue {
     frame_queues: Mutex<Vec<Arc<FrameQueue>>>,
     notify: Notify,
+    /// Events in the frame queues of all streams.
+    pending_events: AtomicU64,
 }
 
 impl WakeQueue {
     /// Creates an empty queue.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the number of events that streams have yet to take.
+    pub fn pending_events(&self) -> u64 {
+        self.pending_events.load(Ordering::Relaxed)
     }
 
     fn wake(&self, frame_queue: &Arc<FrameQueue>) {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use folkmoot_core::error::Fatal;
 use folkmoot_core::event::EventBatch;
-use folkmoot_core::watch::{CreateRequest, Hub, StreamId};
+use folkmoot_core::watch::{CreateRequest, Hub, HubStats, StreamId};
 use parking_lot::{Condvar, Mutex};
 
 use super::frame_queue::FrameQueue;
@@ -37,7 +37,7 @@ enum Input {
     EndAll,
     Open(StreamId, Arc<FrameQueue>),
     Close(StreamId),
-    Create(StreamId, CreateRequest),
+    Create(StreamId, CreateRequest, Option<String>),
     Cancel(StreamId, i64),
     Progress(StreamId),
     Sent(StreamId, usize),
@@ -58,6 +58,7 @@ struct Shared {
     /// Bytes of queued events.
     backlog_bytes: AtomicUsize,
     last_stream: AtomicU64,
+    stats: Mutex<HubStats>,
 }
 
 #[derive(Default)]
@@ -88,6 +89,16 @@ impl HubHandle {
     /// Returns whether so many events are queued that new writes must wait.
     pub fn is_behind(&self) -> bool {
         self.shared.backlog_bytes.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX
+    }
+
+    /// Returns the bytes of queued events.
+    pub fn backlog_bytes(&self) -> usize {
+        self.shared.backlog_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the numbers of the hub after its last turn.
+    pub fn stats(&self) -> HubStats {
+        *self.shared.stats.lock()
     }
 
     /// Reports the new compacted revision.
@@ -137,9 +148,9 @@ impl HubHandle {
         self.push(Input::Close(stream));
     }
 
-    /// Creates a watcher.
-    pub fn create(&self, stream: StreamId, request: CreateRequest) {
-        self.push(Input::Create(stream, request));
+    /// Creates a watcher. `denied` is the reason if its client has no permission.
+    pub fn create(&self, stream: StreamId, request: CreateRequest, denied: Option<String>) {
+        self.push(Input::Create(stream, request, denied));
     }
 
     /// Cancels a watcher.
@@ -276,6 +287,7 @@ impl HubThread {
             }
             deliver(hub, frame_queues);
             let stats = hub.stats();
+            *self.handle.shared.stats.lock() = stats;
             self.handle.set_needs(stats.watcher_count, stats.cursor_count > 0);
         }
     }
@@ -309,8 +321,8 @@ fn follow(
             hub.close_stream(stream);
             frame_queues.remove(&stream);
         }
-        Input::Create(stream, request) => {
-            hub.create(stream, request, None);
+        Input::Create(stream, request, denied) => {
+            hub.create(stream, request, denied);
             seen(stream);
         }
         Input::Cancel(stream, watch_id) => {

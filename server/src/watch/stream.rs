@@ -28,10 +28,10 @@ impl WatchStream {
         Self { hub, id, frame_queue, unreported_bytes: 0 }
     }
 
-    /// Creates a watcher.
-    pub fn create(&self, request: CreateRequest) {
+    /// Creates a watcher. `denied` is the reason if its client has no permission.
+    pub fn create(&self, request: CreateRequest, denied: Option<String>) {
         self.frame_queue.request_sent();
-        self.hub.create(self.id, request);
+        self.hub.create(self.id, request, denied);
     }
 
     /// Cancels a watcher.

@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_core::limits;
+use folkmoot_tls::{Certificate, Stream};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use crate::observe::metrics::{Limit, limited};
 
 /// Shortest time between two log lines about one connection over its limits.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -18,6 +21,9 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Responses below this size are not counted: the connection's number of streams bounds them.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
+
+/// Largest request that is remembered for log lines.
+const REMEMBERED_BYTES_MAX: usize = 4 << 10;
 
 /// Unread bytes of all connections, without the responses of long-running calls.
 static UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -29,6 +35,8 @@ tokio::task_local! {
 /// Account of one connection.
 pub struct Client {
     peer: Option<SocketAddr>,
+    certificate: Option<Certificate>,
+    is_encrypted: bool,
     turns: Arc<Semaphore>,
     /// Permits for streams that hold their list in memory. Separate from `turns`, of which the client
     /// may need one to read on.
@@ -47,13 +55,44 @@ pub type Turn = Arc<OwnedSemaphorePermit>;
 struct Call {
     client: Arc<Client>,
     turn: RefCell<Option<Turn>>,
+    request: RefCell<RememberedRequest>,
+}
+
+impl Call {
+    fn new(client: Arc<Client>, turn: Option<Turn>) -> Self {
+        Self { client, turn: RefCell::new(turn), request: RefCell::default() }
+    }
+}
+
+/// The request of a call, for log lines.
+#[derive(Clone, Debug, Default)]
+pub struct RememberedRequest {
+    /// Size of the message in bytes.
+    pub size_bytes: usize,
+    /// The encoded message; empty if it is large.
+    pub encoded: Bytes,
 }
 
 impl Client {
-    /// Creates the account of a connection from `peer`, which log lines name.
+    /// Creates the account of a connection without TLS from `peer`, which log lines name.
     pub fn new(peer: Option<SocketAddr>) -> Arc<Self> {
+        Self::with_identity(peer, None, false)
+    }
+
+    /// Creates the account of a connection from `peer`.
+    pub fn of_connection(peer: Option<SocketAddr>, stream: &Stream) -> Arc<Self> {
+        Self::with_identity(peer, stream.certificate().cloned(), stream.is_encrypted())
+    }
+
+    fn with_identity(
+        peer: Option<SocketAddr>,
+        certificate: Option<Certificate>,
+        is_encrypted: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             peer,
+            certificate,
+            is_encrypted,
             turns: Arc::new(Semaphore::new(limits::LONG_CALLS_PER_CONNECTION_MAX)),
             list_turns: Arc::new(Semaphore::new(limits::LONG_CALLS_PER_CONNECTION_MAX)),
             unsent_bytes: AtomicUsize::new(0),
@@ -62,6 +101,21 @@ impl Client {
             first_in_queue: tokio::sync::Mutex::default(),
             logged_at: Mutex::default(),
         })
+    }
+
+    /// Returns the address of the client.
+    pub fn peer(&self) -> Option<SocketAddr> {
+        self.peer
+    }
+
+    /// Returns the client's certificate, verified in the handshake; `None` if the listener requires none.
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.certificate.as_ref()
+    }
+
+    /// Returns whether the connection uses TLS.
+    pub fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 
     /// Takes a permit for a stream that holds its list in memory.
@@ -73,6 +127,7 @@ impl Client {
         let turn = match Arc::clone(&self.turns).try_acquire_owned() {
             Ok(turn) => turn,
             Err(_) => {
+                limited(Limit::LongCalls);
                 self.log_over("long-running calls", limits::LONG_CALLS_PER_CONNECTION_MAX);
                 Arc::clone(&self.turns).acquire_owned().await.expect("the semaphore is never closed")
             }
@@ -96,6 +151,7 @@ impl Client {
         if self.has_room_for_answer() {
             return;
         }
+        limited(Limit::UnreadBytes);
         self.log_over("unread response bytes", self.unsent_bytes.load(Ordering::Relaxed));
         // Only one call at a time waits for the notification, so that a sent response does not wake them all.
         let _first = self.first_in_queue.lock().await;
@@ -137,7 +193,7 @@ fn unsent_bytes_max() -> usize {
 /// Runs a call of this connection. Its first long piece of work takes one of the connection's permits, which the call
 /// holds until its response is sent.
 pub async fn call<F: Future>(client: Arc<Client>, work: F) -> F::Output {
-    CALL.scope(Call { client, turn: RefCell::new(None) }, work).await
+    CALL.scope(Call::new(client, None), work).await
 }
 
 /// Runs the work for one part of a streamed response, with a permit of its own. `client` is the account that was
@@ -146,6 +202,14 @@ pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> 
     match client {
         Some(client) => call(client, work).await,
         None => work.await,
+    }
+}
+
+/// Like [`call_of_stream`], for work that does not wait.
+pub fn step_of_stream<T>(client: Option<&Arc<Client>>, work: impl FnOnce() -> T) -> T {
+    match client {
+        Some(client) => CALL.sync_scope(Call::new(Arc::clone(client), None), work),
+        None => work(),
     }
 }
 
@@ -161,10 +225,29 @@ impl OngoingCall {
     /// Runs more work of the call.
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
         match self.0.clone() {
-            Some((client, turn)) => CALL.scope(Call { client, turn: RefCell::new(turn) }, work).await,
+            Some((client, turn)) => CALL.scope(Call::new(client, turn), work).await,
             None => work.await,
         }
     }
+}
+
+/// Returns the bytes of responses that clients have not read yet, without those of long-running calls.
+pub fn unread_bytes() -> usize {
+    UNSENT_BYTES.load(Ordering::Relaxed)
+}
+
+/// Keeps the encoded request of the running call for [`current_request`].
+pub fn remember_request(encoded: &Bytes) {
+    // A large message would stay in memory until the call ends.
+    let kept = if encoded.len() <= REMEMBERED_BYTES_MAX { encoded.clone() } else { Bytes::new() };
+    let request = RememberedRequest { size_bytes: encoded.len(), encoded: kept };
+    // Fails for the member's own work.
+    let _ = CALL.try_with(|call| call.request.replace(request));
+}
+
+/// Returns the request of the running call, if it was remembered.
+pub fn current_request() -> RememberedRequest {
+    CALL.try_with(|call| call.request.borrow().clone()).unwrap_or_default()
 }
 
 impl Client {

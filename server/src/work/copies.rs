@@ -13,6 +13,8 @@ use folkmoot_core::limits;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::observe::metrics::{Limit, limited};
+
 /// Interval at which a waiting call looks for an idle copy to close.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -54,6 +56,9 @@ impl Default for Copies {
 impl Copies {
     /// Waits for a permit. Meanwhile it closes copies that their clients have stopped reading.
     pub async fn permit(&self) -> CopyPermit {
+        if self.permits.available_permits() == 0 {
+            limited(Limit::StoreCopies);
+        }
         let free = Arc::clone(&self.permits).acquire_owned();
         tokio::pin!(free);
         loop {

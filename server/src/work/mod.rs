@@ -10,6 +10,7 @@ mod copies;
 
 pub use background::{Apart, Length, in_background, read_in_background};
 pub use client::{
-    Client, OngoingCall, Turn, call, call_of_stream, held_until_sent, part_until_sent, take_turn,
+    Client, OngoingCall, RememberedRequest, Turn, call, call_of_stream, current_request, held_until_sent,
+    part_until_sent, remember_request, step_of_stream, take_turn, unread_bytes,
 };
 pub use copies::{Copies, CopyPermit, StoreCopy};

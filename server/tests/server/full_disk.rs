@@ -146,6 +146,8 @@ async fn a_full_disk_stops_puts_and_nothing_else_and_puts_return_without_a_resta
     let revision = kv.delete_range(delete).await.unwrap().into_inner().header.unwrap().revision;
     // The rows themselves may remain until the engine has space to remove them.
     kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    let backup = server.maintenance().await.snapshot(pb::SnapshotRequest {}).await;
+    assert_eq!(backup.err().unwrap().code(), Code::ResourceExhausted, "a backup does not wait for space");
 
     for path in [others, more] {
         std::fs::remove_file(path).unwrap();
@@ -158,5 +160,14 @@ async fn a_full_disk_stops_puts_and_nothing_else_and_puts_return_without_a_resta
         maintenance.alarm(off).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    kv.compact(pb::CompactionRequest { revision: revision + 1, physical: true }).await.unwrap();
+    // Fails until the engine has written the rows that waited for space. The compaction itself counts at once, so a
+    // repeated request only waits for its rows to be removed.
+    let last = pb::CompactionRequest { revision: revision + 1, physical: true };
+    while let Err(status) = kv.compact(last).await {
+        if status.code() == Code::OutOfRange {
+            break;
+        }
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }

@@ -39,13 +39,11 @@ async fn the_member_list_shows_what_the_member_announced() {
 }
 
 #[tokio::test]
-async fn what_is_not_built_says_so() {
+async fn without_a_root_user_authentication_stays_disabled() {
     let server = TestServer::start();
     let mut auth = server.auth().await;
-    let status = auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap_err();
-    assert_eq!(status.code(), Code::Unimplemented);
-    assert!(status.message().contains("enabling authentication is not supported yet"), "{status}");
-
+    let refused = auth.auth_enable(pb::AuthEnableRequest {}).await;
+    assert_status(refused, Code::FailedPrecondition, "etcdserver: root user does not exist");
     let off = auth.auth_status(pb::AuthStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((off.enabled, off.auth_revision), (false, 1));
     assert_status(

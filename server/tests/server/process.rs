@@ -12,7 +12,6 @@ use crate::common::{bytes, get, put_request};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 use folkmoot_server::Config;
-use folkmoot_server::config::{LogFormat, LogLevel};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, setrlimit};
 use tonic::transport::{Channel, Endpoint};
 
@@ -37,7 +36,7 @@ fn serve_as_a_child() {
         let limit = Some(files.parse().unwrap());
         setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
     }
-    folkmoot_server::observe::log::init(LogLevel::Info, LogFormat::Json);
+    folkmoot_server::observe::log::init(&Config::default()).unwrap();
     let mut config = Config::alone_in(dir);
     if let Ok(port) = std::env::var(PEER_PORT) {
         let url = format!("http://127.0.0.1:{port}");

@@ -5,11 +5,14 @@ use std::io::Write as _;
 use crate::common::{self, TestServer, bytes, get, put};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_server::{Config, RestoreError, Server, restore};
-use tonic::Code;
+use tonic::{Code, IntoRequest};
 
-async fn back_up(server: &TestServer) -> tempfile::NamedTempFile {
+pub async fn back_up(
+    server: &TestServer,
+    request: impl IntoRequest<pb::SnapshotRequest>,
+) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().unwrap();
-    let mut parts = server.maintenance().await.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let mut parts = server.maintenance().await.snapshot(request).await.unwrap().into_inner();
     while let Some(part) = parts.message().await.unwrap() {
         file.write_all(&part.blob).unwrap();
     }
@@ -32,12 +35,12 @@ async fn a_restored_member_has_keys_history_and_leases_and_is_somebody_else() {
     kv.put(pb::PutRequest { lease: 7, ..common::put_request("leased", "x") }).await.unwrap();
     kv.compact(pb::CompactionRequest { revision: 3, physical: true }).await.unwrap();
     server.maintenance().await.alarm(pb::AlarmRequest { action: 1, member_id: 5, alarm: 1 }).await.unwrap();
-    let backup = back_up(&server).await;
+    let backup = back_up(&server, pb::SnapshotRequest {}).await;
     let hash_before = hash(&server).await;
 
     let dir = tempfile::tempdir().unwrap();
     let config = Config { initial_cluster_token: "other".into(), ..Config::alone_in(dir.path().join("new")) };
-    let restored = restore(backup.path(), &config).unwrap();
+    let restored = restore(backup.path(), &config, false).unwrap();
     assert_eq!(restored.revision, 5);
     assert_ne!(restored.member_id, server.server.as_ref().unwrap().member_id());
 
@@ -65,18 +68,18 @@ async fn a_restored_member_has_keys_history_and_leases_and_is_somebody_else() {
 async fn a_damaged_backup_and_a_full_directory_are_refused() {
     let server = TestServer::start();
     put(&mut server.kv().await, "a", "1").await;
-    let backup = back_up(&server).await;
+    let backup = back_up(&server, pb::SnapshotRequest {}).await;
     let mut damaged = std::fs::read(backup.path()).unwrap();
     damaged[700] ^= 1;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("damaged");
     std::fs::write(&file, damaged).unwrap();
     let config = Config::alone_in(dir.path().join("new"));
-    assert!(matches!(restore(&file, &config), Err(RestoreError::Storage(_))));
+    assert!(matches!(restore(&file, &config, false), Err(RestoreError::Storage(_))));
     assert!(!dir.path().join("new").exists());
 
     let taken = Config::alone_in(server.config().data_dir);
-    assert!(matches!(restore(backup.path(), &taken), Err(RestoreError::Storage(_))));
+    assert!(matches!(restore(backup.path(), &taken, false), Err(RestoreError::Storage(_))));
     drop(Server::start(config).expect("the directory is free for a new member"));
     server.assert_serves().await;
 }
@@ -85,7 +88,7 @@ async fn a_damaged_backup_and_a_full_directory_are_refused() {
 async fn every_member_of_a_new_cluster_is_restored_from_the_same_backup() {
     let server = TestServer::start();
     put(&mut server.kv().await, "a", "1").await;
-    let backup = back_up(&server).await;
+    let backup = back_up(&server, pb::SnapshotRequest {}).await;
     let dir = tempfile::tempdir().unwrap();
     let restored = ["infra1", "infra2", "infra3"].map(|name| {
         let port = name.replace("infra", "");
@@ -98,7 +101,7 @@ async fn every_member_of_a_new_cluster_is_restored_from_the_same_backup() {
             initial_cluster_token: "etcd-cluster-1".into(),
             ..Config::alone_in(dir.path().join(name))
         };
-        restore(backup.path(), &config).unwrap()
+        restore(backup.path(), &config, false).unwrap()
     });
     assert!(restored.iter().all(|member| member.cluster_id == 0xef37_ad9d_c622_a7c4));
     assert_eq!(restored[0].member_id, 0x8211_f1d0_f64f_3269);

@@ -6,6 +6,7 @@
 mod kv;
 mod lease;
 mod lock;
+mod user;
 mod watch;
 pub mod wire;
 
@@ -14,6 +15,7 @@ use folkmoot_core::watch::WatchFrame;
 pub use kv::KvClient;
 pub use lease::LeaseClient;
 pub use lock::LockClient;
+pub use user::UserClient;
 pub use watch::WatchClient;
 
 use crate::network::HostIndex;
@@ -34,22 +36,26 @@ pub enum Client {
     Lock(LockClient),
     /// Watches.
     Watch(WatchClient),
+    /// Has restricted permissions, or changes those of the others.
+    User(UserClient),
 }
 
 impl World {
     /// Creates the clients of the plan and schedules their first steps.
     pub fn create_clients(&mut self) {
         let plan = &self.plan;
-        let kinds = [plan.kv_clients, plan.lease_clients, plan.lock_clients, plan.watch_clients];
+        let kinds =
+            [plan.kv_clients, plan.lease_clients, plan.lock_clients, plan.watch_clients, plan.user_clients];
         let mut number = 0;
         for (kind, count) in kinds.into_iter().enumerate() {
-            for _ in 0..count {
+            for position in 0..count {
                 let random = Random::new(self.plan.seed, "client", number);
                 let client = match kind {
                     0 => Client::Kv(KvClient::new(random, number)),
                     1 => Client::Lease(LeaseClient::new(random, number)),
                     2 => Client::Lock(LockClient::new(random, number)),
-                    _ => Client::Watch(WatchClient::new(random)),
+                    3 => Client::Watch(WatchClient::new(random)),
+                    _ => Client::User(UserClient::new(random, position)),
                 };
                 let at = self.clients.len();
                 self.clients.push(Some(client));
@@ -91,6 +97,7 @@ impl World {
             Client::Lease(client) => client.step(at, world),
             Client::Lock(client) => client.step(at, world),
             Client::Watch(client) => client.step(at, world),
+            Client::User(client) => client.step(at, world),
         });
     }
 
@@ -101,6 +108,7 @@ impl World {
             Client::Lease(client) => client.receive(at, answer, world),
             Client::Lock(client) => client.receive(at, answer, world),
             Client::Watch(_) => unreachable!("watch clients make no calls; call={call}"),
+            Client::User(client) => client.receive(at, answer, world),
         });
     }
 
@@ -135,7 +143,7 @@ impl World {
                 Client::Watch(client) => client.is_caught_up(at, world),
                 Client::Lease(client) => client.is_quiet(),
                 Client::Lock(client) => client.is_quiet(),
-                Client::Kv(_) => Ok(()),
+                Client::Kv(_) | Client::User(_) => Ok(()),
             })
             .unwrap_or(Ok(()))?;
         }

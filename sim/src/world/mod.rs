@@ -28,6 +28,7 @@ use crate::client::Client;
 use crate::faults::ActiveFaults;
 use crate::ledger::Ledger;
 use crate::network::{HostIndex, Network};
+use crate::permissions::PermissionLog;
 use crate::plan::Plan;
 use crate::queue::Queue;
 use crate::random::Random;
@@ -171,6 +172,7 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub network: Network,
     pub ledger: Ledger,
+    pub permissions: PermissionLog,
     pub sometimes: Sometimes,
     pub trace: Trace,
     pub history: History,
@@ -217,6 +219,7 @@ impl World {
             hosts: Vec::new(),
             network,
             ledger: Ledger::new(),
+            permissions: PermissionLog::default(),
             sometimes: Sometimes::default(),
             trace,
             history: History::default(),

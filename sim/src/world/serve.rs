@@ -1,6 +1,7 @@
 //! Calls of clients and administrators, handled as by the server's API but without gRPC.
 
 use folkmoot_check::history::{Operation, Outcome, Refusal, Reply, ReplyBody, Request};
+use folkmoot_core::auth::{Caller, Identity, ROOT};
 use folkmoot_core::command::Command;
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::validate;
@@ -110,38 +111,50 @@ impl World {
         }
         let Some(running) = &host.running else { return self.answer(id, Answer::NotConnected) };
         let epoch = host.epoch;
-        let input =
-            match &call.body {
-                CallBody::Admin(Admin::MoveLeader(target)) => {
-                    Ok(Some(Input::TransferLeader { slot: Slot(id), target: *target }))
-                }
-                CallBody::Admin(Admin::StepDown) => Ok(Some(Input::StepDown { slot: Slot(id) })),
-                CallBody::Admin(Admin::Command(command)) => {
-                    Ok(Some(Input::Propose { slot: Slot(id), command: command.clone() }))
-                }
-                CallBody::Operation(index) => match &self.history.operations[*index].request {
-                    Request::Range(range) => {
-                        let status = running.node.status();
-                        if range.serializable || status.sole_leader {
-                            Ok(None)
-                        } else if status.learner {
-                            Err(Error::NotSupportedForLearner)
-                        } else {
-                            if status.leader.is_none() {
-                                self.sometimes.met(Situation::ReadWhileNoLeader);
-                            }
-                            Ok(Some(Input::ReadIndex { slot: Slot(id) }))
+        // Like a client certificate of this user, with the auth revision that the member knows.
+        let revision = running.node.auth().revision();
+        let caller = Caller::User(Identity { name: ROOT.into(), revision });
+        let input = match &call.body {
+            CallBody::Admin(Admin::MoveLeader(target)) => {
+                Ok(Some(Input::TransferLeader { slot: Slot(id), target: *target }))
+            }
+            CallBody::Admin(Admin::StepDown) => Ok(Some(Input::StepDown { slot: Slot(id) })),
+            CallBody::Admin(Admin::Command(command)) => {
+                let command = match command.caller {
+                    Caller::Anonymous => command.clone().by(caller),
+                    _ => command.clone(),
+                };
+                Ok(Some(Input::Propose { slot: Slot(id), command }))
+            }
+            CallBody::Operation(index) => match &self.history.operations[*index].request {
+                Request::Range(range) => {
+                    let status = running.node.status();
+                    if range.serializable || status.sole_leader {
+                        Ok(None)
+                    } else if status.learner {
+                        Err(Error::NotSupportedForLearner)
+                    } else {
+                        if status.leader.is_none() {
+                            self.sometimes.met(Situation::ReadWhileNoLeader);
                         }
+                        Ok(Some(Input::ReadIndex { slot: Slot(id) }))
                     }
-                    Request::LeaseKeepAlive { id: lease } => Ok(LeaseId::from_wire(*lease)
-                        .map(|lease| Input::LeaseRenew { slot: Slot(id), id: lease })),
-                    Request::LeaseTimeToLive { id: lease, keys } => Ok(LeaseId::from_wire(*lease)
-                        .map(|lease| Input::LeaseTimeToLive { slot: Slot(id), id: lease, keys: *keys })),
-                    Request::Txn(txn) => validate::check_txn(&wire::core_txn(txn), 128)
-                        .map(|()| Some(propose(id, &self.history.operations[*index].request))),
-                    request => Ok(Some(propose(id, request))),
-                },
-            };
+                }
+                Request::LeaseKeepAlive { id: lease } => {
+                    let slot = Slot(id);
+                    let lease = LeaseId::from_wire(*lease);
+                    Ok(lease.map(|id| Input::LeaseRenew { slot, id, caller }))
+                }
+                Request::LeaseTimeToLive { id: lease, keys } => {
+                    let (slot, keys) = (Slot(id), *keys);
+                    let lease = LeaseId::from_wire(*lease);
+                    Ok(lease.map(|id| Input::LeaseTimeToLive { slot, id, keys, caller }))
+                }
+                Request::Txn(txn) => validate::check_txn(&wire::core_txn(txn), 128)
+                    .map(|()| Some(propose(id, &self.history.operations[*index].request, caller))),
+                request => Ok(Some(propose(id, request, caller))),
+            },
+        };
         match input {
             Err(error) => self.answer(id, Answer::Error(error)),
             Ok(None) => self.read_soon(id, epoch),
@@ -152,6 +165,11 @@ impl World {
                 self.give(at, input);
             }
         }
+    }
+
+    /// Returns the auth revision that a member knows; `None` if it is down.
+    pub fn auth_revision(&self, at: HostIndex) -> Option<u64> {
+        self.hosts[at].running.as_ref().map(|running| running.node.auth().revision())
     }
 
     fn read_soon(&mut self, call: u64, epoch: Epoch) {
@@ -307,8 +325,8 @@ impl World {
     }
 }
 
-fn propose(id: u64, request: &Request) -> Input {
-    Input::Propose { slot: Slot(id), command: wire::command(request) }
+fn propose(id: u64, request: &Request, caller: Caller) -> Input {
+    Input::Propose { slot: Slot(id), command: wire::command(request).by(caller) }
 }
 
 /// Returns the outcome that the history records for an answer.

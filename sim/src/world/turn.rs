@@ -165,7 +165,7 @@ impl World {
             }
             Output::Removed => self.member_removed(at),
             Output::Reply { slot, result } => self.core_replies(at, slot, result),
-            Output::Status(_) => {}
+            Output::Status(_) | Output::AuthChanged | Output::LoggedIn { .. } => {}
             Output::Fatal(fatal) => self.stops(at, "core", &fatal),
         }
     }
@@ -262,6 +262,9 @@ impl World {
             if let Output::Wal(write) = output {
                 let mut changes = Vec::new();
                 log_changes(&write.batch.bytes, &mut changes);
+                if self.plan.user_clients > 0 {
+                    self.permissions.written(&write.batch.bytes);
+                }
                 let before = running.written.last();
                 for change in changes {
                     running.written.follow(change);

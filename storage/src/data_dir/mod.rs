@@ -4,7 +4,7 @@
 //! LOCK    locked while a process uses the directory
 //! meta    format, cluster, member and disk id (`incarnation`); written last when the directory is created
 //! boot    number of the last start
-//! wal/    the write-ahead log
+//! wal/    the write-ahead log, or a link to its directory
 //! db/     the engine, until `engine` names another directory
 //! tmp/    temporary files; emptied at every start
 //! snap/   arriving snapshots; emptied at every start
@@ -18,6 +18,7 @@ mod meta;
 #[cfg(test)]
 mod tests;
 mod text;
+mod wal_place;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -69,13 +70,16 @@ impl From<DirIdentity> for Identity {
 
 /// Options for opening a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct OpenOptions {
+pub struct OpenOptions<'a> {
     /// Create the directory for this member if there is none. `None`: the directory must exist.
     pub create: Option<DirIdentity>,
     /// Refuse the directory of another cluster.
     pub expect_cluster: Option<ClusterId>,
     /// Refuse the directory of another member.
     pub expect_member: Option<MemberId>,
+    /// Directory for the write-ahead log, in which the member gets a folder of its own. `None`: where the log is, and
+    /// in the data directory for a new member.
+    pub wal_dir: Option<&'a Path>,
 }
 
 /// An open data directory. It is locked until dropped.
@@ -150,7 +154,8 @@ impl DataDir {
             files::remove(&path.join(name))?;
         }
         engines::remove_others(path, engine)?;
-        for name in [WAL, &engine.to_string(), TMP, SNAP] {
+        wal_place::prepare(&path.join(WAL), options.wal_dir, identity.member_id, is_new)?;
+        for name in [TMP, SNAP, &engine.to_string()] {
             files::create_dir(&path.join(name))?;
         }
         let needs_meta = is_new || disk_id.is_none();

@@ -6,7 +6,7 @@ use super::text;
 const DB: &str = "db";
 const OURS: DirIdentity = DirIdentity { cluster_id: ClusterId(0xc1), member_id: MemberId(0x3e) };
 
-fn create(identity: DirIdentity) -> OpenOptions {
+fn create(identity: DirIdentity) -> OpenOptions<'static> {
     OpenOptions { create: Some(identity), ..OpenOptions::default() }
 }
 

@@ -165,6 +165,19 @@ impl RocksEngine {
         Ok(())
     }
 
+    /// Returns the memory of write buffers, block cache and open tables, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        // All families share one cache.
+        let cache = self.db.property_int_value_cf(self.family(Family::Rev), "rocksdb.block-cache-usage");
+        let tables = self.property("rocksdb.estimate-table-readers-mem");
+        cache.ok().flatten().unwrap_or(0) + tables + self.property("rocksdb.cur-size-all-mem-tables")
+    }
+
+    /// Returns the number of open [views](Self::view).
+    pub fn view_count(&self) -> u64 {
+        self.db.property_int_value("rocksdb.num-snapshots").ok().flatten().unwrap_or(0)
+    }
+
     /// Returns whether an error means that the disk is full. The engine then rejects whole batches until it finds
     /// space.
     pub fn is_no_space(error: &EngineError) -> bool {

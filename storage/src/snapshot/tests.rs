@@ -20,6 +20,7 @@ pub(crate) fn applied(index: u64) -> Applied {
         chain_hash: 7,
         cluster_id: CLUSTER,
         conf_state: ConfState { voters: vec![MemberId(1)], learners: vec![] },
+        schema: folkmoot_core::apply::meta::SCHEMA,
     }
 }
 

@@ -2,12 +2,15 @@
 //!
 //! [`Member`] starts, pauses and stops a process. [`Port`] reserves a port, also while no server listens on it.
 //! [`Proxy`] injects faults into the connections to a member. [`Host`] starts processes in another network namespace.
+//! [`Authority`] signs certificates.
 
+mod authority;
 mod host;
 mod member;
 mod port;
 mod proxy;
 
+pub use authority::{Authority, Issued};
 pub use host::Host;
 pub use member::{Kind, Member, Program, Settings};
 pub use port::Port;

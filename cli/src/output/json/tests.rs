@@ -134,6 +134,17 @@ fn alarms_are_numbers() {
 }
 
 #[test]
+fn roles_have_their_permissions_as_numbers_and_base64() {
+    let permission = |perm_type, key, range_end| Permission { perm_type, key, range_end };
+    let perm = vec![permission(0, "a".into(), "b".into()), permission(2, Bytes::new(), "\0".into())];
+    let response = AuthRoleGetResponse { header: header(), perm };
+    let wanted = r#""perm":[{"key":"YQ==","range_end":"Yg=="},{"permType":2,"range_end":"AA=="}]"#;
+    assert_eq!(role(&response).to_string(), format!(r#"{{"header":{{{HEADER}}},{wanted}}}"#));
+    assert_eq!(names(None, "users", &["a".into()]).to_string(), r#"{"users":["a"]}"#);
+    assert_eq!(names(None, "users", &[]).to_string(), "{}");
+}
+
+#[test]
 fn a_status_and_a_hash_stand_beside_their_endpoint() {
     let response = StatusResponse {
         header: header(),

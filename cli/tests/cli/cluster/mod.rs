@@ -118,6 +118,21 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
 }
 
 #[test]
+fn a_missing_member_is_reported_with_a_command() {
+    let mut members = Members::start(3, "one");
+    let id = members.0[2].id();
+    members.0[2].process.kill();
+    let document = run_json(&members.0[0].endpoint(), ["inspect"]);
+    assert_eq!(document["members"].as_array().unwrap().len(), 3);
+    let attention = document["attention"].as_array().unwrap();
+    let missing = attention.iter().find(|found| {
+        found["problem"].as_str().is_some_and(|problem| problem.starts_with("m2 does not respond"))
+    });
+    let command = &missing.unwrap_or_else(|| panic!("{document}"))["command"];
+    assert_eq!(*command, format!("folkmoot member remove {id}"));
+}
+
+#[test]
 fn a_removed_member_exits_with_0_and_logs_the_reason() {
     let mut members = Members::start(3, "one");
     let leader = members.leader();

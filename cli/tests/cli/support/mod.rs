@@ -2,8 +2,9 @@
 //! fixed times.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,6 +26,11 @@ impl Process {
     pub fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.0.id() as i32).expect("a child has a number");
         kill_process(pid, signal).expect("the child is there");
+    }
+
+    /// Returns whether the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        self.0.try_wait().expect("the child is ours").is_some()
     }
 
     /// Waits for the process to exit.
@@ -65,9 +71,24 @@ impl Lines {
     }
 }
 
+/// Stores that the commands work with.
+pub const STORES: [Kind; 2] = [Kind::Folkmoot, Kind::Etcd];
+
 /// Creates a member without starting it.
 pub fn member(name: &str, data_dir: PathBuf) -> Member {
     Member::alone(Program::new(Kind::Folkmoot, FOLKMOOT), name, data_dir).expect("there are free ports")
+}
+
+/// Creates a member of this kind without starting it. Returns `None` if etcd or etcdctl is not installed.
+pub fn member_as(kind: Kind, data_dir: PathBuf) -> Option<Member> {
+    match kind {
+        Kind::Folkmoot => Some(member("default", data_dir)),
+        Kind::Etcd if has_etcd() => {
+            let program = Program::new(kind, "etcd");
+            Some(Member::alone(program, "default", data_dir).expect("there are free ports"))
+        }
+        Kind::Etcd => None,
+    }
 }
 
 /// Waits until a member serves clients.
@@ -100,6 +121,19 @@ impl Server {
         server
     }
 
+    /// Starts a store of this kind. Returns `None` if etcd or etcdctl is not installed.
+    pub fn start_as(kind: Kind) -> Option<Self> {
+        if kind == Kind::Folkmoot {
+            return Some(Self::start());
+        }
+        let folder = tempfile::tempdir().expect("there is room for a folder");
+        let mut member = member_as(kind, folder.path().join("data"))?;
+        member.start().expect("etcd starts");
+        let server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
+        eventually("etcd", || server.run(["endpoint", "health"]).status.success());
+        Some(server)
+    }
+
     /// Kills the member, as in a crash, and restarts it with the same data and address.
     pub fn restart(&mut self) {
         self.member.start().expect("the binary was built");
@@ -112,7 +146,7 @@ impl Server {
     }
 
     /// Returns a command that connects to this member.
-    pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Command {
+    pub fn command<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, arguments: I) -> Command {
         let mut command = folkmoot(arguments);
         command.env("FOLKMOOT_ENDPOINTS", &self.endpoint);
         command
@@ -155,6 +189,19 @@ pub fn folkmoot<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(arguments: I) -> Com
     command
 }
 
+/// Returns whether etcd and etcdctl are installed.
+pub fn has_etcd() -> bool {
+    let runs = |program: &str, argument: &str| Command::new(program).arg(argument).output().is_ok();
+    runs("etcd", "--version") && runs("etcdctl", "version")
+}
+
+/// Returns an `etcdctl` command for this endpoint.
+pub fn etcdctl<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(endpoint: &str, arguments: I) -> Command {
+    let mut command = Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", endpoint).args(arguments);
+    command
+}
+
 /// Polls until `look` returns true; panics after 30 s.
 pub fn eventually(what: &str, mut look: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(30);
@@ -167,6 +214,13 @@ pub fn eventually(what: &str, mut look: impl FnMut() -> bool) {
 /// Starts a command without waiting for its end.
 pub fn spawn(command: &mut Command) -> Process {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Process(command.spawn().expect("the binary was built"))
+}
+
+/// Starts a command whose standard error goes to a file: a pipe that is not read would block it.
+pub fn spawn_with_log(command: &mut Command, log: &Path) -> Process {
+    let log = File::create(log).expect("there is room for a log");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     Process(command.spawn().expect("the binary was built"))
 }
 

@@ -1,4 +1,5 @@
-//! Compares checksums with those that a real etcd (3.4.23) returned for the same commands.
+//! Compares checksums with those that a real etcd returned for the same commands: 3.4.23, and 3.7 for `4.txt`, which
+//! also contains checksums at the compacted revision. etcd 3.4 has none there.
 //!
 //! `hash_scripts/*.txt` contain one command per line. A line `hash REVISION COMPACT_REVISION CRC` contains the result
 //! of etcd's HashKV at this point. Bytes other than letters, digits and `/` are written `%xx`; `-` is an empty
@@ -68,6 +69,7 @@ fn play(script: &str, store_every: usize, collect: bool) -> usize {
                 store.apply_txn(&request, &|_| true, &mut rows, true).unwrap();
             }
         }
+        store.record_compaction(&mut rows);
         waiting.push_back((rows, store.revision()));
         if waiting.len() >= store_every {
             for (rows, revision) in waiting.drain(..) {
@@ -92,6 +94,7 @@ fn checksums_equal_those_of_etcd_however_far_rows_are_stored_and_removed() {
         include_str!("hash_scripts/1.txt"),
         include_str!("hash_scripts/2.txt"),
         include_str!("hash_scripts/3.txt"),
+        include_str!("hash_scripts/4.txt"),
     ];
     for script in scripts {
         for store_every in [1, 7, usize::MAX] {
@@ -121,6 +124,7 @@ fn a_checksum_is_refused_below_the_compacted_and_above_the_current_revision() {
     let reader = world.store.reader();
     assert_eq!(reader.hash_kv(2), Err(Error::Compacted.into()));
     assert_eq!(reader.hash_kv(5), Err(Error::FutureRev.into()));
-    assert_eq!(reader.hash_kv(3).unwrap().compact_revision, 3);
+    assert_eq!(reader.hash_kv(3).unwrap().compact_revision, -1);
+    assert_eq!(reader.hash_kv(4).unwrap().compact_revision, 3);
     assert_eq!(reader.hash_kv(0).unwrap().hash_revision, 4);
 }

@@ -116,6 +116,7 @@ impl World {
         };
         let changed = result.as_ref().is_ok_and(|(_, events)| events.is_some());
         assert_eq!(changed, !rows.is_empty(), "rows are written exactly with a new revision");
+        self.store.record_compaction(&mut rows);
         let mut position = index.to_le_bytes().to_vec();
         position.extend(self.store.revision().to_le_bytes());
         position.extend(self.store.compact_revision().to_le_bytes());

@@ -51,6 +51,12 @@ fn readers_see_whole_commands_while_values_leave_memory_and_rows_are_removed() {
                 panic!()
             };
             assert_eq!(one.kvs[0].value, other.kvs[0].value);
+            // Rows that the checksum covers are deleted meanwhile.
+            let compacted = reader.compact_revision();
+            let hashes = [(); 2].map(|()| reader.hash_kv(compacted).map(|hash| hash.hash));
+            if let [Ok(one), Ok(other)] = hashes {
+                assert!(compacted < 0 || one == other, "checksum at the compacted revision changed");
+            }
         }
     };
     std::thread::scope(|scope| {
@@ -64,7 +70,7 @@ fn readers_see_whole_commands_while_values_leave_memory_and_rows_are_removed() {
                 let revision = world.store.revision();
                 world.compact(revision - 1).unwrap();
                 world.store_all();
-                while world.collect_garbage(200) {}
+                while world.collect_garbage(50) {}
             }
         }
         stop.store(true, Ordering::Relaxed);

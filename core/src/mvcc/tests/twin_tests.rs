@@ -192,9 +192,16 @@ fn assert_same_events(world: &World, twin: &Twin) {
     assert_eq!(told, expected);
 }
 
+/// Returns the checksum at a revision, with the revisions that it depends on.
+fn hash_at(world: &World, revision: i64) -> Option<(u32, i64, i64)> {
+    let hash = (revision > 0).then(|| world.store.reader().hash_kv(revision).ok()).flatten()?;
+    Some((hash.hash, hash.hash_revision, hash.compact_revision))
+}
+
 fn play(ops: Vec<Op>, value_cache_bytes: usize) {
     let mut world = World::new(value_cache_bytes);
     let mut twin = Twin::new();
+    let mut hash_at_compacted = None;
     for op in ops {
         match op {
             Op::Step(step) => {
@@ -203,9 +210,16 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
                 assert_eq!(world.store.revision(), twin.revision);
             }
             Op::CompactBelow(below) => {
-                let step = Step::Compact(twin.revision - below);
-                let ours = world.apply(step.clone());
-                assert_eq!(ours.map(|(answer, _)| answer), twin.apply(&step), "{step:?}");
+                let revision = twin.revision - below;
+                let step = Step::Compact(revision);
+                let hash = hash_at(&world, revision);
+                let ours = world.apply(step.clone()).map(|(answer, _)| answer);
+                if ours.is_ok() {
+                    hash_at_compacted = hash_at(&world, revision);
+                    // As in etcd, only the checksum of a store without live keys changes with the compaction.
+                    assert!(hash_at_compacted == hash || twin.live(revision).is_empty(), "{step:?}");
+                }
+                assert_eq!(ours, twin.apply(&step), "{step:?}");
             }
             Op::Read(request) => assert_eq!(world.read(&request), twin.range(&request), "{request:?}"),
             Op::ReadTxn(request) => {
@@ -227,6 +241,7 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
             }
             Op::Rebuild => world.assert_rebuilds(),
         }
+        assert_eq!(hash_at(&world, twin.compact_revision), hash_at_compacted, "a compaction fixes the hash");
     }
     assert_same_history(&world, &twin);
     assert_same_events(&world, &twin);
@@ -238,6 +253,11 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
     assert_same_events(&world, &twin);
     world.engine.flush().unwrap();
     world.crash();
+    assert_eq!(
+        hash_at(&world, twin.compact_revision),
+        hash_at_compacted,
+        "neither removed rows nor a restart"
+    );
     assert_same_history(&world, &twin);
     assert_no_garbage(&world, &twin);
 }

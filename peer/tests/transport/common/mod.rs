@@ -8,7 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerMember};
+use folkmoot_peer::{
+    ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember, PeerTls,
+};
+use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener as AsyncListener, TcpStream};
@@ -26,6 +29,7 @@ pub struct Setup {
     pub me: Identity,
     pub config: PeerConfig,
     pub listener: TcpListener,
+    pub acceptor: Acceptor,
     /// Called for each message; its result is returned to the transport.
     pub flow: fn() -> Flow,
     pub staging: TempDir,
@@ -41,7 +45,7 @@ impl Setup {
         let me = Identity { cluster: CLUSTER, member: MemberId(id), boot: 1, disk_id: 100 + id };
         let mut config = PeerConfig::new(staging.path().join("staging"));
         config.staging_free_bytes_min = 0;
-        Self { me, config, listener, flow: || Flow::Continue, staging }
+        Self { me, config, listener, acceptor: Acceptor::plain(), flow: || Flow::Continue, staging }
     }
 
     pub fn change(mut self, change: impl FnOnce(&mut Self)) -> Self {
@@ -49,8 +53,19 @@ impl Setup {
         self
     }
 
+    /// Uses TLS with these options.
+    pub fn tls(self, options: &TlsOptions) -> Self {
+        let protocol = TlsProtocol::default();
+        self.change(|setup| {
+            setup.config.tls = PeerTls::new(options, &protocol).unwrap();
+            setup.acceptor = PeerTls::acceptor(options, &protocol).unwrap();
+        })
+    }
+
     pub fn start(self) -> Member {
         let address = self.listener.local_addr().unwrap();
+        let url = format!("{}://{address}", if self.acceptor.accepts_tls() { "https" } else { "http" });
+        let own_url = url.clone();
         let (sender, events) = unbounded_channel();
         let (flow, me) = (self.flow, self.me);
         let on_event = move |event: Event| {
@@ -63,7 +78,7 @@ impl Setup {
             members: vec![MemberInfo {
                 id: me.member,
                 name: "first".to_owned(),
-                peer_urls: vec![format!("http://{address}")],
+                peer_urls: vec![own_url.clone()],
                 client_urls: vec![],
                 learner: false,
                 disk_id: Some(me.disk_id),
@@ -74,10 +89,10 @@ impl Setup {
             token: String::new(),
         };
         let staging_dir = self.config.staging_dir.clone();
+        let listener = PeerListener { listener: self.listener, acceptor: self.acceptor };
         let handle =
-            PeerHandle::start(self.config, me, vec![self.listener], Handle::current(), on_event, info)
-                .unwrap();
-        Member { me, id: me.member, address, handle, events, staging_dir, staging: self.staging }
+            PeerHandle::start(self.config, me, vec![listener], Handle::current(), on_event, info).unwrap();
+        Member { me, id: me.member, address, url, handle, events, staging_dir, staging: self.staging }
     }
 }
 
@@ -86,6 +101,7 @@ pub struct Member {
     pub me: Identity,
     pub id: MemberId,
     pub address: SocketAddr,
+    url: String,
     pub handle: PeerHandle,
     pub events: UnboundedReceiver<Event>,
     pub staging_dir: PathBuf,
@@ -98,7 +114,7 @@ impl Member {
     }
 
     pub fn url(&self) -> String {
-        format!("http://{}", self.address)
+        self.url.clone()
     }
 
     pub fn as_peer(&self) -> PeerMember {

@@ -118,6 +118,12 @@ impl Server {
         client(&self.endpoint()).await
     }
 
+    /// Returns a client with the credentials of [`create_root`].
+    pub async fn root(&self) -> Client {
+        let builder = Client::builder().endpoints([self.endpoint()]).auth("root", "secret");
+        builder.connect().await.expect("the server answers")
+    }
+
     pub async fn proxy(&self) -> Proxy {
         Proxy::open(self.process.settings.client).await.expect("there is a free port")
     }
@@ -223,17 +229,12 @@ pub async fn client(endpoint: &str) -> Client {
     client
 }
 
-/// Creates the user `root` with the password `secret`. Returns false if the store does not support users.
-pub async fn has_root(client: &Client) -> bool {
+/// Creates the user `root` with the password `secret`.
+pub async fn create_root(client: &Client) {
     let auth = client.auth();
-    if let Err(error) = auth.user_add("root", Some("secret")).await {
-        assert!(error.message().contains("not supported yet"), "{error}");
-        eprintln!("skipped: {error}");
-        return false;
-    }
+    auth.user_add("root", Some("secret")).await.unwrap();
     auth.role_add("root").await.unwrap();
     auth.user_grant_role("root", "root").await.unwrap();
-    true
 }
 
 /// Runs a test against each kind of server.

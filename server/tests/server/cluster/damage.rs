@@ -96,7 +96,7 @@ async fn a_member_whose_state_differs_stops_serving_until_it_has_taken_anothers(
 
     falsify(&mut cluster, wrong).await;
     let config = &mut cluster.nodes[wrong].config;
-    config.experimental_initial_corrupt_check = Some(true);
+    config.feature_gates.set_from("InitialCorruptCheck=true").unwrap();
     let refused = Server::start(config.clone()).map(|_| ()).expect_err("is refused").to_string();
     assert!(refused.contains("found data inconsistency with peers"), "{refused}");
     // With `auto_repair` the repair needs no operator: the member serves as soon as its state is correct.

@@ -103,7 +103,7 @@ async fn a_member_that_was_away_while_another_was_replaced_hears_of_the_new_lead
 async fn peer_urls_that_could_not_be_dialled_are_refused() {
     let cluster = Cluster::start(1);
     let many = (1..=65).map(peer_url).collect();
-    for url in ["https://h:2380", "unix://h:1", "http://h:0", "http://u@h:1"] {
+    for url in ["ftp://h:2380", "unix://h:1", "http://h:0", "http://u@h:1"] {
         let refused = cluster.add(0, url, false).await;
         assert_status(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }

@@ -12,6 +12,7 @@ mod leases;
 mod members;
 mod quorum;
 mod removal;
+mod security;
 mod start_errors;
 pub mod support;
 mod watches;

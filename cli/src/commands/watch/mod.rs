@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
-use clap::Args;
+use clap::{Arg, Args};
 use folkmoot_client::{Client, ErrorKind, Event, EventKind, Header, WatchBatch, Watcher};
 use futures_util::StreamExt as _;
 
@@ -11,9 +11,11 @@ use super::Context;
 use super::kv::IntervalArgs;
 use crate::child::{ChildArgs, Running, outcome};
 use crate::failure::{Failure, Result};
-use crate::output::{json, plain};
+use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
 use crate::txn_text::words::quote;
+
+mod interactive;
 
 /// Largest value passed in an environment variable; Linux accepts slightly more.
 const VARIABLE_BYTES_MAX: usize = 100 << 10;
@@ -26,6 +28,7 @@ const VARIABLE_BYTES_MAX: usize = 100 << 10;
 /// standard input, and key, event type (PUT or DELETE) and revision in FOLKMOOT_WATCH_KEY,
 /// FOLKMOOT_WATCH_EVENT_TYPE and FOLKMOOT_WATCH_REVISION. If it fails, the watch ends with its exit code.
 #[derive(Args)]
+#[command(mut_args(without_key))]
 #[command(after_help = "\
 Each event is printed as PUT or DELETE, the key, and the value, one per line.
 
@@ -35,10 +38,15 @@ Examples:
   folkmoot watch config/ --prefix --rev 41         from revision 41 on
   folkmoot watch jobs/ --prefix -w json            as JSON, one per line
   folkmoot watch proxy.conf -- sh -c 'cat > proxy.conf && ./reload'
-                                                   runs at each change")]
+                                                   runs at each change
+  folkmoot watch -i                                several at once: type
+                                                   watch config/ --prefix")]
 pub struct WatchArgs {
     #[command(flatten)]
-    interval: IntervalArgs,
+    interval: Option<IntervalArgs>,
+    /// Read watch commands from standard input, one per line, until its end
+    #[arg(short, long, conflicts_with = "key")]
+    interactive: bool,
     /// Command to run for each event, with its arguments, after --
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -55,8 +63,24 @@ pub struct WatchArgs {
     child: ChildArgs,
 }
 
+/// Makes the key optional with `--interactive`. `mut_arg` would also change the order of the arguments.
+fn without_key(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "key" => arg.required(false).required_unless_present("interactive"),
+        _ => arg,
+    }
+}
+
 impl WatchArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        match self.interactive {
+            true => interactive::run(context).await,
+            false => self.follow(context).await,
+        }
+    }
+
+    /// Prints the changes until the process receives a stop request.
+    async fn follow(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen()?;
         let (store, mut watcher) = tokio::select! {
             opened = self.open(context) => opened?,
@@ -71,7 +95,11 @@ impl WatchArgs {
                 Ok(batch) => batch,
                 Err(error) => return Err(ended(context, &store, error)?),
             };
-            context.printer.print(|| text(&batch), || json::watch(&batch, None))?;
+            context.printer.print_response(
+                || text(&batch, context.printer.is_hex()),
+                || fields::watch(&batch),
+                || json::watch(&batch, None),
+            )?;
             if self.command.is_empty() {
                 continue;
             }
@@ -90,7 +118,8 @@ impl WatchArgs {
     }
 
     async fn open(&self, context: &Context) -> Result<(Client, Watcher)> {
-        let keys = self.interval.keys()?;
+        let interval = self.interval.as_ref().ok_or_else(|| Failure::usage("key missing"))?;
+        let keys = interval.keys()?;
         let store = context.store().await?;
         let mut watch = store.watch(keys);
         if self.rev != 0 {
@@ -145,11 +174,11 @@ fn ended(context: &Context, store: &Client, error: folkmoot_client::Error) -> Re
     )))
 }
 
-fn text(batch: &WatchBatch) -> Vec<u8> {
+fn text(batch: &WatchBatch, hex: bool) -> Vec<u8> {
     if batch.events.is_empty() {
         return plain::lines([format!("progress notify: {}", batch.revision)]);
     }
-    batch.events.iter().flat_map(plain::event).collect()
+    batch.events.iter().flat_map(|event| plain::event(event, hex)).collect()
 }
 
 #[cfg(test)]
@@ -159,6 +188,6 @@ mod tests {
     #[test]
     fn a_batch_without_events_is_a_progress_notification() {
         let batch = WatchBatch { header: Header::default(), revision: 9, events: Vec::new() };
-        assert_eq!(text(&batch), b"progress notify: 9\n");
+        assert_eq!(text(&batch, false), b"progress notify: 9\n");
     }
 }

@@ -1,0 +1,90 @@
+//! Authentication: `auth enable`, `disable` and `status`.
+
+use clap::{Args, Subcommand};
+use folkmoot_client::ErrorKind;
+use folkmoot_proto::etcdserverpb::{
+    AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthStatusRequest,
+    AuthUserGrantRoleRequest,
+};
+
+use super::Context;
+use crate::failure::Result;
+use crate::output::{fields, json, plain};
+
+/// Name of the user and of the role that may do everything.
+const ROOT: &str = "root";
+/// Error of the store if the user `root` does not have the role `root`.
+const ROOT_ROLE_MISSING: &str = "etcdserver: root user does not have root role";
+
+/// Enable or disable authentication
+#[derive(Args)]
+pub struct AuthArgs {
+    #[command(subcommand)]
+    command: AuthCommand,
+}
+
+#[derive(Subcommand)]
+enum AuthCommand {
+    /// Require a user and permissions for all requests
+    ///
+    /// Needs the user root. Creates the role root and grants it to this user if necessary.
+    #[command(after_help = "\
+Examples:
+  folkmoot user add root                           asks for a password
+  folkmoot auth enable
+  folkmoot user list --user root                   asks for it again")]
+    Enable,
+    /// Allow all requests without a user
+    #[command(after_help = "\
+Examples:
+  folkmoot auth disable --user root                keeps users and roles")]
+    Disable,
+    /// Show whether authentication is enabled; needs no user
+    #[command(after_help = "\
+Examples:
+  folkmoot auth status
+  folkmoot auth status -w json | jq '.enabled // false'")]
+    Status,
+}
+
+impl AuthArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let (text, header) = match self.command {
+            AuthCommand::Enable => ("Authentication Enabled", enable(context).await?.header),
+            AuthCommand::Disable => {
+                let store = context.store().await?.messages();
+                ("Authentication Disabled", store.auth_disable(AuthDisableRequest {}).await?.header)
+            }
+            AuthCommand::Status => return status(context).await,
+        };
+        context.printer.print(|| plain::lines([text]), || json::header_only(header))
+    }
+}
+
+async fn enable(context: &Context) -> Result<AuthEnableResponse> {
+    let store = context.store().await?.messages();
+    match store.auth_enable(AuthEnableRequest {}).await {
+        Err(error) if error.message() == ROOT_ROLE_MISSING => {}
+        answer => return Ok(answer?),
+    }
+    match store.role_add(AuthRoleAddRequest { name: ROOT.into() }).await {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        answer => {
+            answer?;
+        }
+    }
+    store.user_grant_role(AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() }).await?;
+    Ok(store.auth_enable(AuthEnableRequest {}).await?)
+}
+
+async fn status(context: &Context) -> Result<()> {
+    // Connecting would fail without a user if authentication is enabled.
+    let store = context.connect.lazy()?.messages();
+    let response = context.connect.unless_unreachable(store.auth_status(AuthStatusRequest {})).await?;
+    let (enabled, revision) = (response.enabled, response.auth_revision);
+    context.printer.print_response(
+        || plain::lines([format!("Authentication Status: {enabled}"), format!("AuthRevision: {revision}")]),
+        || fields::header(response.header).value("Enabled", enabled).value("AuthRevision", revision),
+        || json::auth_status(&response),
+    )
+}

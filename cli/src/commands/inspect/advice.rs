@@ -1,0 +1,313 @@
+//! Rules that find problems in the responses of the members, each with a command.
+
+use std::collections::BTreeSet;
+
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, StatusResponse};
+
+use super::members::MemberReport;
+use crate::output::plain;
+
+/// Share of the quota, in percent, from which on the database needs attention.
+const QUOTA_PERCENT: i64 = 80;
+/// Smallest database that is worth defragmenting.
+const DEFRAGMENT_BYTES_MIN: i64 = 100 << 20;
+/// Log entries by which a healthy member lags at most; a leader keeps about as many in memory.
+const LAG_MAX: u64 = 5_000;
+/// Revisions of history that a cluster with regular compaction does not reach.
+const HISTORY_MAX: i64 = 1_000_000;
+
+/// A problem, and the command that solves it or shows more.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Advice {
+    /// The problem, and what to do.
+    pub problem: String,
+    /// The command to type.
+    pub command: String,
+}
+
+fn advice(problem: impl Into<String>, command: impl Into<String>) -> Advice {
+    Advice { problem: problem.into(), command: command.into() }
+}
+
+/// Returns the highest index of the log that a member reports.
+pub fn last_index(members: &[MemberReport]) -> u64 {
+    let statuses = members.iter().filter_map(|member| member.status().ok());
+    statuses.map(|status| status.raft_index).max().unwrap_or(0)
+}
+
+/// Returns all problems, the most urgent ones first.
+pub fn of(members: &[MemberReport], revision: i64, alarms: &[AlarmMember]) -> Vec<Advice> {
+    let mut all = Vec::new();
+    all.extend(no_leader(members));
+    all.extend(members.iter().filter_map(silent));
+    all.extend(alarms.iter().map(|alarm| alarmed(members, revision, alarm)));
+    all.extend(different(members, revision));
+    let last = last_index(members);
+    for member in members {
+        let Ok(status) = member.status() else { continue };
+        all.extend(lagging(member, status, last));
+        all.extend(nearly_full(member, status, revision));
+        all.extend(fragmented(member, status));
+    }
+    all.extend(topology(members));
+    all.extend(versions(members));
+    all.extend(long_history(members, revision));
+    all.extend(members.iter().filter_map(without_hash));
+    all
+}
+
+fn no_leader(members: &[MemberReport]) -> Option<Advice> {
+    let mut leaders = members.iter().filter_map(|member| member.status().ok()).map(|status| status.leader);
+    leaders.all(|leader| leader == 0).then(|| {
+        advice(
+            "the cluster has no leader and accepts no writes: start the members that do not respond; after the \
+             permanent loss of a majority, restart one member with --force-new-cluster",
+            "folkmoot endpoint status --cluster -w table",
+        )
+    })
+}
+
+fn silent(member: &MemberReport) -> Option<Advice> {
+    let reason = member.status().err()?;
+    let (label, id) = (member.label(), member.member.id);
+    let remove = format!("folkmoot member remove {id:x}");
+    Some(match member.member.name.is_empty() {
+        true => {
+            advice(format!("member {label} was added, but never started: start it, or remove it"), remove)
+        }
+        false => advice(
+            format!("{label} does not respond ({reason}): start it; if its disk is lost, replace it"),
+            remove,
+        ),
+    })
+}
+
+fn alarmed(members: &[MemberReport], revision: i64, alarm: &AlarmMember) -> Advice {
+    let member = members.iter().find(|member| member.member.id == alarm.member_id);
+    let label = member.map_or_else(|| format!("{:x}", alarm.member_id), MemberReport::label);
+    match alarm.alarm() {
+        AlarmType::Nospace => advice(
+            format!("{label} has no space left, so writes fail: free some, then clear the alarm"),
+            format!(
+                "folkmoot compact {revision} --physical; folkmoot defrag --cluster; folkmoot alarm disarm"
+            ),
+        ),
+        AlarmType::Corrupt => advice(
+            format!(
+                "{label} is corrupt, so writes fail: clear the alarm, and the member copies the leader's state; \
+                 replace a member of etcd first"
+            ),
+            "folkmoot alarm disarm",
+        ),
+        AlarmType::None => {
+            advice(format!("{label} has the alarm {}", plain::alarm_kind(alarm)), "folkmoot alarm list")
+        }
+    }
+}
+
+/// Returns the hash of a member, if there is one.
+fn hash(member: &MemberReport) -> Option<&HashKvResponse> {
+    member.hash.as_ref()?.as_ref().ok()
+}
+
+/// Compares the members. Hashes depend on the compacted revision, so only those with the same one are comparable.
+fn different(members: &[MemberReport], revision: i64) -> Option<Advice> {
+    let hashes: BTreeSet<_> =
+        members.iter().filter_map(hash).map(|hash| (hash.compact_revision, hash.hash)).collect();
+    let compacted: BTreeSet<_> = hashes.iter().map(|(compact_revision, _)| compact_revision).collect();
+    let keys: BTreeSet<_> = members.iter().filter_map(|member| member.keys.as_ref().ok()).collect();
+    (hashes.len() > compacted.len() || keys.len() > 1).then(|| {
+        advice(
+            format!(
+                "members have different keys at revision {revision}: compare them again, and replace the one \
+                 that differs from the majority"
+            ),
+            format!("folkmoot endpoint hashkv --cluster --rev {revision}"),
+        )
+    })
+}
+
+fn lagging(member: &MemberReport, status: &StatusResponse, last: u64) -> Option<Advice> {
+    let lag = last.saturating_sub(status.raft_applied_index);
+    (lag > LAG_MAX).then(|| {
+        advice(
+            format!("{} lags {lag} log entries behind: check its disk and its network", member.label()),
+            format!("folkmoot endpoint health --endpoints {}", member.endpoint()),
+        )
+    })
+}
+
+fn nearly_full(member: &MemberReport, status: &StatusResponse, revision: i64) -> Option<Advice> {
+    let (used, quota) = (status.db_size, status.db_size_quota);
+    // Older versions of etcd do not report their quota.
+    let percent = if quota > 0 { used.saturating_mul(100) / quota } else { 0 };
+    (percent >= QUOTA_PERCENT).then(|| {
+        advice(
+            format!(
+                "the database of {} uses {percent} % of its quota: free some space, or raise \
+                 --quota-backend-bytes",
+                member.label()
+            ),
+            format!("folkmoot compact {revision} --physical; folkmoot defrag --cluster"),
+        )
+    })
+}
+
+fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> {
+    let unused = status.db_size - status.db_size_in_use;
+    (status.db_size >= DEFRAGMENT_BYTES_MIN && unused > status.db_size / 2).then(|| {
+        let unused = plain::size(unused.unsigned_abs());
+        advice(
+            format!("{unused} of the database of {} are unused: defragment it", member.label()),
+            format!("folkmoot defrag --endpoints {}", member.endpoint()),
+        )
+    })
+}
+
+/// Checks the number of voters, and whether learners can be promoted.
+fn topology(members: &[MemberReport]) -> Vec<Advice> {
+    let last = last_index(members);
+    let mut all = Vec::new();
+    for member in members.iter().filter(|member| member.member.is_learner) {
+        if member.status().is_ok_and(|status| last.saturating_sub(status.raft_applied_index) <= LAG_MAX) {
+            all.push(advice(
+                format!("{} is a learner and has caught up: promote it to a voter", member.label()),
+                format!("folkmoot member promote {:x}", member.member.id),
+            ));
+        }
+    }
+    if members.iter().filter(|member| !member.member.is_learner).count() == 2 {
+        all.push(advice(
+            "with two voters, the cluster stops if either of them fails: add a third one",
+            "folkmoot member add NAME --peer-urls http://HOST:2380 --learner",
+        ));
+    }
+    all
+}
+
+fn versions(members: &[MemberReport]) -> Option<Advice> {
+    let versions: BTreeSet<&str> =
+        members.iter().filter_map(|member| Some(member.status().ok()?.version.as_str())).collect();
+    (versions.len() > 1).then(|| {
+        let versions = Vec::from_iter(versions).join(", ");
+        advice(
+            format!("members run different versions ({versions}): finish the upgrade"),
+            "folkmoot endpoint status --cluster -w table",
+        )
+    })
+}
+
+fn long_history(members: &[MemberReport], revision: i64) -> Option<Advice> {
+    let compacted = members.iter().filter_map(hash).map(|hash| hash.compact_revision).max()?;
+    let history = revision - compacted;
+    (history > HISTORY_MAX).then(|| {
+        advice(
+            format!(
+                "the store keeps {history} revisions of history: compact it, or start the members with \
+                 --auto-compaction-retention"
+            ),
+            format!("folkmoot compact {revision}"),
+        )
+    })
+}
+
+fn without_hash(member: &MemberReport) -> Option<Advice> {
+    let reason = member.hash.as_ref()?.as_ref().err()?;
+    Some(advice(
+        format!("the hash of {} is unknown ({reason}): allow more time, or use --no-hash", member.label()),
+        "folkmoot inspect --command-timeout 5m",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_proto::etcdserverpb::ResponseHeader;
+
+    use super::*;
+
+    fn status(member_id: u64) -> StatusResponse {
+        StatusResponse {
+            header: Some(ResponseHeader { member_id, revision: 10, ..ResponseHeader::default() }),
+            version: "3.7.0".into(),
+            leader: 1,
+            raft_index: 9_000,
+            raft_applied_index: 9_000,
+            db_size: 1 << 30,
+            db_size_in_use: 1 << 30,
+            db_size_quota: 2 << 30,
+            ..StatusResponse::default()
+        }
+    }
+
+    /// Three healthy members.
+    fn cluster() -> Vec<MemberReport> {
+        let mut members: Vec<_> =
+            (1..=3).map(|id| MemberReport::with_status(&format!("m{id}"), Ok(status(id)))).collect();
+        for member in &mut members {
+            (member.keys, member.hash) = (Ok(5), Some(Ok(HashKvResponse { hash: 7, ..Default::default() })));
+        }
+        members
+    }
+
+    fn problems(members: &[MemberReport], alarms: &[AlarmMember]) -> Vec<Advice> {
+        of(members, 10, alarms)
+    }
+
+    /// Returns the only piece of advice for a cluster whose second member has this status.
+    fn only(change: impl FnOnce(&mut StatusResponse)) -> Advice {
+        let mut members = cluster();
+        let mut status = status(2);
+        change(&mut status);
+        let healthy = std::mem::replace(&mut members[1], MemberReport::with_status("m2", Ok(status)));
+        (members[1].keys, members[1].hash) = (healthy.keys, healthy.hash);
+        let mut found = problems(&members, &[]);
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.remove(0)
+    }
+
+    #[test]
+    fn a_healthy_cluster_needs_no_attention() {
+        let found = problems(&cluster(), &[]);
+        assert!(found.is_empty(), "{found:?}");
+    }
+
+    #[test]
+    fn a_member_that_does_not_respond_can_be_replaced() {
+        let mut members = cluster();
+        members[2] = MemberReport::with_status("m3", Err("connection refused".into()));
+        let found = problems(&members, &[]);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].problem.starts_with("m3 does not respond (connection refused)"), "{found:?}");
+        assert_eq!(found[0].command, "folkmoot member remove 9");
+    }
+
+    #[test]
+    fn members_with_different_hashes_are_reported() {
+        let mut members = cluster();
+        members[0].hash = Some(Ok(HashKvResponse { hash: 8, ..Default::default() }));
+        let found = problems(&members, &[]);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(found[0].command, "folkmoot endpoint hashkv --cluster --rev 10");
+        // Hashes after different compactions differ, too.
+        members[0].hash = Some(Ok(HashKvResponse { hash: 8, compact_revision: 3, ..Default::default() }));
+        assert!(problems(&members, &[]).is_empty());
+    }
+
+    #[test]
+    fn the_state_of_a_member_leads_to_its_command() {
+        let full = only(|status| (status.db_size, status.db_size_in_use) = (7 << 28, 7 << 28));
+        assert!(full.problem.contains("uses 87 % of its quota"), "{full:?}");
+        assert_eq!(only(|status| status.db_size_in_use = 1).command, "folkmoot defrag --endpoints m2:2379");
+        assert!(only(|status| status.raft_applied_index = 1).problem.contains("lags 8999 log entries"));
+        assert!(only(|status| status.version = "3.6.0".into()).problem.contains("(3.6.0, 3.7.0)"));
+    }
+
+    #[test]
+    fn an_alarm_names_its_member() {
+        let alarm = AlarmMember { member_id: 2, alarm: AlarmType::Nospace.into() };
+        let found = problems(&cluster(), &[alarm]);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].problem.starts_with("m2 has no space left"), "{found:?}");
+        assert!(found[0].command.contains("folkmoot alarm disarm"), "{found:?}");
+    }
+}

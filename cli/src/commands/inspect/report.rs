@@ -1,0 +1,190 @@
+//! The findings as text and as JSON.
+
+use folkmoot_proto::etcdserverpb::StatusResponse;
+use serde_json::{Value, json as value};
+
+use super::advice::last_index;
+use super::members::MemberReport;
+use super::sample::{Sample, Usage};
+use super::{Report, advice::Advice};
+use crate::output::{json, plain, table};
+use crate::txn_text::words::quote;
+
+const MEMBER_TITLES: [&str; 12] = [
+    "NAME", "ENDPOINT", "ROLE", "VERSION", "REVISION", "KEYS", "HASH", "DB SIZE", "IN USE", "QUOTA", "TERM",
+    "LAG",
+];
+const PREFIX_TITLES: [&str; 4] = ["PREFIX", "KEYS", "SIZE", "PUTS"];
+const VALUE_TITLES: [&str; 2] = ["KEY", "VALUE SIZE"];
+/// Longest key in a table, in characters.
+const KEY_CHARS_MAX: usize = 60;
+
+impl Report {
+    /// Returns tables with at most `top` prefixes and values, and the problems at the end.
+    pub fn text(&self, top: usize) -> Vec<u8> {
+        let last = last_index(&self.members);
+        let rows: Vec<_> = self.members.iter().map(|member| member_row(member, last)).collect();
+        let mut out = plain::lines([format!("Members, with keys and hashes at revision {}:", self.revision)]);
+        out.extend(table::draw(&MEMBER_TITLES, &rows));
+        match &self.sample {
+            Ok(sample) => out.extend(sample_text(sample, top)),
+            Err(reason) => out.extend(plain::lines(["", &format!("Keys were not read: {reason}")])),
+        }
+        if let Err(reason) = &self.alarms {
+            out.extend(plain::lines(["", &format!("Alarms are unknown: {reason}")]));
+        }
+        match self.advice.as_slice() {
+            [] => out.extend(plain::lines(["", "Nothing needs attention."])),
+            all => {
+                out.extend(plain::lines(["", "Needs attention:"]));
+                let lines = all.iter().flat_map(|Advice { problem, command }| {
+                    [format!("- {problem}"), format!("    {command}")]
+                });
+                out.extend(plain::lines(lines));
+            }
+        }
+        out
+    }
+
+    /// Returns the same as a document.
+    pub fn document(&self, top: usize) -> Value {
+        let last = last_index(&self.members);
+        let advice =
+            |Advice { problem, command }: &Advice| value!({ "problem": problem, "command": command });
+        let alarms = self.alarms.as_ref().map(|alarms| alarms.iter().map(json::alarm).collect());
+        value!({
+            "revision": self.revision,
+            "members": self.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
+            "alarms": alarms.unwrap_or_else(error_document),
+            "keys": self.sample.as_ref().map_or_else(error_document, |sample| sample_document(sample, top)),
+            "attention": self.advice.iter().map(advice).collect::<Vec<_>>(),
+        })
+    }
+}
+
+fn error_document(reason: impl AsRef<str>) -> Value {
+    value!({ "error": reason.as_ref() })
+}
+
+fn role(member: &MemberReport, status: &StatusResponse) -> &'static str {
+    match status.leader == member.member.id {
+        true => "leader",
+        false if member.member.is_learner => "learner",
+        false => "follower",
+    }
+}
+
+fn lag(status: &StatusResponse, last: u64) -> u64 {
+    last.saturating_sub(status.raft_applied_index)
+}
+
+fn member_row(member: &MemberReport, last: u64) -> Vec<String> {
+    let unknown = || "-".to_owned();
+    let Ok(status) = member.status() else {
+        let mut row = vec![member.label(), member.endpoint(), "no response".to_owned()];
+        row.resize_with(MEMBER_TITLES.len(), unknown);
+        return row;
+    };
+    let size = |bytes: i64| plain::size(bytes.max(0).unsigned_abs());
+    let hash = member.hash.as_ref().and_then(|hash| hash.as_ref().ok());
+    vec![
+        member.label(),
+        member.endpoint(),
+        role(member, status).to_owned(),
+        status.version.clone(),
+        status.header.map_or(0, |header| header.revision).to_string(),
+        member.keys.as_ref().map_or_else(|_| unknown(), ToString::to_string),
+        hash.map_or_else(unknown, |hash| format!("{:08x}", hash.hash)),
+        size(status.db_size),
+        size(status.db_size_in_use),
+        if status.db_size_quota > 0 { size(status.db_size_quota) } else { unknown() },
+        status.raft_term.to_string(),
+        lag(status, last).to_string(),
+    ]
+}
+
+fn member_document(member: &MemberReport, last: u64) -> Value {
+    let mut document = value!({
+        "ID": member.member.id,
+        "name": member.member.name,
+        "endpoint": member.endpoint(),
+    });
+    let status = match member.status() {
+        Ok(status) => status,
+        Err(reason) => {
+            document["error"] = reason.into();
+            return document;
+        }
+    };
+    document["role"] = role(member, status).into();
+    document["lag"] = lag(status, last).into();
+    document["status"] = json::status_fields(status);
+    document["keys"] = member.keys.as_ref().map_or_else(error_document, |keys| (*keys).into());
+    if let Some(hash) = &member.hash {
+        document["hash"] = hash.as_ref().map_or_else(error_document, json::hash_kv_fields);
+    }
+    document
+}
+
+/// Returns a key or prefix as it can be typed in a transaction, without the quotes around it.
+fn name(key: &[u8]) -> String {
+    let quoted = quote(key);
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
+fn short_name(key: &[u8]) -> String {
+    let name = name(key);
+    match name.char_indices().nth(KEY_CHARS_MAX) {
+        Some((at, _)) => format!("{}…", &name[..at]),
+        None => name,
+    }
+}
+
+fn sample_text(sample: &Sample, top: usize) -> Vec<u8> {
+    let Sample { total, read, .. } = sample;
+    let mut out = plain::lines([
+        "",
+        &match read.keys < *total {
+            true => format!(
+                "The first {} of {total} keys ({}); --max-keys and --max-time read more:",
+                read.keys,
+                plain::size(read.bytes)
+            ),
+            false => format!("All {} keys ({}):", read.keys, plain::size(read.bytes)),
+        },
+    ]);
+    let row = |(prefix, usage): (&[u8], Usage)| {
+        let prefix = if prefix.is_empty() { "(no prefix)".to_owned() } else { short_name(prefix) };
+        vec![prefix, usage.keys.to_string(), plain::size(usage.bytes), usage.puts.to_string()]
+    };
+    let rows = |measure: fn(&Usage) -> u64| sample.top(top, measure).into_iter().map(row).collect::<Vec<_>>();
+    let largest = sample.largest.iter().map(|(bytes, key)| vec![short_name(key), plain::size(*bytes)]);
+    if read.keys > 0 {
+        out.extend(plain::lines(["", "Largest prefixes:"]));
+        out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.bytes)));
+        out.extend(plain::lines(["", "Busiest prefixes, by puts since their keys were created:"]));
+        out.extend(table::draw(&PREFIX_TITLES, &rows(|usage| usage.puts)));
+        out.extend(plain::lines(["", "Largest values:"]));
+        out.extend(table::draw(&VALUE_TITLES, &largest.collect::<Vec<_>>()));
+    }
+    out
+}
+
+fn sample_document(sample: &Sample, top: usize) -> Value {
+    let prefixes = |measure: fn(&Usage) -> u64| {
+        sample.top(top, measure).into_iter().map(prefix_document).collect::<Vec<_>>()
+    };
+    let largest = sample.largest.iter().map(|(bytes, key)| value!({ "key": name(key), "bytes": bytes }));
+    value!({
+        "total": sample.total,
+        "read": sample.read.keys,
+        "bytes": sample.read.bytes,
+        "largestPrefixes": prefixes(|usage| usage.bytes),
+        "busiestPrefixes": prefixes(|usage| usage.puts),
+        "largestValues": largest.collect::<Vec<_>>(),
+    })
+}
+
+fn prefix_document((prefix, usage): (&[u8], Usage)) -> Value {
+    value!({ "prefix": name(prefix), "keys": usage.keys, "bytes": usage.bytes, "puts": usage.puts })
+}

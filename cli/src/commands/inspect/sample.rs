@@ -1,0 +1,169 @@
+//! The space that keys use: a bounded number of them is read in pages.
+
+use std::collections::HashMap;
+use std::ops::{AddAssign, Bound};
+use std::time::{Duration, Instant};
+
+use folkmoot_client::{Client, Get, KeyValue, Keys};
+
+use crate::failure::Result;
+
+/// Keys per read. A key may have more than a megabyte.
+const PAGE_KEYS: u64 = 256;
+/// Names in a prefix, such as `registry` and `pods` in `/registry/pods/`.
+const NAMES_MAX: usize = 2;
+
+/// Limits of a sample.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    /// Largest number of keys to read.
+    pub keys: u64,
+    /// Time after which no further page is read.
+    pub time: Duration,
+    /// Number of largest values to remember.
+    pub largest: usize,
+}
+
+/// Use of space and writes by a group of keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Number of keys.
+    pub keys: u64,
+    /// Bytes of keys and values, without history.
+    pub bytes: u64,
+    /// Puts since the keys were created.
+    pub puts: u64,
+}
+
+impl AddAssign for Usage {
+    fn add_assign(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+        self.puts += other.puts;
+    }
+}
+
+/// Findings about the keys that were read.
+#[derive(Default)]
+pub struct Sample {
+    /// Number of keys in the store that could have been read.
+    pub total: u64,
+    /// The keys that were read.
+    pub read: Usage,
+    /// The same by prefix.
+    pub prefixes: HashMap<Vec<u8>, Usage>,
+    /// Size of the value and key, largest first.
+    pub largest: Vec<(u64, Vec<u8>)>,
+}
+
+impl Sample {
+    /// Returns the prefixes with the most bytes, or the most of another measure.
+    pub fn top(&self, count: usize, measure: impl Fn(&Usage) -> u64) -> Vec<(&[u8], Usage)> {
+        let mut all: Vec<_> =
+            self.prefixes.iter().map(|(prefix, usage)| (prefix.as_slice(), *usage)).collect();
+        // Equal ones in the order of their names, so that the result does not depend on the hash map.
+        all.sort_unstable_by(|one, other| measure(&other.1).cmp(&measure(&one.1)).then(one.0.cmp(other.0)));
+        all.truncate(count);
+        all
+    }
+
+    /// Adds keys that were read without their common prefix. Copies all that it keeps: a slice of a response would keep
+    /// all of it in memory.
+    fn add(&mut self, common: &[u8], kvs: &[KeyValue], largest: usize) {
+        for kv in kvs {
+            let value_bytes = kv.value.len() as u64;
+            let key_bytes = (common.len() + kv.key.len()) as u64;
+            let usage =
+                Usage { keys: 1, bytes: key_bytes + value_bytes, puts: kv.version.max(0).unsigned_abs() };
+            self.read += usage;
+            *self.prefixes.entry([common, directory(&kv.key)].concat()).or_default() += usage;
+            self.largest.push((value_bytes, [common, &kv.key].concat()));
+        }
+        self.largest.sort_unstable_by(|one, other| other.0.cmp(&one.0).then(one.1.cmp(&other.1)));
+        self.largest.truncate(largest);
+    }
+}
+
+/// Returns the directory of a key, at most two names deep. It ends with a slash, and is empty if the key has none.
+fn directory(key: &[u8]) -> &[u8] {
+    let (mut end, mut names) = (0, 0);
+    for at in (0..key.len()).filter(|at| key[*at] == b'/') {
+        // A slash at the beginning, or after another one, ends no name.
+        names += usize::from(at > end);
+        end = at + 1;
+        if names == NAMES_MAX {
+            break;
+        }
+    }
+    &key[..end]
+}
+
+/// Reads keys with this prefix in their order, as of this revision, until there are no more or a limit is reached.
+pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -> Result<Sample> {
+    let store = store.namespace(prefix);
+    let begun = Instant::now();
+    let (mut sample, mut from) = (Sample::default(), Bound::Unbounded);
+    loop {
+        let limit = PAGE_KEYS.min(limits.keys - sample.read.keys);
+        if limit == 0 || begun.elapsed() >= limits.time {
+            return Ok(sample);
+        }
+        let rest = Get::new(Keys::range((from, Bound::Unbounded)));
+        // Any member may respond: the revision fixes the state.
+        let page = rest.limit(limit.cast_signed()).at_revision(revision).serializable();
+        let page = store.get(page).await?;
+        if sample.read.keys == 0 {
+            sample.total = page.count.max(0).unsigned_abs();
+        }
+        sample.add(prefix.as_bytes(), &page.kvs, limits.largest);
+        match page.kvs.last().filter(|_| page.more) {
+            Some(last) => from = Bound::Excluded(last.key.clone()),
+            None => return Ok(sample),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kv(key: &'static str, value_bytes: usize, version: i64) -> KeyValue {
+        KeyValue { key: key.into(), value: vec![0; value_bytes].into(), version, ..KeyValue::default() }
+    }
+
+    #[test]
+    fn a_prefix_has_at_most_two_names() {
+        let cases = [
+            ("/registry/pods/default/a", "/registry/pods/"),
+            ("config/colour", "config/"),
+            ("a/b/c", "a/b/"),
+            ("//a//b", "//a//"),
+            ("/a", "/"),
+            ("a", ""),
+            ("", ""),
+        ];
+        for (key, prefix) in cases {
+            assert_eq!(directory(key.as_bytes()), prefix.as_bytes(), "{key}");
+        }
+    }
+
+    #[test]
+    fn prefixes_are_ranked_by_bytes_or_by_puts() {
+        let mut sample = Sample::default();
+        sample.add(b"", &[kv("a/1", 10, 1), kv("a/2", 20, 1)], 2);
+        sample.add(b"", &[kv("b/1", 5, 9), kv("c", 30, 1)], 2);
+        let usage = |keys, bytes, puts| Usage { keys, bytes, puts };
+        assert_eq!(sample.read, usage(4, 75, 12));
+        assert_eq!(sample.top(1, |usage| usage.bytes), [(&b"a/"[..], usage(2, 36, 2))]);
+        assert_eq!(sample.top(1, |usage| usage.puts), [(&b"b/"[..], usage(1, 8, 9))]);
+        assert_eq!(sample.largest, [(30, b"c".to_vec()), (20, b"a/2".to_vec())]);
+    }
+
+    #[test]
+    fn a_common_prefix_is_part_of_the_keys() {
+        let mut sample = Sample::default();
+        sample.add(b"jobs/", &[kv("a/b/c/d", 0, 1)], 1);
+        assert!(sample.prefixes.contains_key(&b"jobs/a/b/"[..]));
+        assert_eq!(sample.largest, [(0, b"jobs/a/b/c/d".to_vec())]);
+    }
+}

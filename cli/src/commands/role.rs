@@ -1,0 +1,253 @@
+//! Roles: `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`.
+
+use std::os::unix::ffi::OsStrExt as _;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand, ValueEnum};
+use folkmoot_client::Keys;
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::authpb::permission::Type;
+use folkmoot_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader,
+};
+
+use super::Context;
+use super::kv::IntervalArgs;
+use crate::failure::Result;
+use crate::output::{fields, json, plain};
+
+/// End of a range without an upper bound, and the smallest key.
+const ZERO: &[u8] = b"\0";
+
+/// Manage roles and their permissions
+#[derive(Args)]
+pub struct RoleArgs {
+    #[command(subcommand)]
+    command: RoleCommand,
+}
+
+#[derive(Subcommand)]
+enum RoleCommand {
+    /// Add a role without permissions
+    #[command(after_help = "\
+Examples:
+  folkmoot role add deployer
+  folkmoot role grant-permission deployer readwrite jobs/ --prefix
+  folkmoot user grant-role kim deployer")]
+    Add {
+        /// Name
+        role: String,
+    },
+    /// Delete a role, and revoke it from all users
+    #[command(after_help = "\
+Examples:
+  folkmoot role delete deployer")]
+    Delete {
+        /// Name
+        role: String,
+    },
+    /// Show the keys that a role may read and write
+    #[command(after_help = "\
+Examples:
+  folkmoot role get deployer
+  folkmoot role get deployer -w json | jq '.perm // []'")]
+    Get {
+        /// Name
+        role: String,
+    },
+    /// List all roles
+    #[command(after_help = "\
+Examples:
+  folkmoot role list
+  folkmoot role list -w json | jq -r '.roles[]'")]
+    List,
+    /// Grant a role access to a key or a range of keys
+    #[command(after_help = "\
+Examples:
+  folkmoot role grant-permission deployer read config/version
+  folkmoot role grant-permission deployer readwrite jobs/ --prefix
+  folkmoot role grant-permission auditor read '' --prefix
+                                                   all keys")]
+    GrantPermission {
+        /// Name
+        role: String,
+        /// Kind of access: read, write or readwrite
+        #[arg(ignore_case = true, hide_possible_values = true)]
+        permission: Access,
+        #[command(flatten)]
+        interval: IntervalArgs,
+    },
+    /// Revoke the access of a role to a key or a range of keys, exactly as it was granted
+    #[command(after_help = "\
+Examples:
+  folkmoot role revoke-permission deployer config/version
+  folkmoot role revoke-permission deployer jobs/ --prefix")]
+    RevokePermission {
+        /// Name
+        role: String,
+        #[command(flatten)]
+        interval: IntervalArgs,
+    },
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Access {
+    Read,
+    Write,
+    Readwrite,
+}
+
+impl From<Access> for Type {
+    fn from(access: Access) -> Self {
+        match access {
+            Access::Read => Self::Read,
+            Access::Write => Self::Write,
+            Access::Readwrite => Self::Readwrite,
+        }
+    }
+}
+
+impl RoleArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let store = async || context.store().await.map(|store| store.messages());
+        match self.command {
+            RoleCommand::Add { role: name } => {
+                let text = format!("Role {name} created");
+                let response = store().await?.role_add(AuthRoleAddRequest { name }).await?;
+                print_change(context, text, response.header)
+            }
+            RoleCommand::Delete { role } => {
+                let text = format!("Role {role} deleted");
+                let response = store().await?.role_delete(AuthRoleDeleteRequest { role }).await?;
+                print_change(context, text, response.header)
+            }
+            RoleCommand::Get { role } => {
+                let response = store().await?.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
+                context.printer.print_response(
+                    || text(&role, &response),
+                    || fields::role(&response),
+                    || json::role(&response),
+                )
+            }
+            RoleCommand::List => {
+                let response = store().await?.role_list(AuthRoleListRequest {}).await?;
+                context.printer.print_response(
+                    || plain::lines(&response.roles),
+                    || fields::roles(&response),
+                    || json::names(response.header, "roles", &response.roles),
+                )
+            }
+            RoleCommand::GrantPermission { role: name, permission, interval } => {
+                let text = format!("Role {name} updated");
+                let (key, range_end) = range(&interval)?;
+                let perm = Some(Permission { perm_type: Type::from(permission).into(), key, range_end });
+                let request = AuthRoleGrantPermissionRequest { name, perm };
+                let response = store().await?.role_grant_permission(request).await?;
+                print_change(context, text, response.header)
+            }
+            RoleCommand::RevokePermission { role, interval } => {
+                let (key, range_end) = range(&interval)?;
+                let given = interval.key.as_bytes();
+                let what = match range_end.is_empty() {
+                    true => concat(&[b"key ", given]),
+                    false => concat(&[b"range ", &range_text(given, &range_end)]),
+                };
+                let text = concat(&[b"Permission of ", &what, b" is revoked from role ", role.as_bytes()]);
+                let request = AuthRoleRevokePermissionRequest { role, key, range_end };
+                let response = store().await?.role_revoke_permission(request).await?;
+                print_change(context, text, response.header)
+            }
+        }
+    }
+}
+
+/// Prints the result of a change: a line of text, or the header of the response.
+pub fn print_change(context: &Context, text: impl AsRef<[u8]>, header: Option<ResponseHeader>) -> Result<()> {
+    context.printer.print_response(
+        || plain::lines([text]),
+        || fields::header(header),
+        || json::header_only(header),
+    )
+}
+
+/// Returns the range of a permission.
+fn range(interval: &IntervalArgs) -> Result<(Bytes, Bytes)> {
+    let (key, range_end) = interval.keys()?.bounds();
+    // The store rejects an empty key in a permission. No key is between it and the smallest one.
+    let key = if key.is_empty() { Bytes::from_static(ZERO) } else { key };
+    Ok((key, range_end))
+}
+
+/// Joins texts. They are bytes, because keys need not be UTF-8.
+fn concat(parts: &[&[u8]]) -> Vec<u8> {
+    parts.concat()
+}
+
+/// Returns the text of a range that does not consist of a single key.
+fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
+    match range_end {
+        ZERO => concat(&[b"[", key, b", <open ended>"]),
+        end => concat(&[b"[", key, b", ", end, b")"]),
+    }
+}
+
+/// Returns the text of a role: its name, the ranges that it may read, and those that it may write.
+pub fn text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
+    let line = |permission: &Permission| {
+        let Permission { key, range_end, .. } = permission;
+        if range_end.is_empty() {
+            return concat(&[b"\t", key]);
+        }
+        let range = range_text(key, range_end);
+        match Keys::prefix(key).bounds().1 == range_end {
+            true => concat(&[b"\t", &range, b" (prefix ", key, b")"]),
+            false => concat(&[b"\t", &range]),
+        }
+    };
+    let list = |kind: Type| {
+        let permits =
+            move |permission: &&Permission| [kind, Type::Readwrite].contains(&permission.perm_type());
+        response.perm.iter().filter(permits).map(line)
+    };
+    let head = |text: &str| std::iter::once(text.as_bytes().to_vec());
+    plain::lines(
+        head(&format!("Role {role}"))
+            .chain(head("KV Read:"))
+            .chain(list(Type::Read))
+            .chain(head("KV Write:"))
+            .chain(list(Type::Write)),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_shows_keys_ranges_and_prefixes() {
+        let permission = |kind: Type, key: &'static str, range_end: &'static str| Permission {
+            perm_type: kind.into(),
+            key: key.into(),
+            range_end: range_end.into(),
+        };
+        let perm = vec![
+            permission(Type::Readwrite, "a/", "a0"),
+            permission(Type::Read, "k1", ""),
+            permission(Type::Write, "k2", "k9"),
+            permission(Type::Read, "k4", "\0"),
+        ];
+        let wanted = "\
+Role r
+KV Read:
+\t[a/, a0) (prefix a/)
+\tk1
+\t[k4, <open ended>
+KV Write:
+\t[a/, a0) (prefix a/)
+\t[k2, k9)
+";
+        let text = text("r", &AuthRoleGetResponse { header: None, perm });
+        assert_eq!(String::from_utf8(text).as_deref(), Ok(wanted));
+    }
+}

@@ -1,0 +1,77 @@
+//! Interactive mode of `watch`: several watches in one process, each started by a line of standard input.
+
+use std::io::{self, BufRead as _, Write as _};
+use std::thread;
+
+use clap::Parser;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::mpsc;
+
+use super::WatchArgs;
+use crate::commands::Context;
+use crate::failure::Result;
+use crate::signals::StopRequests;
+use crate::txn_text;
+
+/// A line of standard input: the command of the same name, with its flags.
+#[derive(Parser)]
+#[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
+enum Line {
+    Watch(WatchArgs),
+}
+
+/// Runs the watches until standard input ends or the process receives a stop request. An invalid line, or a watch that
+/// fails, is reported and does not affect the others.
+pub async fn run(context: &Context) -> Result<()> {
+    let mut stop_requests = StopRequests::listen()?;
+    let mut lines = lines()?;
+    let mut watches: FuturesUnordered<LocalBoxFuture<'_, Result<()>>> = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            line = lines.recv() => match line.as_deref().map(<[u8]>::trim_ascii) {
+                Some(b"") => {}
+                Some(line) => match txn_text::command(line) {
+                    Ok(Line::Watch(watch)) => watches.push(watch.follow(context).boxed_local()),
+                    Err(reason) => note(&format!("invalid command: {}: {reason}", line.escape_ascii())),
+                },
+                None => return Ok(()),
+            },
+            Some(end) = watches.next() => report(&end),
+            () = stop_requests.next() => break,
+        }
+    }
+    // The watches have received the same request, and stop their commands.
+    while let Some(end) = watches.next().await {
+        report(&end);
+    }
+    Ok(())
+}
+
+/// Returns the lines of standard input. They are read by a thread that ends with the process: a pending read cannot be
+/// cancelled, so the runtime would wait for it.
+fn lines() -> io::Result<mpsc::Receiver<Vec<u8>>> {
+    let (sender, receiver) = mpsc::channel(1);
+    thread::Builder::new().name("stdin".into()).spawn(move || {
+        for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
+            if sender.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    })?;
+    Ok(receiver)
+}
+
+fn report(end: &Result<()>) {
+    if let Err(failure) = end
+        && !failure.message().is_empty()
+    {
+        note(failure.message());
+    }
+}
+
+fn note(text: &str) {
+    // There is no other place to report to if standard error is closed.
+    let _ = writeln!(io::stderr(), "Error: {text}");
+}

@@ -1,0 +1,233 @@
+//! The documents of `-w fields`: a line with name and value for each field of a response, as etcdctl prints them.
+//!
+//! Texts are quoted and escaped, so each line has one field whatever the keys and values contain.
+
+use std::fmt::{Display, Write as _};
+
+use folkmoot_client::{
+    DeleteResponse, EventKind, GetResponse, Header, KeyValue, OpResponse, PutResponse, TxnResponse,
+    WatchBatch,
+};
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::etcdserverpb::{
+    AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, HashKvResponse, LeaseGrantResponse,
+    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, Member, ResponseHeader,
+    StatusResponse,
+};
+
+use super::plain;
+use crate::txn_text::words::quote;
+
+/// A document under construction.
+#[derive(Default)]
+pub struct Fields(String);
+
+impl From<Fields> for Vec<u8> {
+    fn from(fields: Fields) -> Self {
+        fields.0.into_bytes()
+    }
+}
+
+/// Joins several documents.
+impl FromIterator<Fields> for Fields {
+    fn from_iter<I: IntoIterator<Item = Self>>(fields: I) -> Self {
+        Self(fields.into_iter().map(|fields| fields.0).collect())
+    }
+}
+
+impl Fields {
+    /// Adds a number, or another value that needs no quotes.
+    pub fn value(mut self, name: &str, value: impl Display) -> Self {
+        let _ = writeln!(self.0, "\"{name}\" : {value}");
+        self
+    }
+
+    /// Adds a text, or bytes.
+    pub fn text(self, name: &str, text: impl AsRef<[u8]>) -> Self {
+        self.value(name, quote(text.as_ref()))
+    }
+
+    /// Adds the empty line after each item of a list.
+    pub fn end_item(mut self) -> Self {
+        self.0.push('\n');
+        self
+    }
+
+    /// Adds the fields of each item.
+    fn each<T>(self, items: impl IntoIterator<Item = T>, add: impl Fn(Self, T) -> Self) -> Self {
+        items.into_iter().fold(self, add)
+    }
+
+    fn key_value(self, kv: &KeyValue) -> Self {
+        self.key_value_named("", kv)
+    }
+
+    fn previous(self, kv: &KeyValue) -> Self {
+        self.key_value_named("Prev", kv)
+    }
+
+    fn key_value_named(self, prefix: &str, kv: &KeyValue) -> Self {
+        self.text(&format!("{prefix}Key"), &kv.key)
+            .value(&format!("{prefix}CreateRevision"), kv.create_revision)
+            .value(&format!("{prefix}ModRevision"), kv.mod_revision)
+            .value(&format!("{prefix}Version"), kv.version)
+            .text(&format!("{prefix}Value"), &kv.value)
+            .value(&format!("{prefix}Lease"), kv.lease)
+    }
+}
+
+/// Returns the fields of a header. Responses without further fields consist of it alone.
+pub fn header(header: impl Into<Header>) -> Fields {
+    let header = header.into();
+    Fields::default()
+        .value("ClusterID", header.cluster_id)
+        .value("MemberID", header.member_id)
+        .value("Revision", header.revision)
+        .value("RaftTerm", header.raft_term)
+}
+
+pub fn range(response: &GetResponse) -> Fields {
+    header(response.header)
+        .each(&response.kvs, Fields::key_value)
+        .value("More", response.more)
+        .value("Count", response.count)
+}
+
+pub fn put(response: &PutResponse) -> Fields {
+    header(response.header).each(&response.prev, Fields::previous)
+}
+
+pub fn delete(response: &DeleteResponse) -> Fields {
+    header(response.header).value("Deleted", response.deleted).each(&response.prev, Fields::previous)
+}
+
+pub fn txn(response: &TxnResponse) -> Fields {
+    let mut fields = header(response.header).value("Succeeded", response.succeeded);
+    for response in &response.responses {
+        let response = match response {
+            OpResponse::Get(response) => range(response),
+            OpResponse::Put(response) => put(response),
+            OpResponse::Delete(response) => delete(response),
+            OpResponse::Txn(response) => txn(response),
+        };
+        fields.0.push_str(&response.0);
+    }
+    fields
+}
+
+pub fn watch(batch: &WatchBatch) -> Fields {
+    header(Header { revision: batch.revision, ..batch.header }).each(&batch.events, |fields, event| {
+        let kind = match event.kind {
+            EventKind::Put => "PUT",
+            EventKind::Delete => "DELETE",
+        };
+        fields.value("Type", kind).each(&event.prev, Fields::previous).key_value(&event.kv)
+    })
+}
+
+pub fn lease_grant(response: &LeaseGrantResponse) -> Fields {
+    header(response.header).value("ID", response.id).value("TTL", response.ttl)
+}
+
+pub fn lease_keep_alive(response: &LeaseKeepAliveResponse) -> Fields {
+    header(response.header).value("ID", response.id).value("TTL", response.ttl)
+}
+
+pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse) -> Fields {
+    header(response.header)
+        .value("ID", response.id)
+        .value("TTL", response.ttl)
+        .value("GrantedTTL", response.granted_ttl)
+        .each(&response.keys, |fields, key| fields.text("Key", key))
+}
+
+pub fn lease_list(response: &LeaseLeasesResponse) -> Fields {
+    header(response.header).each(&response.leases, |fields, lease| fields.value("ID", lease.id))
+}
+
+pub fn members(of: Option<ResponseHeader>, members: &[Member]) -> Fields {
+    header(of).each(members, |fields, member| {
+        fields
+            .value("ID", member.id)
+            .text("Name", &member.name)
+            .each(&member.peer_urls, |fields, url| fields.text("PeerURL", url))
+            .each(&member.client_urls, |fields, url| fields.text("ClientURL", url))
+            .value("IsLearner", member.is_learner)
+            .end_item()
+    })
+}
+
+pub fn alarms(response: &AlarmResponse) -> Fields {
+    header(response.header).each(&response.alarms, |fields, alarm| {
+        fields.value("MemberID", alarm.member_id).value("AlarmType", plain::alarm_kind(alarm)).end_item()
+    })
+}
+
+pub fn status(endpoint: &str, response: &StatusResponse) -> Fields {
+    header(response.header)
+        .text("Version", &response.version)
+        .value("DBSize", response.db_size)
+        .value("Leader", response.leader)
+        .value("IsLearner", response.is_learner)
+        .value("RaftIndex", response.raft_index)
+        .value("RaftTerm", response.raft_term)
+        .value("RaftAppliedIndex", response.raft_applied_index)
+        .value("Errors", format_args!("[{}]", response.errors.join(" ")))
+        .text("Endpoint", endpoint)
+        .end_item()
+}
+
+pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Fields {
+    header(response.header).text("Endpoint", endpoint).value("Hash", response.hash).end_item()
+}
+
+pub fn role(response: &AuthRoleGetResponse) -> Fields {
+    let permission = |fields: Fields, permission: &Permission| {
+        fields
+            // etcdctl prints two blanks here.
+            .value("PermType", format_args!(" {}", permission.perm_type().as_str_name()))
+            .text("Key", &permission.key)
+            .text("RangeEnd", &permission.range_end)
+    };
+    header(response.header).each(&response.perm, permission)
+}
+
+pub fn roles(response: &AuthRoleListResponse) -> Fields {
+    let mut fields = header(response.header);
+    let roles = response.roles.iter().map(|role| format!(" {}", quote(role.as_bytes())));
+    fields.0.extend(std::iter::once("\"Roles\" :".to_owned()).chain(roles));
+    fields.end_item()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_field_is_one_line_whatever_it_contains() {
+        let kv = KeyValue {
+            key: "a\n".into(),
+            value: "x \"y\"".into(),
+            create_revision: 2,
+            mod_revision: 4,
+            version: 3,
+            lease: 0,
+        };
+        let response = GetResponse { kvs: vec![kv], count: 1, ..GetResponse::default() };
+        let wanted = "\
+\"ClusterID\" : 0
+\"MemberID\" : 0
+\"Revision\" : 0
+\"RaftTerm\" : 0
+\"Key\" : \"a\\n\"
+\"CreateRevision\" : 2
+\"ModRevision\" : 4
+\"Version\" : 3
+\"Value\" : \"x \\\"y\\\"\"
+\"Lease\" : 0
+\"More\" : false
+\"Count\" : 1
+";
+        assert_eq!(range(&response).0, wanted);
+    }
+}

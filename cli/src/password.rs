@@ -1,0 +1,105 @@
+//! Passwords from the terminal or from standard input. Other programs can read the command line, so a password should
+//! not be part of it.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use clap::Args;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+
+use crate::args::boolean;
+use crate::failure::{Failure, Result};
+
+/// Options of commands that set a password.
+#[derive(Args, Default)]
+pub struct PasswordArgs {
+    /// Ask for the password twice; =false reads it from the first line of standard input [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = boolean)]
+    interactive: Option<bool>,
+}
+
+impl PasswordArgs {
+    /// Reads a new password for this user.
+    ///
+    /// # Errors
+    /// Returns a usage error if there is none, or if the second one differs from the first.
+    pub fn read(&self, user: &str) -> Result<String> {
+        if self.interactive == Some(false) {
+            // An empty line is an empty password, as in etcdctl. Without a line, the program before the pipe has failed.
+            return read_line("")?.ok_or_else(|| {
+                Failure::usage("password missing: pass it on standard input, followed by a line feed")
+            });
+        }
+        let password = read_line(&format!("Password of {user}: "))?.unwrap_or_default();
+        if password.is_empty() {
+            return Err(Failure::usage("empty password"));
+        }
+        let again = read_line(&format!("Type password of {user} again for confirmation: "))?;
+        match again.as_ref() == Some(&password) {
+            true => Ok(password),
+            false => Err(Failure::usage("given passwords are different")),
+        }
+    }
+}
+
+/// Asks for the password of the user that runs the command.
+///
+/// # Errors
+/// Returns a usage error if standard input is no terminal.
+pub fn of_user(user: &str) -> Result<String> {
+    ask("Password: ")?.ok_or_else(|| {
+        Failure::usage(format!(
+            "password missing: use --user {user}:PASSWORD, --password or FOLKMOOT_PASSWORD"
+        ))
+    })
+}
+
+/// Asks for an existing password. Returns `None` if standard input is no terminal: it may hold the value of a key.
+pub fn ask(prompt: &str) -> Result<Option<String>> {
+    match io::stdin().is_terminal() {
+        true => Ok(Some(read_line(prompt)?.unwrap_or_default())),
+        false => Ok(None),
+    }
+}
+
+/// Prints the prompt to standard error, and reads a line from standard input without its line feed. On a terminal, the
+/// input is not shown. Returns `None` at the end of the input.
+fn read_line(prompt: &str) -> Result<Option<String>> {
+    let hidden = Hidden::start()?;
+    io::stderr().write_all(prompt.as_bytes())?;
+    let mut line = String::new();
+    let length = io::stdin().read_line(&mut line)?;
+    if hidden.is_none() && !prompt.is_empty() {
+        // A terminal has shown the line feed of the input.
+        io::stderr().write_all(b"\n")?;
+    }
+    let text = line.strip_suffix('\n').unwrap_or(&line);
+    let text = text.strip_suffix('\r').unwrap_or(text);
+    Ok((length > 0).then(|| text.to_owned()))
+}
+
+/// Disables the echo of the terminal until it is dropped. Holds the original settings.
+struct Hidden(Termios);
+
+impl Hidden {
+    /// Returns `None` if standard input is no terminal.
+    fn start() -> Result<Option<Self>> {
+        if !io::stdin().is_terminal() {
+            return Ok(None);
+        }
+        let original = tcgetattr(io::stdin()).map_err(io::Error::from)?;
+        let mut hidden = original.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        // The line feed is still shown, so that the next output begins on a new line.
+        hidden.local_modes.insert(LocalModes::ECHONL);
+        tcsetattr(io::stdin(), OptionalActions::Now, &hidden).map_err(io::Error::from)?;
+        Ok(Some(Self(original)))
+    }
+}
+
+impl Drop for Hidden {
+    fn drop(&mut self) {
+        // A terminal that is gone needs no echo.
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+    }
+}

@@ -1,0 +1,104 @@
+//! The programs of etcd that this binary replaces. A symbolic link with the name `etcd`, `etcdctl` or `etcdutl` is
+//! enough.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::failure::{Failure, Result};
+use crate::serve;
+
+/// Commands of `etcdutl` that exist here.
+const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "version", "completion", "help"];
+
+/// Program that a command line runs.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Program {
+    /// A member, with these words after the name of the program or after `serve`.
+    Server(Vec<OsString>),
+    /// A command; the words include the name of the program.
+    Command(Vec<OsString>),
+}
+
+/// Returns the name that this process was started by, without the directory.
+pub fn name() -> String {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Selects the program by the name of this binary and the first word after it.
+///
+/// # Errors
+/// A command of etcd or etcdutl that does not exist here.
+pub fn select(words: Vec<OsString>) -> Result<Program> {
+    let name = words.first().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
+    let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    let after = |count: usize| words.iter().skip(count).cloned().collect();
+    match name.to_str().unwrap_or_default() {
+        "etcd" if matches!(first, "gateway" | "grpc-proxy") => Err(Failure::usage(format!(
+            "etcd {first} is not supported: connect clients to the members, or use a TCP proxy"
+        ))),
+        "etcd" => Ok(Program::Server(after(1))),
+        "etcdctl" => Ok(Program::Command(words)),
+        "etcdutl" if !first.is_empty() && !first.starts_with('-') && !ETCDUTL_COMMANDS.contains(&first) => {
+            Err(Failure::usage(format!(
+                "etcdutl {first} is not supported: data directories have another format than in etcd; see \
+                 folkmoot --help"
+            )))
+        }
+        "etcdutl" => Ok(Program::Command(words)),
+        _ if first == "serve" => Ok(Program::Server(after(2))),
+        _ if serve::is_flag(first) => Ok(Program::Server(after(1))),
+        _ => Ok(Program::Command(words)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<OsString> {
+        line.split(' ').filter(|word| !word.is_empty()).map(OsString::from).collect()
+    }
+
+    #[test]
+    fn a_server_is_started_by_its_name_its_command_or_its_flags() {
+        for (line, flags) in [
+            ("/usr/local/bin/etcd", ""),
+            ("etcd --name a", "--name a"),
+            ("folkmoot serve", ""),
+            ("folkmoot serve --name a", "--name a"),
+            ("folkmoot -listen-client-urls http://a:1", "-listen-client-urls http://a:1"),
+            ("folkmoot --config-file=/etc/etcd.yml", "--config-file=/etc/etcd.yml"),
+        ] {
+            assert_eq!(select(words(line)), Ok(Program::Server(words(flags))), "{line}");
+        }
+    }
+
+    #[test]
+    fn all_other_lines_are_commands() {
+        for line in [
+            "folkmoot",
+            "folkmoot --help",
+            "folkmoot --version",
+            "folkmoot get serve",
+            "folkmoot --endpoints a:1 get k",
+            "etcdctl put a 1",
+            "/opt/etcdutl snapshot status backup.db",
+            "etcdutl --help",
+        ] {
+            assert_eq!(select(words(line)), Ok(Program::Command(words(line))), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_does_not_exist_here_is_refused_by_name() {
+        for (line, name) in [
+            ("etcd gateway start", "etcd gateway"),
+            ("etcd grpc-proxy start", "etcd grpc-proxy"),
+            ("etcdutl defrag --data-dir d", "etcdutl defrag"),
+        ] {
+            let failure = select(words(line)).expect_err(line);
+            assert!(failure.is_usage() && failure.message().starts_with(name), "{failure:?}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Combines flags, environment variables and the configuration file.
+
+use std::collections::HashMap;
+use std::fs;
+
+use folkmoot_server::config::Config;
+
+use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
+use crate::args::is_client_variable;
+
+/// Variables that etcd's tools use and that change no setting of the server.
+const IGNORED_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
+const CONFIG_FILE: &str = "config-file";
+
+/// A value and its origin.
+#[derive(Clone, Debug)]
+pub struct Given {
+    /// The flag, variable or key as it was written, for messages.
+    pub source: String,
+    /// The setting.
+    pub setting: &'static Setting,
+    /// The value.
+    pub value: String,
+}
+
+impl std::fmt::Debug for Setting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.flag)
+    }
+}
+
+/// The configuration, and what the operator should know about it.
+#[derive(Debug)]
+pub struct Chosen {
+    /// The configuration. The server checks whether its values fit together.
+    pub config: Config,
+    /// Path of the configuration file, if there is one.
+    pub file: Option<String>,
+    /// Settings that are deprecated or have no effect, with an explanation.
+    pub warnings: Vec<(String, String)>,
+    /// Variables with the prefix of a setting that belong to none, in alphabetical order.
+    pub unknown_variables: Vec<String>,
+}
+
+/// Chooses the values: those of the configuration file if there is one, otherwise those of flags and variables.
+///
+/// # Errors
+/// A value is invalid, a setting is given twice, or the file cannot be read. The message names the setting.
+pub fn choose(flags: Vec<Given>, environment: Vec<(String, String)>) -> Result<Chosen, String> {
+    let (variables, unknown_variables) = read_variables(environment);
+    let is_file = |given: &&Given| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
+    // As in etcd, the flag counts more here.
+    if let Some(path) = flags.iter().chain(&variables).find(is_file).map(|given| given.value.clone()) {
+        let text = fs::read_to_string(&path)
+            .map_err(|error| format!("cannot read the configuration file: {error}; path={path}"))?;
+        let values = file::read(&text).map_err(|reason| format!("{reason}; path={path}"))?;
+        let chosen = apply(values).map_err(|reason| format!("{reason}; path={path}"))?;
+        return Ok(Chosen { file: Some(path), ..chosen });
+    }
+    Ok(Chosen { unknown_variables, ..apply(flags.into_iter().chain(variables).collect())? })
+}
+
+/// Separates the variables of settings from others with their prefixes.
+fn read_variables(environment: Vec<(String, String)>) -> (Vec<Given>, Vec<String>) {
+    let (mut variables, mut unknown) = (Vec::new(), Vec::new());
+    for (name, value) in environment {
+        if !VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            continue;
+        }
+        match Setting::find_variable(&name) {
+            // As in etcd, an empty variable counts as unset.
+            Some(_) if value.is_empty() => {}
+            Some(setting) => variables.push(Given { source: name, setting, value }),
+            None if IGNORED_VARIABLES.contains(&name.as_str()) || is_client_variable(&name) => {}
+            None => unknown.push(name),
+        }
+    }
+    unknown.sort();
+    (variables, unknown)
+}
+
+fn apply(values: Vec<Given>) -> Result<Chosen, String> {
+    let mut chosen: HashMap<&str, Given> = HashMap::new();
+    for given in values {
+        if let Some(other) = chosen.get(given.setting.flag) {
+            check_repetition(other, &given)?;
+        }
+        chosen.insert(given.setting.flag, given);
+    }
+    let (mut config, mut warnings) = (Config::default(), Vec::new());
+    for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {
+        let Given { source, setting, value } = given;
+        (setting.set)(&mut config, value)
+            .map_err(|reason| format!("invalid value \"{value}\" for {source}: {reason}"))?;
+        if setting.has_warning {
+            warnings.push((source.clone(), setting.differs.to_owned()));
+        } else if source.to_ascii_lowercase().replace('_', "-").contains(EXPERIMENTAL) {
+            warnings.push((source.clone(), format!("deprecated: use --{}", setting.flag)));
+        }
+    }
+    if !chosen.contains_key("data-dir") {
+        config.data_dir = format!("{}.folkmoot", config.name).into();
+    }
+    Ok(Chosen { config, file: None, warnings, unknown_variables: Vec::new() })
+}
+
+/// Only the same flag may be repeated: its last value counts.
+fn check_repetition(one: &Given, other: &Given) -> Result<(), String> {
+    let is_flag = |given: &Given| given.source.starts_with("--");
+    match (is_flag(one), is_flag(other)) {
+        _ if one.source == other.source => Ok(()),
+        (true, false) => Err(format!(
+            "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
+             environment variable or disable flag): {}",
+            other.source
+        )),
+        _ => Err(format!("{} and {} are the same setting: use one of them", one.source, other.source)),
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads etcd's configuration file, in YAML or JSON.
+
+use std::fmt;
+
+use serde::de::{self, Deserialize as _, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use super::{DURATION, EXPERIMENTAL, Given, SETTINGS, Setting};
+
+/// Returns the values in a file. Keys without a value are left out.
+///
+/// # Errors
+/// The text is neither YAML nor JSON, a key is unknown or repeated, or a value has the wrong type. The message names
+/// the line.
+pub fn read(text: &str) -> Result<Vec<Given>, String> {
+    let mut found = Vec::new();
+    let section = |deserializer: serde_saphyr::Deserializer<'_, '_>| {
+        Section { path: "", found: &mut found }.deserialize(deserializer)
+    };
+    serde_saphyr::with_deserializer_from_str(text, section).map_err(|error| {
+        let reason = error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
+        format!("invalid configuration file: {}", reason.replace('\n', " "))
+    })?;
+    Ok(found)
+}
+
+/// The root of the file, or a group of keys in it.
+struct Section<'a> {
+    path: &'a str,
+    found: &'a mut Vec<Given>,
+}
+
+impl<'de> DeserializeSeed<'de> for Section<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Section<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("settings with their values")
+    }
+
+    /// No key at all.
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        while let Some(key) = entries.next_key::<String>()? {
+            let path = if self.path.is_empty() { key } else { format!("{}.{key}", self.path) };
+            if let Some(setting) = find(&path) {
+                let value = entries.next_value_seed(ValueOf(setting))?;
+                if let Some(value) = value.filter(|value| !value.is_empty()) {
+                    self.found.push(Given { source: path, setting, value });
+                }
+            } else if SETTINGS.iter().any(|setting| is_below(setting.path(), &path)) {
+                entries.next_value_seed(Section { path: &path, found: &mut *self.found })?;
+            } else {
+                // Only this kind of error has the line of the key.
+                return Err(de::Error::unknown_field(&path, &["the keys in docs/configuration.md"]));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the setting with this path, or with this path without the prefix that it had before etcd 3.6.
+fn find(path: &str) -> Option<&'static Setting> {
+    let by_path = |path: &str| SETTINGS.iter().find(|setting| setting.path() == path);
+    by_path(path).or_else(|| by_path(path.strip_prefix(EXPERIMENTAL)?))
+}
+
+fn is_below(path: &str, section: &str) -> bool {
+    path.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
+}
+
+/// The value of a setting, converted to the text that its flag takes.
+struct ValueOf(&'static Setting);
+
+impl<'de> DeserializeSeed<'de> for ValueOf {
+    type Value = Option<String>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<String>, D::Error> {
+        if self.0.is_list() {
+            return deserializer.deserialize_any(List);
+        }
+        let Some(text) = Option::<String>::deserialize(deserializer)? else {
+            return Ok(None);
+        };
+        Ok(Some(match text.as_str() {
+            _ if self.0.value == DURATION && text.parse::<u64>().is_ok() => format!("{text}ns"),
+            // etcd reads YAML 1.1, where these are booleans.
+            "yes" | "Yes" | "on" | "On" if self.0.is_switch() => "true".into(),
+            "no" | "No" | "off" | "Off" if self.0.is_switch() => "false".into(),
+            _ => text,
+        }))
+    }
+}
+
+/// A list, or one text with commas.
+struct List;
+
+impl<'de> Visitor<'de> for List {
+    type Value = Option<String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a text or a list of texts")
+    }
+
+    fn visit_unit<E>(self) -> Result<Option<String>, E> {
+        Ok(None)
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Option<String>, E> {
+        Ok(Some(text.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Option<String>, A::Error> {
+        let mut texts = Vec::new();
+        while let Some(text) = items.next_element::<String>()? {
+            texts.push(text);
+        }
+        Ok(Some(texts.join(",")))
+    }
+}

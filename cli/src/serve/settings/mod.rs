@@ -1,0 +1,97 @@
+//! The settings of `serve` under etcd's names: one table for flags, environment variables, etcd's configuration file,
+//! the help and `docs/configuration.md`.
+
+mod chosen;
+mod file;
+#[cfg(test)]
+mod page;
+mod table;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use clap::{Arg, ArgAction};
+use folkmoot_server::config::Config;
+
+pub use chosen::{Chosen, Given, choose};
+pub use table::SETTINGS;
+
+/// Reason why a value is not accepted, without the value and the name of the setting.
+type Outcome = Result<(), String>;
+
+/// Placeholder of a setting that is on or off. As in Go, its flag takes a value only after an equals sign.
+const SWITCH: &str = "true|false";
+/// Placeholder of a duration. In a file, a number without a unit means nanoseconds.
+const DURATION: &str = "DURATION";
+/// Group of settings from former versions of etcd, which the help does not show.
+const FORMER: &str = "Former settings";
+/// Prefix that some flags had before etcd 3.6.
+const EXPERIMENTAL: &str = "experimental-";
+/// Prefixes of the environment variables.
+const VARIABLE_PREFIXES: [&str; 2] = ["ETCD_", "FOLKMOOT_"];
+
+/// One setting.
+pub struct Setting {
+    /// Name of the flag, without dashes.
+    pub flag: &'static str,
+    /// Placeholder for the value in the help.
+    value: &'static str,
+    /// Default value as the help shows it; empty to show none.
+    default: &'static str,
+    help: &'static str,
+    group: &'static str,
+    /// Path in the configuration file, with dots; empty if it is the name of the flag.
+    file: &'static str,
+    /// Differences from etcd; empty if there is none.
+    differs: &'static str,
+    /// Whether [`Self::differs`] is logged when the setting is used.
+    has_warning: bool,
+    set: fn(&mut Config, &str) -> Outcome,
+}
+
+impl Setting {
+    /// Returns the setting with this flag, or with this flag without the prefix that it had before etcd 3.6.
+    pub fn find(flag: &str) -> Option<&'static Self> {
+        let by_name = |name: &str| SETTINGS.iter().find(|setting| setting.flag == name);
+        by_name(flag).or_else(|| by_name(flag.strip_prefix(EXPERIMENTAL)?))
+    }
+
+    /// Returns the setting of an environment variable, such as `ETCD_DATA_DIR`.
+    fn find_variable(name: &str) -> Option<&'static Self> {
+        let name = VARIABLE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))?;
+        Self::find(&name.to_ascii_lowercase().replace('_', "-"))
+    }
+
+    /// Returns whether the flag needs no value.
+    pub fn is_switch(&self) -> bool {
+        self.value == SWITCH
+    }
+
+    /// Returns whether the value is a comma-separated list.
+    fn is_list(&self) -> bool {
+        self.value.ends_with(",...")
+    }
+
+    /// Returns the path in the configuration file, with dots.
+    fn path(&self) -> &'static str {
+        if self.file.is_empty() { self.flag } else { self.file }
+    }
+
+    /// Returns the flag as a clap argument, for the help and completion scripts.
+    pub fn argument(&self) -> Arg {
+        let help = match self.default {
+            "" => self.help.to_owned(),
+            default => format!("{} [default: {default}]", self.help),
+        };
+        let note = if self.has_warning { format!(" ({})", self.differs) } else { String::new() };
+        Arg::new(self.flag)
+            .long(self.flag)
+            .value_name(self.value)
+            .help(help + &note)
+            .help_heading(self.group)
+            .hide(self.group == FORMER)
+            .action(ArgAction::Set)
+            .num_args(if self.is_switch() { 0..=1 } else { 1..=1 })
+            .require_equals(self.is_switch())
+    }
+}

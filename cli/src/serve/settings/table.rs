@@ -1,0 +1,351 @@
+//! The table of all settings.
+//!
+//! A row: the flag, a placeholder for its value, its default, its help, and how its value is set. Optional are `in`,
+//! the path in etcd's configuration file if it is not the name of the flag; `differs`, where the setting is not as in
+//! etcd; and `warns`, the same, which is also logged when the setting is used.
+//!
+//! A setting may only be ignored, with `warns`, if that changes neither data, identity, addresses nor security.
+//! Otherwise it is obeyed, or its value is rejected.
+
+use folkmoot_server::config::{Gate, LogRotation};
+
+use super::value::{
+    any_duration, any_number, any_switch, any_text, any_time_above_zero, debug_level, duration_into,
+    former_gate, list_into, list_or_all_into, log_format, log_level, none, number_into, only, path_into,
+    seconds_into, switch_into, text_into, urls_into,
+};
+use super::{DURATION, FORMER, SWITCH, Setting};
+
+macro_rules! settings {
+    ($($group:tt { $($flag:literal $value:tt $default:literal $help:literal
+        $(in $file:literal)? $(differs $differs:literal)? $(warns $warning:literal)? => $set:expr;)* })*) => {
+        /// All settings. Their values are applied in this order.
+        pub static SETTINGS: &[Setting] = &[$($(Setting {
+            flag: $flag,
+            value: $value,
+            default: $default,
+            help: $help,
+            group: $group,
+            file: concat!($($file)?),
+            differs: concat!($($differs)? $($warning)?),
+            has_warning: !concat!($($warning)?).is_empty(),
+            set: $set,
+        },)*)*];
+    };
+}
+
+settings! {
+    "Member" {
+        "name" "NAME" "default" "Name of this member, as in --initial-cluster" =>
+            |config, text| text_into(&mut config.name, text);
+        "data-dir" "DIR" "<name>.folkmoot" "Data directory" differs "the default ends in .etcd in etcd" =>
+            |config, text| { config.data_dir = text.into(); Ok(()) };
+        "wal-dir" "DIR" "the data directory" "Directory for the write-ahead log, for example on a disk of its own"
+            differs "the log is in a folder named by the member ID" =>
+            |config, text| path_into(&mut config.wal_dir, text);
+        "config-file" "FILE" "" "Read all settings from this YAML or JSON file, and ignore other flags and variables"
+            differs "unknown keys are rejected, and durations may be text such as 10s" =>
+            |_, _| Err("a configuration file cannot include another one".into());
+        "listen-client-urls" "URL,..." "http://localhost:2379" "URLs to listen on for clients; port 0 selects a free port" =>
+            |config, text| urls_into(&mut config.listen_client_urls, text);
+        "listen-client-http-urls" "URL,..." "" "URLs to listen on for HTTP requests only; --listen-client-urls then serve only gRPC" =>
+            |config, text| urls_into(&mut config.listen_client_http_urls, text);
+        "listen-peer-urls" "URL,..." "http://localhost:2380" "URLs to listen on for other members" differs "only http and https" =>
+            |config, text| urls_into(&mut config.listen_peer_urls, text);
+        "heartbeat-interval" "MS" "100" "Interval of the leader's heartbeats, in milliseconds" =>
+            |config, text| number_into(&mut config.heartbeat_ms, text);
+        "election-timeout" "MS" "1000" "Time without a heartbeat until an election, in milliseconds; at least 5 heartbeat intervals" =>
+            |config, text| number_into(&mut config.election_ms, text);
+        "initial-election-tick-advance" SWITCH "true" "Shorten the first election timeout"
+            warns "no effect: the first election has no timeout of its own" =>
+            |config, text| switch_into(&mut config.initial_election_tick_advance, text);
+        "snapshot-count" "N" "10000" "Log entries between two snapshots"
+            warns "no effect: a snapshot is created when another member needs it" =>
+            |config, text| number_into(&mut config.snapshot_count, text);
+        "snapshot-catchup-entries" "N" "5000" "Log entries to keep for slow followers; 16 times as many while one lags behind" =>
+            |config, text| number_into(&mut config.snapshot_catchup_entries, text);
+        "max-snapshots" "N" "5" "Snapshot files to keep" warns "no effect: snapshots are not kept after their transfer" =>
+            any_number;
+        "max-wals" "N" "5" "Files of the write-ahead log to keep"
+            warns "no effect: files are removed as soon as they are not needed" => any_number;
+        "quota-backend-bytes" "BYTES" "0" "Database size above which writes are rejected; 0 is 2 GiB, negative is no limit" =>
+            |config, text| number_into(&mut config.quota_backend_bytes, text);
+        "block-cache-bytes" "BYTES" "0" "Size of the database's block cache; 0 is 1/16 of the memory of the machine or cgroup, at most 512 MiB"
+            differs "not in etcd" =>
+            |config, text| number_into(&mut config.block_cache_bytes, text);
+        "memory-mlock" SWITCH "false" "Keep the memory of this process in RAM; needs the capability IPC_LOCK or an unlimited ulimit -l" =>
+            |config, text| switch_into(&mut config.memory_mlock, text);
+        "backend-batch-interval" DURATION "0" "Longest time between two commits of the database"
+            warns "no effect: a write is durable when it is acknowledged" => any_duration;
+        "backend-batch-limit" "N" "0" "Most operations between two commits of the database"
+            warns "no effect: a write is durable when it is acknowledged" => any_number;
+        "backend-bbolt-freelist-type" "map|array" "map" "Free list of the database"
+            warns "no effect: the database is not bbolt" => |_, text| only(&["map", "array", ""], text);
+        "bootstrap-defrag-threshold-megabytes" "MIB" "0" "Defragment at the start if that frees as much"
+            warns "no effect: the database reclaims space by itself" => any_number;
+        "max-txn-ops" "N" "128" "Maximum number of operations per transaction" =>
+            |config, text| number_into(&mut config.max_txn_ops, text);
+        "max-request-bytes" "BYTES" "1572864" "Maximum size of a write request" =>
+            |config, text| number_into(&mut config.max_request_bytes, text);
+        "max-concurrent-streams" "N" "65536" "Maximum number of concurrent gRPC streams per connection"
+            differs "the default is 4294967295 in etcd" =>
+            |config, text| number_into(&mut config.max_concurrent_streams, text);
+        "grpc-keepalive-min-time" DURATION "5s" "Shortest interval at which clients may send pings"
+            warns "no effect: clients may send pings at any interval" => any_duration;
+        "grpc-keepalive-interval" DURATION "2h" "Interval of pings on idle connections; 0 disables them" =>
+            |config, text| duration_into(&mut config.keepalive_interval, text);
+        "grpc-keepalive-timeout" DURATION "20s" "Time without a reply to a ping until the connection is closed" =>
+            |config, text| duration_into(&mut config.keepalive_timeout, text);
+        "raft-read-timeout" DURATION "5s" "Time without a message until the connection to a member is closed"
+            warns "no effect: it is 3s" => any_duration;
+        "raft-write-timeout" DURATION "5s" "Timeout of writes to other members"
+            warns "no effect: a connection without replies is closed after 3s" => any_duration;
+        "socket-reuse-port" SWITCH "false" "Share the ports with other processes" in "socket-options.reuse-port"
+            warns "no effect: a port belongs to one process" => any_switch;
+        "socket-reuse-address" SWITCH "false" "Bind ports whose former connections are still closing"
+            in "socket-options.reuse-address" warns "no effect: it is always enabled" => any_switch;
+    }
+    "Cluster" {
+        "advertise-client-urls" "URL,..." "the URLs listened on" "Client URLs to advertise; required with --listen-client-urls" =>
+            |config, text| urls_into(&mut config.advertise_client_urls, text);
+        "initial-advertise-peer-urls" "URL,..." "http://localhost:2380" "Peer URLs to advertise to the other members" =>
+            |config, text| urls_into(&mut config.initial_advertise_peer_urls, text);
+        "initial-cluster" "NAME=URL,..." "only this member" "All members of a new cluster, with their peer URLs"
+            differs "host names are compared as text, not by their addresses" =>
+            |config, text| text_into(&mut config.initial_cluster, text);
+        "initial-cluster-token" "TEXT" "etcd-cluster" "Token of a new cluster; distinguishes clusters with the same members" =>
+            |config, text| text_into(&mut config.initial_cluster_token, text);
+        "initial-cluster-state" "new|existing" "new" "Create a new cluster, or join an existing one" =>
+            |config, text| only(&["new", "existing"], text).and_then(|()| text_into(&mut config.initial_cluster_state, text));
+        "strict-reconfig-check" SWITCH "true" "Reject membership changes that would cost the quorum" =>
+            |config, text| switch_into(&mut config.strict_reconfig_check, text);
+        "max-learners" "N" "1" "Maximum number of learners" =>
+            |config, text| number_into(&mut config.max_learners, text);
+        "pre-vote" SWITCH "true" "Ask for votes before an election, so that a member that returns does not disturb the leader"
+            warns "no effect: pre-vote is always enabled" =>
+            |config, text| switch_into(&mut config.pre_vote, text);
+        "discovery-token" "TEXT" "" "Name of a new cluster whose members find each other in an etcd v3 store" in "discovery-config.token" =>
+            |config, text| text_into(&mut config.discovery.token, text);
+        "discovery-endpoints" "HOST:PORT,..." "" "Client addresses of that store" in "discovery-config.client.endpoints" =>
+            |config, text| list_into(&mut config.discovery.endpoints, text);
+        "discovery-dial-timeout" DURATION "2s" "Timeout of a connection attempt to that store" in "discovery-config.client.dial-timeout" =>
+            |config, text| duration_into(&mut config.discovery.dial_timeout, text);
+        "discovery-request-timeout" DURATION "5s" "Timeout of a request to that store" in "discovery-config.client.request-timeout" =>
+            |config, text| duration_into(&mut config.discovery.request_timeout, text);
+        "discovery-keepalive-time" DURATION "2s" "Interval of pings to that store" in "discovery-config.client.keepalive-time"
+            warns "no effect: a lost connection is detected by the request timeout" => any_duration;
+        "discovery-keepalive-timeout" DURATION "6s" "Time without a reply to a ping" in "discovery-config.client.keepalive-timeout"
+            warns "no effect: a lost connection is detected by the request timeout" => any_duration;
+        "discovery-insecure-transport" SWITCH "true" "Allow connections to that store without TLS" in "discovery-config.client.secure.insecure-transport" =>
+            |config, text| switch_into(&mut config.discovery.insecure_transport, text);
+        "discovery-insecure-skip-tls-verify" SWITCH "false" "Accept any certificate of that store, for tests only" in "discovery-config.client.secure.insecure-skip-tls-verify" =>
+            |config, text| switch_into(&mut config.discovery.insecure_skip_tls_verify, text);
+        "discovery-cert" "FILE" "" "Client certificate for that store (PEM)" in "discovery-config.client.secure.cert" =>
+            |config, text| path_into(&mut config.discovery.cert, text);
+        "discovery-key" "FILE" "" "Private key of --discovery-cert (PEM)" in "discovery-config.client.secure.key" =>
+            |config, text| path_into(&mut config.discovery.key, text);
+        "discovery-cacert" "FILE" "" "Authorities that sign the certificates of that store (PEM)" in "discovery-config.client.secure.cacert" =>
+            |config, text| path_into(&mut config.discovery.cacert, text);
+        "discovery-user" "NAME[:PASSWORD]" "" "User to authenticate as in that store" in "discovery-config.client.auth.username"
+            differs "a password is never asked for" =>
+            |config, text| text_into(&mut config.discovery.user, text);
+        "discovery-password" "PASSWORD" "" "Password of --discovery-user" in "discovery-config.client.auth.password" =>
+            |config, text| text_into(&mut config.discovery.password, text);
+        "discovery-srv" "DOMAIN" "" "Domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members of a new cluster" =>
+            |config, text| text_into(&mut config.discovery.srv, text);
+        "discovery-srv-name" "TEXT" "" "Suffix of the service in these records: _etcd-server-TEXT._tcp" =>
+            |config, text| text_into(&mut config.discovery.srv_name, text);
+        "discovery-fallback" "exit|proxy" "exit" "Action after a failed discovery"
+            warns "no effect: a failed discovery always ends the process" => |_, text| only(&["exit", "proxy"], text);
+    }
+    "History" {
+        "auto-compaction-mode" "periodic|revision" "periodic" "Keep the history by age (periodic) or by number of revisions (revision)" =>
+            |config, text| text_into(&mut config.auto_compaction_mode, text);
+        "auto-compaction-retention" "AMOUNT" "0" "History to keep: a duration, a number of hours, or a number of revisions; 0 keeps all" =>
+            |config, text| text_into(&mut config.auto_compaction_retention, text);
+        "compaction-batch-limit" "N" "0" "Rows to examine per step of a compaction; 0 is 1000" =>
+            |config, text| number_into(&mut config.compaction_batch_limit, text);
+        "compaction-sleep-interval" DURATION "0" "Pause between the steps of a compaction; 0 is 10ms" =>
+            |config, text| duration_into(&mut config.compaction_sleep_interval, text);
+        "watch-progress-notify-interval" DURATION "0" "Interval of progress notifications on idle watches; 0 is 10m" =>
+            |config, text| duration_into(&mut config.watch_progress_notify_interval, text);
+    }
+    "Security" {
+        "cert-file" "FILE" "" "Certificate for clients (PEM); enables TLS" in "client-transport-security.cert-file" =>
+            |config, text| path_into(&mut config.client_tls.cert_file, text);
+        "key-file" "FILE" "" "Private key of --cert-file (PEM)" in "client-transport-security.key-file" =>
+            |config, text| path_into(&mut config.client_tls.key_file, text);
+        "client-cert-file" "FILE" "as --cert-file" "Certificate for connections that this member opens to a client URL (PEM)" in "client-transport-security.client-cert-file"
+            warns "no effect: the JSON gateway needs no connection to a client URL" =>
+            |config, text| path_into(&mut config.client_tls.client_cert_file, text);
+        "client-key-file" "FILE" "as --key-file" "Private key of --client-cert-file (PEM)" in "client-transport-security.client-key-file"
+            warns "no effect: the JSON gateway needs no connection to a client URL" =>
+            |config, text| path_into(&mut config.client_tls.client_key_file, text);
+        "trusted-ca-file" "FILE" "" "Authorities that sign the certificates of clients (PEM)" in "client-transport-security.trusted-ca-file" =>
+            |config, text| path_into(&mut config.client_tls.trusted_ca_file, text);
+        "client-cert-auth" SWITCH "false" "Require a certificate from every client" in "client-transport-security.client-cert-auth"
+            differs "requires --trusted-ca-file" =>
+            |config, text| switch_into(&mut config.client_tls.client_cert_auth, text);
+        "client-crl-file" "FILE" "" "Revoked certificates of clients" in "client-transport-security.crl-file" differs "not in etcd's file" =>
+            |config, text| path_into(&mut config.client_tls.crl_file, text);
+        "client-cert-allowed-cn" "NAME,..." "" "Common names that the certificate of a client may have" in "client-transport-security.allowed-cn" differs "only in etcd's file" =>
+            |config, text| list_into(&mut config.client_tls.allowed_cn, text);
+        "client-cert-allowed-hostname" "HOST,..." "" "Hosts of which the certificate of a client must cover one" in "client-transport-security.allowed-hostname" =>
+            |config, text| list_into(&mut config.client_tls.allowed_hostname, text);
+        "auto-tls" SWITCH "false" "Use a self-signed certificate for clients" in "client-transport-security.auto-tls" =>
+            |config, text| switch_into(&mut config.client_tls.auto_tls, text);
+        "peer-cert-file" "FILE" "" "Certificate for other members (PEM); enables TLS between members" in "peer-transport-security.cert-file" =>
+            |config, text| path_into(&mut config.peer_tls.cert_file, text);
+        "peer-key-file" "FILE" "" "Private key of --peer-cert-file (PEM)" in "peer-transport-security.key-file" =>
+            |config, text| path_into(&mut config.peer_tls.key_file, text);
+        "peer-client-cert-file" "FILE" "as --peer-cert-file" "Certificate for connections that this member opens to others (PEM)" in "peer-transport-security.client-cert-file" =>
+            |config, text| path_into(&mut config.peer_tls.client_cert_file, text);
+        "peer-client-key-file" "FILE" "as --peer-key-file" "Private key of --peer-client-cert-file (PEM)" in "peer-transport-security.client-key-file" =>
+            |config, text| path_into(&mut config.peer_tls.client_key_file, text);
+        "peer-trusted-ca-file" "FILE" "" "Authorities that sign the certificates of members (PEM)" in "peer-transport-security.trusted-ca-file" =>
+            |config, text| path_into(&mut config.peer_tls.trusted_ca_file, text);
+        "peer-client-cert-auth" SWITCH "false" "Require a certificate from every member that connects" in "peer-transport-security.client-cert-auth"
+            differs "requires --peer-trusted-ca-file" =>
+            |config, text| switch_into(&mut config.peer_tls.client_cert_auth, text);
+        "peer-crl-file" "FILE" "" "Revoked certificates of members" in "peer-transport-security.crl-file" differs "not in etcd's file" =>
+            |config, text| path_into(&mut config.peer_tls.crl_file, text);
+        "peer-cert-allowed-cn" "NAME,..." "" "Common names that the certificate of a member may have" in "peer-transport-security.allowed-cn" =>
+            |config, text| list_into(&mut config.peer_tls.allowed_cn, text);
+        "peer-cert-allowed-hostname" "HOST,..." "" "Hosts of which the certificate of a member must cover one" in "peer-transport-security.allowed-hostname" =>
+            |config, text| list_into(&mut config.peer_tls.allowed_hostname, text);
+        "peer-skip-client-san-verification" SWITCH "false" "Accept certificates of members that do not cover the host of their peer URL" in "peer-transport-security.skip-client-san-verification" =>
+            |config, text| switch_into(&mut config.peer_tls.skip_client_san_verification, text);
+        "peer-auto-tls" SWITCH "false" "Use a self-signed certificate between members" in "peer-transport-security.auto-tls" =>
+            |config, text| switch_into(&mut config.peer_tls.auto_tls, text);
+        "self-signed-cert-validity" "YEARS" "1" "Validity of self-signed certificates, in years" =>
+            |config, text| number_into(&mut config.tls_protocol.self_signed_cert_validity, text);
+        "cipher-suites" "SUITE,..." "all that are supported" "Cipher suites for TLS 1.2, by their IANA names" differs "weak ones are ignored" =>
+            |config, text| list_into(&mut config.tls_protocol.cipher_suites, text);
+        "tls-min-version" "TLS1.2|TLS1.3" "TLS1.2" "Oldest version of TLS" =>
+            |config, text| text_into(&mut config.tls_protocol.min_version, text);
+        "tls-max-version" "TLS1.2|TLS1.3" "" "Newest version of TLS" =>
+            |config, text| text_into(&mut config.tls_protocol.max_version, text);
+        "cors" "ORIGIN,..." "*" "Origins from which browsers may send requests; * for all" =>
+            |config, text| list_or_all_into(&mut config.cors, text);
+        "host-whitelist" "HOST,..." "*" "Accepted values of the Host header without TLS; * for all" =>
+            |config, text| list_or_all_into(&mut config.host_whitelist, text);
+        "auth-token" "TYPE[,OPTIONS]" "simple" "Tokens of users: simple, or jwt with its options" =>
+            |config, text| text_into(&mut config.auth_token, text);
+        "auth-token-ttl" "SECONDS" "300" "Time without a request after which a simple token expires, in seconds" =>
+            |config, text| seconds_into(&mut config.auth_token_ttl, text);
+        "bcrypt-cost" "COST" "10" "Cost of the password hashes, from 4 to 31" differs "other values are rejected" =>
+            |config, text| match text.parse::<u32>() {
+                Ok(cost @ 4..=31) => { config.bcrypt_cost = cost; Ok(()) }
+                _ => Err("expected a number from 4 to 31".into()),
+            };
+        "audit-log" "FILE" "" "Write one line per decision about a request to this file" differs "not in etcd" =>
+            |config, text| path_into(&mut config.audit_log, text);
+    }
+    "Monitoring" {
+        "listen-metrics-urls" "URL,..." "" "More URLs for /metrics and the health checks" =>
+            |config, text| urls_into(&mut config.listen_metrics_urls, text);
+        "metrics" "basic|extensive" "basic" "Include histograms of gRPC calls (extensive)" =>
+            |config, text| only(&["basic", "extensive"], text).map(|()| config.extensive_metrics = text == "extensive");
+        "enable-grpc-gateway" SWITCH "true" "Serve the API as JSON over HTTP" =>
+            |config, text| switch_into(&mut config.enable_grpc_gateway, text);
+        "enable-pprof" SWITCH "false" "Serve profiles under /debug/pprof" warns "no effect: use perf to profile this process" =>
+            any_switch;
+        "enable-distributed-tracing" SWITCH "false" "Export traces" warns "no effect: traces are not exported" => any_switch;
+        "distributed-tracing-address" "HOST:PORT" "localhost:4317" "Collector of the traces" warns "no effect: traces are not exported" =>
+            any_text;
+        "distributed-tracing-service-name" "NAME" "etcd" "Service name in the traces" warns "no effect: traces are not exported" =>
+            any_text;
+        "distributed-tracing-instance-id" "ID" "" "Instance in the traces" warns "no effect: traces are not exported" => any_text;
+        "distributed-tracing-sampling-rate" "N" "0" "Traces per million requests" warns "no effect: traces are not exported" =>
+            any_number;
+    }
+    "Logs" {
+        "logger" "zap" "zap" "Kind of logger" => |_, text| only(&["zap"], text);
+        "log-level" "LEVEL" "info" "Minimum level: debug, info, warn or error; panic and fatal are the same as error" =>
+            |config, text| log_level(&mut config.log_level, text);
+        "log-format" "json|console" "json" "One JSON object per line, or readable text" =>
+            |config, text| log_format(&mut config.log_format, text);
+        "log-outputs" "OUTPUT,..." "default" "Destinations of the log: stderr, stdout or files; default is stderr" =>
+            |config, text| list_into(&mut config.log_outputs, text);
+        "enable-log-rotation" SWITCH "false" "Rotate the file in --log-outputs" =>
+            |config, text| switch_into(&mut config.enable_log_rotation, text);
+        "log-rotation-config-json" "JSON" r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#
+            "Rotation: size in MiB, age in days and number of old files; 0 is no limit" =>
+            |config, text| { config.log_rotation = LogRotation::parse(text)?; Ok(()) };
+        "disable-log-sampling" SWITCH "false" "Log all of many equal lines" warns "no effect: every line is logged" => any_switch;
+        "warning-unary-request-duration" DURATION "0" "Log requests that take longer; 0 is 300ms" =>
+            |config, text| duration_into(&mut config.warning_unary_request_duration, text);
+        "warning-apply-duration" DURATION "0" "Log writes that take longer to apply; 0 is 100ms" =>
+            |config, text| duration_into(&mut config.warning_apply_duration, text);
+    }
+    "Checks" {
+        "feature-gates" "NAME=BOOL,..." "" "Feature gates, with etcd's names, such as InitialCorruptCheck=true"
+            differs "only InitialCorruptCheck and LeaseCheckpoint have an effect" =>
+            |config, text| config.feature_gates.set_from(text);
+        "auto-repair" SWITCH "false" "Replace a corrupt state with the leader's automatically, without an alarm" differs "not in etcd" =>
+            |config, text| switch_into(&mut config.auto_repair, text);
+        "corrupt-check-time" DURATION "0" "Interval at which members compare their states"
+            warns "no effect: members compare their states every second" => any_duration;
+        "compact-hash-check-time" DURATION "1m" "Interval at which members compare compacted states"
+            warns "no effect: members compare their states every second" => any_time_above_zero;
+        "downgrade-check-time" DURATION "5s" "Interval of checks during a downgrade" warns "no effect: downgrades are not supported" =>
+            any_duration;
+    }
+    "Unsafe" {
+        "force-new-cluster" SWITCH "false" "Remove all other members at this start; only after the permanent loss of a majority" =>
+            |config, text| switch_into(&mut config.force_new_cluster, text);
+        "unsafe-no-fsync" SWITCH "false" "Do not sync writes to disk: a crash of the machine may lose acknowledged writes" =>
+            |config, text| switch_into(&mut config.unsafe_no_fsync, text);
+    }
+    FORMER {
+        "experimental-initial-corrupt-check" SWITCH "" "Former flag of the feature gate InitialCorruptCheck" warns "deprecated: use --feature-gates=InitialCorruptCheck=true|false" =>
+            |config, text| former_gate(config, "experimental-initial-corrupt-check", Gate::InitialCorruptCheck, text);
+        "experimental-compact-hash-check-enabled" SWITCH "" "Former flag of the feature gate CompactHashCheck" warns "deprecated: use --feature-gates=CompactHashCheck=true|false" =>
+            |config, text| former_gate(config, "experimental-compact-hash-check-enabled", Gate::CompactHashCheck, text);
+        "experimental-enable-lease-checkpoint" SWITCH "" "Former flag of the feature gate LeaseCheckpoint" warns "deprecated: use --feature-gates=LeaseCheckpoint=true|false" =>
+            |config, text| former_gate(config, "experimental-enable-lease-checkpoint", Gate::LeaseCheckpoint, text);
+        "experimental-enable-lease-checkpoint-persist" SWITCH "" "Former flag of the feature gate LeaseCheckpointPersist" warns "deprecated: use --feature-gates=LeaseCheckpointPersist=true|false" =>
+            |config, text| former_gate(config, "experimental-enable-lease-checkpoint-persist", Gate::LeaseCheckpointPersist, text);
+        "experimental-txn-mode-write-with-shared-buffer" SWITCH "" "Former flag of the feature gate TxnModeWriteWithSharedBuffer" warns "deprecated: use --feature-gates=TxnModeWriteWithSharedBuffer=true|false" =>
+            |config, text| former_gate(config, "experimental-txn-mode-write-with-shared-buffer", Gate::TxnModeWriteWithSharedBuffer, text);
+        "experimental-stop-grpc-service-on-defrag" SWITCH "" "Former flag of the feature gate StopGRPCServiceOnDefrag" warns "deprecated: use --feature-gates=StopGRPCServiceOnDefrag=true|false" =>
+            |config, text| former_gate(config, "experimental-stop-grpc-service-on-defrag", Gate::StopGrpcServiceOnDefrag, text);
+        "experimental-set-member-localaddr" SWITCH "" "Former flag of the feature gate SetMemberLocalAddr" warns "deprecated: use --feature-gates=SetMemberLocalAddr=true|false" =>
+            |config, text| former_gate(config, "experimental-set-member-localaddr", Gate::SetMemberLocalAddr, text);
+        "debug" SWITCH "false" "Log all events" warns "deprecated: use --log-level=debug" =>
+            |config, text| debug_level(&mut config.log_level, text);
+        "log-output" "OUTPUT" "default" "Destination of the log" warns "deprecated: use --log-outputs" =>
+            |config, text| list_into(&mut config.log_outputs, text);
+        "log-package-levels" "LEVELS" "" "Levels of single packages" warns "no effect: see --log-level" => any_text;
+        "enable-v2" SWITCH "false" "Serve the v2 API" warns "no effect: only the v3 API is served" => any_switch;
+        "experimental-enable-v2v3" "PREFIX" "" "Serve the v2 API from the v3 store" warns "no effect: only the v3 API is served" =>
+            any_text;
+        "v2-deprecation" "PHASE" "write-only" "Use of v2 data" warns "no effect: only the v3 API is served" => any_text;
+        "discovery" "URL" "" "Discovery by a v2 store" differs "removed in etcd 3.7, too" =>
+            |_, text| none(text, "discovery by a v2 store was removed: use --discovery-token and --discovery-endpoints");
+        "discovery-proxy" "URL" "" "HTTP proxy for the discovery by a v2 store" warns "no effect: discovery by a v2 store was removed" =>
+            any_text;
+        "proxy" "off" "off" "Run as a proxy" differs "removed in etcd 3.6, too" =>
+            |_, text| only(&["off"], text).map_err(|reason| format!("{reason}: the proxy of v2 requests was removed"));
+        "proxy-failure-wait" "MS" "" "Setting of the former proxy" warns "no effect: the proxy was removed" => any_number;
+        "proxy-refresh-interval" "MS" "" "Setting of the former proxy" warns "no effect: the proxy was removed" => any_number;
+        "proxy-dial-timeout" "MS" "" "Setting of the former proxy" warns "no effect: the proxy was removed" => any_number;
+        "proxy-write-timeout" "MS" "" "Setting of the former proxy" warns "no effect: the proxy was removed" => any_number;
+        "proxy-read-timeout" "MS" "" "Setting of the former proxy" warns "no effect: the proxy was removed" => any_number;
+        "cluster-active-size" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "cluster-remove-delay" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "cluster-sync-interval" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "config" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "force" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "max-result-buffer" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "max-retry-attempts" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "peer-heartbeat-interval" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "peer-election-timeout" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "retry-interval" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "snapshot" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "v" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "vv" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "test.coverprofile" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+        "test.outputdir" SWITCH "" "Setting of an early version" warns "no longer supported" => any_text;
+    }
+}

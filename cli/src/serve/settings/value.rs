@@ -1,0 +1,149 @@
+//! Conversion of the values of settings. A message says what is allowed; the caller adds setting and value.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use folkmoot_server::config::{Config, Gate, LogFormat, LogLevel, ServiceUrl, parse_bool, parse_duration};
+
+use super::Outcome;
+
+pub fn text_into(target: &mut String, text: &str) -> Outcome {
+    text.clone_into(target);
+    Ok(())
+}
+
+/// Sets a path; an empty text stands for none.
+pub fn path_into(target: &mut Option<PathBuf>, text: &str) -> Outcome {
+    *target = (!text.is_empty()).then(|| text.into());
+    Ok(())
+}
+
+pub fn number_into<T: TryFrom<i128>>(target: &mut T, text: &str) -> Outcome {
+    let number: i128 = text.parse().map_err(|_| "expected a whole number")?;
+    *target = number.try_into().map_err(|_| match number {
+        ..0 => "expected a number of at least 0",
+        _ => "number is too large",
+    })?;
+    Ok(())
+}
+
+pub fn duration_into(target: &mut Duration, text: &str) -> Outcome {
+    *target = parse_duration(text).ok_or("expected a duration such as 500ms, 10s or 1h30m")?;
+    Ok(())
+}
+
+/// Sets a duration given as a number of seconds.
+pub fn seconds_into(target: &mut Duration, text: &str) -> Outcome {
+    let mut seconds = 0u32;
+    number_into(&mut seconds, text)?;
+    *target = Duration::from_secs(seconds.into());
+    Ok(())
+}
+
+pub fn switch_into(target: &mut bool, text: &str) -> Outcome {
+    *target = parse_bool(text).ok_or("expected true or false")?;
+    Ok(())
+}
+
+/// Splits a comma-separated list. Repeated items count once, as in etcd.
+pub fn list_into(target: &mut Vec<String>, text: &str) -> Outcome {
+    target.clear();
+    for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        if !target.iter().any(|known| known == item) {
+            target.push(item.to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// Splits a comma-separated list; an empty one stands for `*`.
+pub fn list_or_all_into(target: &mut Vec<String>, text: &str) -> Outcome {
+    list_into(target, text)?;
+    if target.is_empty() {
+        target.push("*".into());
+    }
+    Ok(())
+}
+
+/// Splits a comma-separated list of URLs. The server checks whether it can use them.
+pub fn urls_into(target: &mut Vec<String>, text: &str) -> Outcome {
+    list_into(target, text)?;
+    target.iter().try_for_each(|url| ServiceUrl::parse(url).map(drop).map_err(|error| error.to_string()))
+}
+
+/// Accepts only these values.
+pub fn only(allowed: &[&str], text: &str) -> Outcome {
+    if allowed.contains(&text) {
+        return Ok(());
+    }
+    let allowed: Vec<_> = allowed.iter().filter(|value| !value.is_empty()).copied().collect();
+    Err(format!("expected {}", allowed.join(" or ")))
+}
+
+/// Accepts only an empty value, for a feature that was removed.
+pub fn none(text: &str, reason: &str) -> Outcome {
+    if text.is_empty() { Ok(()) } else { Err(reason.into()) }
+}
+
+pub fn log_level(target: &mut LogLevel, text: &str) -> Outcome {
+    *target = match text {
+        "debug" => LogLevel::Debug,
+        "info" => LogLevel::Info,
+        "warn" => LogLevel::Warn,
+        "error" | "panic" | "fatal" | "dpanic" => LogLevel::Error,
+        _ => return Err("expected debug, info, warn or error".into()),
+    };
+    Ok(())
+}
+
+/// Sets the lowest level for `--debug`, which leaves the level as it is when it is false.
+pub fn debug_level(target: &mut LogLevel, text: &str) -> Outcome {
+    let mut is_on = false;
+    switch_into(&mut is_on, text)?;
+    if is_on {
+        *target = LogLevel::Debug;
+    }
+    Ok(())
+}
+
+pub fn log_format(target: &mut LogFormat, text: &str) -> Outcome {
+    *target = match text {
+        "json" => LogFormat::Json,
+        "console" => LogFormat::Console,
+        _ => return Err("expected json or console".into()),
+    };
+    Ok(())
+}
+
+/// Sets a feature gate by the flag that it had before etcd 3.6.
+pub fn former_gate(config: &mut Config, flag: &'static str, gate: Gate, text: &str) -> Outcome {
+    let mut is_on = false;
+    switch_into(&mut is_on, text)?;
+    config.feature_gates.set_by_former_flag(flag, gate, is_on);
+    Ok(())
+}
+
+// Values that have no effect are checked all the same: etcd rejects them, too.
+
+pub fn any_text(_: &mut Config, _: &str) -> Outcome {
+    Ok(())
+}
+
+pub fn any_number(_: &mut Config, text: &str) -> Outcome {
+    number_into(&mut 0i64, text)
+}
+
+pub fn any_duration(_: &mut Config, text: &str) -> Outcome {
+    let mut ignored = Duration::ZERO;
+    duration_into(&mut ignored, text)
+}
+
+pub fn any_time_above_zero(_: &mut Config, text: &str) -> Outcome {
+    let mut time = Duration::ZERO;
+    duration_into(&mut time, text)?;
+    if time.is_zero() { Err("must be >0".into()) } else { Ok(()) }
+}
+
+pub fn any_switch(_: &mut Config, text: &str) -> Outcome {
+    switch_into(&mut false, text)
+}

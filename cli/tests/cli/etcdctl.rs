@@ -1,0 +1,111 @@
+//! Flags and formats that scripts for etcdctl use.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use crate::support::{Server, etcdctl, failure, folkmoot, has_etcd, run, text};
+
+#[test]
+fn both_tools_print_the_same_in_hexadecimal_and_as_fields() {
+    if !has_etcd() {
+        return;
+    }
+    let server = Server::start();
+    server.text(["put", "a", "1"]);
+    server.text(["put", "a b", "\"\u{1}é\n"]);
+    let lease = server.text(["lease", "grant", "600"]).split(' ').nth(1).expect("names the lease").to_owned();
+    server.text(["put", "leased", "x", "--lease", &lease]);
+    let time_to_live = format!("lease timetolive {lease} --keys -w fields");
+    let lines = [
+        "get a --prefix --hex",
+        "get a --prefix --hex=false",
+        "get a --prefix -w fields",
+        "get none -w fields",
+        "member list -w fields",
+        "endpoint hashkv -w fields",
+        "alarm list -w fields",
+        "lease list -w fields",
+        &time_to_live,
+    ];
+    for line in lines {
+        // The TTL may change between the two calls.
+        let result = |output| {
+            let text = text(&output);
+            text.lines().filter(|line| !line.starts_with("\"TTL\"")).collect::<Vec<_>>().join("\n")
+        };
+        let ours = result(run(&mut server.command(line.split(' ')), ""));
+        let theirs = result(run(&mut etcdctl(server.endpoint(), line.split(' ')), ""));
+        assert_eq!(ours, theirs, "{line}");
+    }
+}
+
+#[test]
+fn flags_without_an_effect_are_accepted() {
+    let server = Server::start();
+    let flags = "--keepalive-time 5s --keepalive-timeout=9s --insecure-discovery --debug=false";
+    text(&run(&mut server.command(format!("{flags} put a 1").split(' ')), ""));
+}
+
+#[test]
+fn lines_of_standard_input_start_watches() {
+    let server = Server::start();
+    server.text(["put", "a", "1"]);
+    let mut command = server.command(["watch", "-i"]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut running = command.spawn().expect("the binary was built");
+    let mut input = running.stdin.take().expect("is piped");
+    writeln!(input, "frob a\n\nwatch a --rev 1").expect("reads its input");
+    let mut lines =
+        std::io::BufRead::lines(std::io::BufReader::new(running.stdout.take().expect("is piped")));
+    let mut next = || [(); 3].map(|()| lines.next().expect("there is a line").expect("is text"));
+    assert_eq!(next(), ["PUT", "a", "1"]);
+    writeln!(input, "watch \"b c\" --rev 1").expect("reads its input");
+    server.text(["put", "b c", "2"]);
+    assert_eq!(next(), ["PUT", "b c", "2"]);
+    server.text(["put", "a", "3"]);
+    assert_eq!(next(), ["PUT", "a", "3"]);
+    // The end of the input ends the command.
+    drop(input);
+    let output = running.wait_with_output().expect("is ours");
+    assert!(output.status.success(), "{output:?}");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.starts_with("Error: invalid command: frob a: "), "{errors}");
+}
+
+#[test]
+fn the_directory_of_a_stopped_member_can_be_defragmented() {
+    let mut server = Server::start();
+    server.text(["put", "a", "1"]);
+    let data = server.member.settings.data_dir.to_str().expect("is text").to_owned();
+    failure(&run(&mut folkmoot(["defrag", "--data-dir", &data]), ""), 1);
+    server.member.stop();
+    assert!(text(&run(&mut folkmoot(["defrag", "--data-dir", &data]), "")).contains(&data));
+    server.restart();
+    assert_eq!(server.text(["get", "a"]), "a\n1\n");
+}
+
+#[test]
+fn a_check_can_compact_and_defragment_afterwards() {
+    let server = Server::start();
+    server.run(["check", "perf", "--duration", "1s", "--auto-compact", "--auto-defrag"]);
+    let hash = &server.json(["endpoint", "hashkv"])[0]["HashKV"];
+    assert_eq!(hash["compact_revision"], hash["header"]["revision"]);
+}
+
+#[test]
+fn a_snapshot_has_the_status_and_the_flags_of_etcdctl() {
+    let server = Server::start();
+    server.text(["put", "a", "1"]);
+    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
+    let (file, data) = (file.to_str().expect("is text"), data.to_str().expect("is text"));
+    server.text(["snapshot", "save", file]);
+    let status = server.json(["snapshot", "status", file]);
+    assert_eq!((&status["revision"], status["hash"].is_u64()), (&2.into(), true), "{status}");
+    assert_eq!(status["totalSize"], fs::metadata(file).expect("was written").len() - 32);
+    assert!(status["totalKey"].as_u64() > Some(0), "{status}");
+
+    let restore = ["snapshot", "restore", file, "--data-dir", data, "--skip-hash-check", "--drop-auth"];
+    assert!(text(&run(&mut folkmoot(restore), "")).contains(data));
+}

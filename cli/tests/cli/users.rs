@@ -1,0 +1,238 @@
+//! Users, roles and authentication: the commands print what etcdctl prints, and read passwords without showing them.
+
+use std::fs::File;
+use std::io::{BufReader, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::process::{Output, Stdio};
+use std::sync::mpsc;
+use std::thread;
+
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::{LocalModes, tcgetattr};
+use serde_json::Value;
+
+use crate::support::{PATIENCE, STORES, Server, etcdctl, failure, has_etcd, run, text};
+
+/// Returns the words of a line, in which `''` is an empty word.
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').map(|word| if word == "''" { "" } else { word }).collect()
+}
+
+/// Returns success, output and the error message, which must be equal for both tools. The header of a document depends
+/// on the store; etcdctl logs to standard error before its message.
+fn visible(output: &Output) -> (bool, String, String) {
+    let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
+    if let Ok(mut document) = serde_json::from_str::<Value>(&text)
+        && let Some(fields) = document.as_object_mut()
+    {
+        fields.remove("header");
+        text = document.to_string();
+    }
+    let text = text.lines().filter(|line| !is_header(line)).collect::<Vec<_>>().join("\n");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let error = errors.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();
+    (output.status.success(), text, error.to_owned())
+}
+
+fn is_header(line: &str) -> bool {
+    ["\"ClusterID\"", "\"MemberID\"", "\"Revision\"", "\"RaftTerm\""]
+        .iter()
+        .any(|name| line.starts_with(name))
+}
+
+const USERS_AND_ROLES: &[&str] = &[
+    "auth enable",
+    "user list",
+    "user add a:p",
+    "user add a:p",
+    "user add :p",
+    "user add b --new-user-password q",
+    "user add c:d --no-password",
+    "user add '' --new-user-password q",
+    "user list",
+    "user list -w json",
+    "role list -w fields",
+    "role add r1",
+    "role add r1",
+    "role add ''",
+    "role add r2 -w json",
+    "role grant-permission r1 read k1",
+    "role grant-permission r1 write k2 k9",
+    "role grant-permission r1 readwrite k3/ --prefix",
+    "role grant-permission r1 READ k4 --from-key",
+    "role grant-permission r1 read '' --prefix",
+    "role grant-permission r1 write ''",
+    "role grant-permission r1 read zz aa",
+    "role grant-permission none read a",
+    "role get r1",
+    "role get r1 -w json",
+    "role get r1 -w fields",
+    "role get none",
+    "role list",
+    "role list -w json",
+    "role list -w fields",
+    "user grant-role a r2",
+    "user grant-role a r1",
+    "user grant-role a r1",
+    "user grant-role a none",
+    "user grant-role none r1 -w fields",
+    "user get a",
+    "user get a -w json",
+    "user get a --detail",
+    "user get b",
+    "user get b --detail",
+    "user get none",
+    "role revoke-permission r1 k1",
+    "role revoke-permission r1 k1",
+    "role revoke-permission r1 k2 k9",
+    "role revoke-permission r1 k3/ --prefix",
+    "role revoke-permission r1 k4 --from-key",
+    "role revoke-permission r1 '' --prefix",
+    "role revoke-permission r1 ''",
+    "role revoke-permission none a",
+    "role get r1",
+    "user revoke-role a r2",
+    "user revoke-role a r2",
+    "role delete r1",
+    "role delete r1",
+    "user get a",
+    "user delete b",
+    "user delete b",
+    "user add root:secret",
+];
+
+/// Enabling authentication creates the role `root` and grants it.
+const WITH_AUTHENTICATION: &[&str] = &[
+    "auth enable",
+    "user list",
+    "user list --user root:wrong",
+    "user list --user root:secret",
+    "user get root --user root --password secret",
+    "role get root --user root:secret",
+    "user get a --user a:p",
+    "user get root --user a:p",
+    "put k v --user a:p",
+    "user delete root --user root:secret",
+    "user revoke-role root root --user root:secret",
+    "role delete root --user root:secret",
+    "auth disable --user root:secret",
+    "get k",
+];
+
+#[test]
+fn both_tools_print_the_same_about_users_and_roles() {
+    if !has_etcd() {
+        return;
+    }
+    for kind in STORES {
+        let (Some(store), Some(other)) = (Server::start_as(kind), Server::start_as(kind)) else { continue };
+        for line in USERS_AND_ROLES.iter().chain(WITH_AUTHENTICATION) {
+            let ours = run(&mut store.command(words(line)), "");
+            let theirs = run(&mut etcdctl(other.endpoint(), words(line)), "");
+            assert_eq!(visible(&ours), visible(&theirs), "{line} {kind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_password_can_come_from_standard_input() {
+    for kind in STORES {
+        let Some(store) = Server::start_as(kind) else { continue };
+        assert_eq!(
+            text(&store.run_with(["user", "add", "kim", "--interactive=false"], "a b\n")),
+            "User kim created\n"
+        );
+        assert_eq!(text(&store.run_with(["user", "add", "root"], "secret\nsecret\n")), "User root created\n");
+        let different = store.run_with(["user", "add", "ann"], "one\ntwo\n");
+        assert!(failure(&different, 2).ends_with("Error: given passwords are different"));
+        assert!(
+            failure(&store.run_with(["user", "passwd", "kim"], "\n"), 2).ends_with("Error: empty password")
+        );
+        // The program before the pipe has failed.
+        failure(&store.run(["user", "passwd", "kim", "--interactive=false"]), 2);
+        store.text(["auth", "enable"]);
+        assert!(store.text(["user", "get", "kim", "--user", "kim:a b"]).starts_with("User: kim\n"));
+        let changed = ["user", "passwd", "kim", "--interactive=false", "--user", "root:secret"];
+        assert_eq!(text(&store.run_with(changed, "new\n")), "Password updated\n");
+        store.text(["user", "get", "kim", "--user", "kim:new"]);
+        assert!(
+            failure(&store.run(["user", "get", "kim", "--user", "kim:a b"]), 1)
+                .contains("authentication failed")
+        );
+    }
+}
+
+/// A terminal, as seen by the program that shows it.
+struct Terminal {
+    screen: File,
+    shown: mpsc::Receiver<u8>,
+    /// Also keeps the terminal open.
+    device: File,
+}
+
+impl Terminal {
+    fn open() -> Self {
+        let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("there are terminals");
+        grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("is ours");
+        let path = ptsname(&screen, Vec::<u8>::new()).expect("has a name");
+        let path = std::ffi::OsStr::from_bytes(path.as_bytes()).to_owned();
+        let device = File::options().read(true).write(true).open(path).expect("was unlocked");
+        let screen = File::from(screen);
+        let (sender, shown) = mpsc::channel();
+        let output = screen.try_clone().expect("there are files");
+        thread::spawn(move || {
+            BufReader::new(output).bytes().map_while(Result::ok).try_for_each(|byte| sender.send(byte))
+        });
+        Self { screen, shown, device }
+    }
+
+    fn input(&self) -> Stdio {
+        self.device.try_clone().expect("there are files").into()
+    }
+
+    /// Reads until the screen shows this text at its end.
+    fn wait_for(&self, text: &str) -> String {
+        let mut shown = Vec::new();
+        while !shown.ends_with(text.as_bytes()) {
+            shown.push(self.shown.recv_timeout(PATIENCE).expect(text));
+        }
+        String::from_utf8(shown).expect("is text")
+    }
+
+    fn enter(&mut self, line: &str) {
+        writeln!(self.screen, "{line}").expect("the terminal is open");
+    }
+
+    fn shows_input(&self) -> bool {
+        tcgetattr(&self.screen).expect("is a terminal").local_modes.contains(LocalModes::ECHO)
+    }
+}
+
+#[test]
+fn a_password_is_not_shown_on_the_terminal() {
+    for kind in STORES {
+        let Some(store) = Server::start_as(kind) else { continue };
+        let mut terminal = Terminal::open();
+        let mut command = store.command(["user", "add", "kim"]);
+        command.stdin(terminal.input()).stderr(terminal.input()).stdout(Stdio::piped());
+        let running = command.spawn().expect("the binary was built");
+        terminal.wait_for("Password of kim: ");
+        assert!(!terminal.shows_input());
+        terminal.enter("secret");
+        let shown = terminal.wait_for("Type password of kim again for confirmation: ");
+        assert!(!shown.contains("secret"), "{shown}");
+        terminal.enter("secret");
+        assert_eq!(text(&running.wait_with_output().expect("is ours")), "User kim created\n");
+        assert!(terminal.shows_input());
+    }
+}
+
+#[test]
+fn the_status_of_authentication_needs_no_user() {
+    // etcd 3.4 does not have this call.
+    let store = Server::start();
+    assert_eq!(store.text(["auth", "status"]), "Authentication Status: false\nAuthRevision: 1\n");
+    store.text(["user", "add", "root:secret"]);
+    store.text(["auth", "enable"]);
+    assert_eq!(store.json(["auth", "status"])["enabled"], true);
+}

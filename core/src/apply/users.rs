@@ -1,0 +1,79 @@
+//! Permission checks of commands, and the commands that change users, roles and permissions.
+
+use std::sync::Arc;
+
+use super::gate;
+use super::machine::{Effect, Machine};
+use super::meta::SCHEMA_WITH_USERS;
+use crate::auth::{self, Auth, AuthReader, Call, Caller, Change, Identity};
+use crate::codec::auth::Login;
+use crate::command::Kind;
+use crate::error::Error;
+use crate::node::Reply;
+
+impl Machine {
+    /// Returns the users, roles and permissions.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// Returns a handle for the users, roles and permissions on other threads.
+    pub fn auth_reader(&self) -> AuthReader {
+        self.auth_reader.clone()
+    }
+
+    /// Checks whether a caller may make a call in the current state. Free of charge while authentication is disabled.
+    ///
+    /// # Errors
+    /// As [`Auth::check`].
+    pub fn permits(&self, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
+        if !self.auth.is_enabled() {
+            return Ok(());
+        }
+        self.auth.check_with_leases(caller, call, &|id, from| {
+            self.leases().get(id).and_then(|lease| lease.keys().first_from(from)).cloned()
+        })
+    }
+
+    /// Checks the alarms, then the caller's permissions, as in etcd. `costs_space` is true if the command may grow the
+    /// store.
+    pub(super) fn admit(
+        &mut self,
+        kind: Kind,
+        costs_space: bool,
+        caller: &Caller,
+        call: &Call<'_>,
+    ) -> Result<(), Error> {
+        gate::pass(self.alarms(), kind, costs_space)?;
+        self.permits(caller, call)?;
+        self.growths += u64::from(costs_space);
+        Ok(())
+    }
+
+    /// Replaces the users, roles and permissions, here and for readers on other threads.
+    pub(super) fn set_auth(&mut self, auth: Auth) {
+        self.auth = Arc::new(auth);
+        self.auth_reader.publish(Arc::clone(&self.auth));
+    }
+
+    pub(super) fn change_auth(&mut self, change: &Change, effects: &mut Vec<Effect>) -> Result<Reply, Error> {
+        let next = self.auth.after(change)?;
+        if next != *self.auth {
+            auth::rows::put_changes(&self.auth, &next, &mut self.rows);
+            self.applied.schema = SCHEMA_WITH_USERS;
+            self.set_auth(next);
+            effects.push(Effect::AuthChanged);
+        }
+        Ok(Reply::Auth { revision: self.store.revision() })
+    }
+
+    /// Confirms a login whose password was checked before the command entered the log. Changes no state.
+    pub(super) fn log_in(&self, login: Login, effects: &mut Vec<Effect>) -> Result<Reply, Error> {
+        if !self.auth.is_valid_login(&login.user, login.checked_at) {
+            return Err(Error::AuthOldRevision);
+        }
+        let identity = Identity { name: login.user.into(), revision: self.auth.revision() };
+        effects.push(Effect::LoggedIn { token_hash: login.token_hash, identity });
+        Ok(Reply::Auth { revision: self.store.revision() })
+    }
+}

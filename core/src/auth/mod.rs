@@ -1,0 +1,61 @@
+//! Users, roles and permissions: small replicated state, stored in the engine's `Sys` family.
+//!
+//! [`Auth`] is an immutable snapshot of this state. Applying a [`Change`] creates the next one, which [`AuthReader`]
+//! publishes to other threads. [`Call`] lists the methods of the API, and one function decides which permissions each
+//! of them needs, for log entries and reads alike.
+//!
+//! This module does not check passwords and issues no tokens: it stores the hashes of passwords, and for each user
+//! since when a login is valid.
+//!
+//! Invariants:
+//! - The decision about a command depends only on the replicated state, the command and its [`Caller`].
+//! - A rejected change changes nothing.
+//! - The merged ranges of a user are derived from the roles, never stored.
+//!
+//! # Differences from etcd
+//! - A login stays valid while unrelated users, roles and permissions change. In etcd, any change makes JSON Web Tokens
+//!   old, and fails reads in progress. Here the newest permissions always apply, so no call has to fail.
+//! - A login before a change of the user's password, or before the user was deleted and created again, is rejected in
+//!   every call, also in those that need the role `root`.
+//! - Calls that any user may make are rejected if the user does not exist, for example because a client certificate
+//!   names an unknown one.
+
+mod access;
+mod change;
+#[cfg(test)]
+mod change_tests;
+mod intervals;
+mod reader;
+pub mod rows;
+mod state;
+
+use std::sync::Arc;
+
+pub use access::{Call, LeaseKeyFrom};
+pub use change::Change;
+pub use reader::AuthReader;
+pub use state::{Auth, PasswordHash, Permission, Role, User, permission_type};
+
+/// Name of the user, and of the role, that may do everything.
+pub const ROOT: &str = "root";
+
+/// Origin of a request, whose permissions apply.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Caller {
+    /// A client without credentials.
+    #[default]
+    Anonymous,
+    /// The member itself, for example for alarms and automatic compaction. It may do everything.
+    Member,
+    /// A client that has logged in or has a client certificate.
+    User(Identity),
+}
+
+/// A user name whose credentials were checked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Identity {
+    /// Name of the user.
+    pub name: Arc<str>,
+    /// Auth revision at the login; for a client certificate, the current one. Never 0.
+    pub revision: u64,
+}

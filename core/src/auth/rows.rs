@@ -1,0 +1,220 @@
+//! Rows of the `Sys` family: `user/` name, `role/` name, `auth`.
+//!
+//! ```text
+//! user/…   since uv | no password u8 | password hash | count uv | role names…
+//! role/…   count uv | (kind uv | key | range end)…
+//! auth     enabled u8 | auth revision uv | auth revision from which on logins are valid uv
+//! ```
+//!
+//! Names, keys and hashes are byte strings with their length. New fields are added at the end, and a row may end
+//! before them. Decoding never panics, whatever the bytes are.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::state::{Access, Account};
+use super::{Auth, PasswordHash, Permission, Role, User};
+use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
+use crate::env::{Engine, Family, WriteBatch, for_each_row};
+use crate::error::Fatal;
+
+const USER: &[u8] = b"user/";
+const ROLE: &[u8] = b"role/";
+const AUTH: &[u8] = b"auth";
+
+/// Returns whether a row of the `Sys` family belongs to this module.
+pub fn is_auth_row(key: &[u8]) -> bool {
+    key.starts_with(USER) || key.starts_with(ROLE) || key == AUTH
+}
+
+/// Writes the rows in which `after` differs from `before`.
+pub fn put_changes(before: &Auth, after: &Auth, rows: &mut WriteBatch) {
+    for (name, user) in after.users() {
+        if before.user(name) != Some(user) {
+            rows.put(Family::Sys, &row_key(USER, name), &encode_user(user));
+        }
+    }
+    for (name, _) in before.users().filter(|(name, _)| after.user(name).is_none()) {
+        rows.delete(Family::Sys, &row_key(USER, name));
+    }
+    for (name, role) in &after.roles {
+        if before.roles.get(name) != Some(role) {
+            rows.put(Family::Sys, &row_key(ROLE, name), &encode_role(role));
+        }
+    }
+    for name in before.roles.keys().filter(|name| !after.roles.contains_key(*name)) {
+        rows.delete(Family::Sys, &row_key(ROLE, name));
+    }
+    let head = encode_head(after);
+    if head != encode_head(before) {
+        rows.put(Family::Sys, AUTH, &head);
+    }
+}
+
+/// Deletes all users and roles of `engine` and disables authentication, by changes in `rows`. The auth revision rises,
+/// so that earlier logins stay invalid for new users with the same names.
+///
+/// # Errors
+/// The engine fails, or a row is damaged.
+pub fn remove_all(engine: &dyn Engine, rows: &mut WriteBatch) -> Result<(), Fatal> {
+    let found = load(engine)?;
+    let revision = found.revision + 1;
+    put_changes(&found, &Auth { revision, logins_since: revision, ..Auth::default() }, rows);
+    Ok(())
+}
+
+/// Reads all users and roles, and derives the ranges of each user.
+///
+/// # Errors
+/// The engine fails, or a row is damaged.
+pub fn load(engine: &dyn Engine) -> Result<Auth, Fatal> {
+    let mut auth = Auth::default();
+    let mut damaged = None;
+    for_each_row(engine, Family::Sys, |key, value| {
+        if read_row(key, Bytes::copy_from_slice(value), &mut auth).is_some() {
+            return ControlFlow::Continue(());
+        }
+        damaged = Some(Fatal::Damaged(format!("row of a user or role cannot be decoded; key={key:?}")));
+        ControlFlow::Break(())
+    })?;
+    auth.merge_ranges(|_| true);
+    damaged.map_or(Ok(auth), Err)
+}
+
+fn row_key(prefix: &[u8], name: &str) -> Vec<u8> {
+    [prefix, name.as_bytes()].concat()
+}
+
+fn read_row(key: &[u8], value: Bytes, auth: &mut Auth) -> Option<()> {
+    let name = |name| std::str::from_utf8(name).ok().map(Arc::from);
+    if let Some(rest) = key.strip_prefix(USER) {
+        let account = Account { user: Arc::new(read_user(value)?), access: Arc::new(Access::default()) };
+        auth.accounts.insert(name(rest)?, account);
+    } else if let Some(rest) = key.strip_prefix(ROLE) {
+        auth.roles.insert(name(rest)?, Arc::new(read_role(value)?));
+    } else if key == AUTH {
+        read_head(value, auth)?;
+    }
+    Some(())
+}
+
+fn encode_head(auth: &Auth) -> Vec<u8> {
+    let mut value = vec![u8::from(auth.enabled)];
+    put_uv(&mut value, auth.revision);
+    put_uv(&mut value, auth.logins_since);
+    value
+}
+
+fn read_head(mut value: Bytes, auth: &mut Auth) -> Option<()> {
+    auth.enabled = get_bool(&mut value)?;
+    auth.revision = get_uv(&mut value)?;
+    auth.logins_since = get_uv(&mut value)?;
+    Some(())
+}
+
+fn encode_user(user: &User) -> Vec<u8> {
+    let mut value = Vec::new();
+    put_uv(&mut value, user.since);
+    value.put_u8(u8::from(user.no_password));
+    put_bytes(&mut value, &user.password.0);
+    put_uv(&mut value, user.roles.len() as u64);
+    for role in &user.roles {
+        put_bytes(&mut value, role.as_bytes());
+    }
+    value
+}
+
+fn read_user(mut value: Bytes) -> Option<User> {
+    let since = get_uv(&mut value)?;
+    let no_password = get_bool(&mut value)?;
+    let password = PasswordHash(get_bytes(&mut value)?);
+    let mut roles: Vec<Arc<str>> = Vec::new();
+    for _ in 0..get_uv(&mut value)? {
+        let role = get_bytes(&mut value)?;
+        roles.push(std::str::from_utf8(&role).ok()?.into());
+    }
+    roles.is_sorted().then_some(User { password, no_password, roles, since })
+}
+
+fn encode_role(role: &Role) -> Vec<u8> {
+    let mut value = Vec::new();
+    put_uv(&mut value, role.permissions.len() as u64);
+    for Permission { kind, key, range_end } in &role.permissions {
+        // The kind is a wire number, which may be negative.
+        put_uv(&mut value, u64::from(kind.cast_unsigned()));
+        put_bytes(&mut value, key);
+        put_bytes(&mut value, range_end);
+    }
+    value
+}
+
+fn read_role(mut value: Bytes) -> Option<Role> {
+    let mut permissions = Vec::new();
+    for _ in 0..get_uv(&mut value)? {
+        let kind = u32::try_from(get_uv(&mut value)?).ok()?.cast_signed();
+        let key = get_bytes(&mut value).filter(|key| !key.is_empty())?;
+        permissions.push(Permission { kind, key, range_end: get_bytes(&mut value)? });
+    }
+    Some(Role { permissions })
+}
+
+fn get_bool(value: &mut Bytes) -> Option<bool> {
+    match value.try_get_u8().ok()? {
+        0 => Some(false),
+        1 => Some(true),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::env::MemoryEngine;
+
+    #[test]
+    fn a_cut_row_is_refused() {
+        let permission = Permission { kind: -3, key: "a".into(), range_end: "b".into() };
+        let user = User {
+            password: PasswordHash("hash".into()),
+            no_password: false,
+            roles: vec!["one".into(), "two".into()],
+            since: 300,
+        };
+        let role = Role { permissions: vec![permission.clone(), permission] };
+        let auth = Auth { enabled: true, revision: 300, logins_since: 299, ..Auth::default() };
+        let rows = [
+            (b"user/ann".as_slice(), encode_user(&user)),
+            (b"role/one", encode_role(&role)),
+            (b"auth", encode_head(&auth)),
+        ];
+        for (key, value) in rows {
+            let reads = |value: &[u8]| {
+                let engine = MemoryEngine::new();
+                let mut rows = WriteBatch::new();
+                rows.put(Family::Sys, key, value);
+                engine.write(&rows).unwrap();
+                load(&engine)
+            };
+            for length in 0..value.len() {
+                assert!(matches!(reads(&value[..length]), Err(Fatal::Damaged(_))), "{key:?} cut at {length}");
+            }
+            let with_new_field = [value.as_slice(), &[9]].concat();
+            assert_eq!(reads(&with_new_field).unwrap(), reads(&value).unwrap());
+        }
+        assert_eq!(read_user(encode_user(&user).into()), Some(user));
+        assert_eq!(read_role(encode_role(&role).into()), Some(role));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_read_or_refused(value in prop::collection::vec(any::<u8>(), 0..60)) {
+            for key in [b"user/a".as_slice(), b"role/a", b"auth"] {
+                let _ = read_row(key, value.clone().into(), &mut Auth::default());
+            }
+        }
+    }
+}

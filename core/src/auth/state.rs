@@ -1,0 +1,211 @@
+//! The users, the roles, and the ranges that follow from them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ROOT;
+use super::intervals::Intervals;
+use crate::error::Error;
+use crate::types::KeyRange;
+
+/// Values of [`Permission::kind`]. Other numbers permit nothing.
+pub mod permission_type {
+    /// Read and watch the keys.
+    pub const READ: i32 = 0;
+    /// Put and delete the keys.
+    pub const WRITE: i32 = 1;
+    /// Read, watch, put and delete the keys.
+    pub const READ_WRITE: i32 = 2;
+}
+
+/// Access to one key or a range of keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Permission {
+    /// One of [`permission_type`].
+    pub kind: i32,
+    /// First key; never empty.
+    pub key: Bytes,
+    /// End of the range, as it was granted; see [`KeyRange::from_wire`].
+    pub range_end: Bytes,
+}
+
+impl Permission {
+    /// Returns the keys that the permission is about.
+    pub fn keys(&self) -> KeyRange {
+        KeyRange::from_wire(self.key.clone(), self.range_end.clone())
+    }
+}
+
+/// A role.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Role {
+    /// Permissions, ordered by their first key.
+    pub permissions: Vec<Permission>,
+}
+
+/// Hash of a password, in the format of bcrypt. Its `Debug` output does not contain the hash.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct PasswordHash(pub Bytes);
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(..)")
+    }
+}
+
+/// A user.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct User {
+    /// Hash of the password. No password matches an empty one.
+    pub password: PasswordHash,
+    /// Whether the user has no password and can use only a client certificate.
+    pub no_password: bool,
+    /// Names of the user's roles, ascending.
+    pub roles: Vec<Arc<str>>,
+    /// Auth revision at which the user was added or its password last changed. Older logins are invalid.
+    pub since: u64,
+}
+
+impl User {
+    /// Returns whether the user has this role.
+    pub fn has_role(&self, role: &str) -> bool {
+        self.roles.binary_search_by(|known| known.as_ref().cmp(role)).is_ok()
+    }
+}
+
+/// Keys that a user may read and write, derived from its roles.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Access {
+    pub root: bool,
+    pub read: Intervals,
+    pub write: Intervals,
+}
+
+impl Access {
+    fn of(user: &User, roles: &BTreeMap<Arc<str>, Arc<Role>>) -> Self {
+        let known = user.roles.iter().filter_map(|role| roles.get(role));
+        let permissions: Vec<&Permission> = known.flat_map(|role| &role.permissions).collect();
+        let keys = |kind: i32| {
+            let counts = |permission: &&&Permission| {
+                permission.kind == kind || permission.kind == permission_type::READ_WRITE
+            };
+            Intervals::union(permissions.iter().filter(counts).map(|permission| permission.keys()))
+        };
+        Self {
+            root: user.has_role(ROOT),
+            read: keys(permission_type::READ),
+            write: keys(permission_type::WRITE),
+        }
+    }
+}
+
+/// A user, and what follows from its roles.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Account {
+    pub user: Arc<User>,
+    pub access: Arc<Access>,
+}
+
+/// Snapshot of all users, roles and permissions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Auth {
+    pub(super) enabled: bool,
+    pub(super) revision: u64,
+    /// Auth revision at which authentication was last disabled. Older logins are invalid.
+    pub(super) logins_since: u64,
+    pub(super) accounts: BTreeMap<Arc<str>, Account>,
+    pub(super) roles: BTreeMap<Arc<str>, Arc<Role>>,
+}
+
+impl Default for Auth {
+    /// Returns the state of a new cluster: no users, no roles, authentication disabled.
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            revision: 1,
+            logins_since: 0,
+            accounts: BTreeMap::new(),
+            roles: BTreeMap::new(),
+        }
+    }
+}
+
+impl Auth {
+    /// Returns whether permissions are checked.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// Returns the auth revision. It starts at 1, and rises with each change of users, roles and permissions, and when
+    /// authentication is disabled.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns a user.
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.accounts.get(name).map(|account| account.user.as_ref())
+    }
+
+    /// Iterates over the users and their names, ascending by name.
+    pub fn users(&self) -> impl Iterator<Item = (&Arc<str>, &User)> {
+        self.accounts.iter().map(|(name, account)| (name, account.user.as_ref()))
+    }
+
+    /// Iterates over the roles and their names, ascending by name.
+    pub fn roles(&self) -> impl Iterator<Item = (&Arc<str>, &Role)> {
+        self.roles.iter().map(|(name, role)| (name, role.as_ref()))
+    }
+
+    /// Returns the permissions of a role. As in etcd, those of `root` are one for all keys.
+    ///
+    /// # Errors
+    /// `RoleNotFound`, also for `root` if it was not added.
+    pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
+        let found = self.roles.get(role).ok_or(Error::RoleNotFound)?;
+        if role == ROOT {
+            let (key, range_end) = (Bytes::new(), Bytes::from_static(&[0]));
+            return Ok(vec![Permission { kind: permission_type::READ_WRITE, key, range_end }]);
+        }
+        Ok(found.permissions.clone())
+    }
+
+    /// Returns the hash with which a login as this user must be checked.
+    ///
+    /// # Errors
+    /// `AuthNotEnabled`, `AuthFailed` if there is no such user, `NoPasswordUser`.
+    pub fn password(&self, user: &str) -> Result<&PasswordHash, Error> {
+        if !self.enabled {
+            return Err(Error::AuthNotEnabled);
+        }
+        let user = self.user(user).ok_or(Error::AuthFailed)?;
+        if user.no_password { Err(Error::NoPasswordUser) } else { Ok(&user.password) }
+    }
+
+    /// Returns whether a login of this user that was checked at auth revision `checked_at` is still valid.
+    pub fn is_valid_login(&self, user: &str, checked_at: u64) -> bool {
+        self.enabled && self.user(user).is_some_and(|user| checked_at >= self.logins_valid_since(user))
+    }
+
+    /// Returns the auth revision from which on logins of a user are valid.
+    pub(super) fn logins_valid_since(&self, user: &User) -> u64 {
+        user.since.max(self.logins_since)
+    }
+
+    /// Derives the merged ranges of one user.
+    pub(super) fn merge_ranges_of(&mut self, user: &str) {
+        if let Some(account) = self.accounts.get_mut(user) {
+            account.access = Arc::new(Access::of(&account.user, &self.roles));
+        }
+    }
+
+    /// Derives the merged ranges of all users for which `is_affected` returns true.
+    pub(super) fn merge_ranges(&mut self, is_affected: impl Fn(&User) -> bool) {
+        for account in self.accounts.values_mut().filter(|account| is_affected(&account.user)) {
+            account.access = Arc::new(Access::of(&account.user, &self.roles));
+        }
+    }
+}

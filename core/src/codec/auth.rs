@@ -1,0 +1,170 @@
+//! Changes of users, roles and permissions, and logins, as commands in the log.
+
+use base64::Engine as _;
+use base64::alphabet::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use bytes::{Buf, BufMut, Bytes};
+use folkmoot_proto::{authpb, etcdserverpb as pb};
+use prost::Message;
+
+use crate::auth::{Change, PasswordHash, Permission};
+use crate::command::{Command, Kind};
+use crate::error::Fatal;
+
+/// Go's decoder accepts unused bits at the end, too.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+
+/// A login whose password was checked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Login {
+    /// Name of the user.
+    pub user: String,
+    /// Auth revision of the state with which the password was checked.
+    pub checked_at: u64,
+    /// SHA-256 of the new token.
+    pub token_hash: [u8; 32],
+}
+
+/// Encodes the addition of a user. `hashed_password` must be set unless the user has no password; the plain password is
+/// removed, so that it never enters the log.
+pub fn user_add(request: pb::AuthUserAddRequest) -> Command {
+    encode(Kind::UserAdd, &pb::AuthUserAddRequest { password: String::new(), ..request })
+}
+
+/// Encodes a change of a password. The plain password is removed, as in [`user_add`].
+pub fn user_change_password(request: pb::AuthUserChangePasswordRequest) -> Command {
+    encode(
+        Kind::UserChangePassword,
+        &pb::AuthUserChangePasswordRequest { password: String::new(), ..request },
+    )
+}
+
+/// Encodes another change. `kind` must be the one of the message's type.
+pub fn encode(kind: Kind, request: &impl Message) -> Command {
+    Command::new(kind, request.encode_to_vec())
+}
+
+/// Encodes a login.
+pub fn login(login: &Login) -> Command {
+    let mut body = Vec::with_capacity(40 + login.user.len());
+    body.put_u64_le(login.checked_at);
+    body.put_slice(&login.token_hash);
+    body.put_slice(login.user.as_bytes());
+    Command::new(Kind::Login, body)
+}
+
+/// Decodes a login.
+pub fn decode_login(mut body: Bytes) -> Result<Login, Fatal> {
+    let unreadable = || Fatal::Entry("login command cannot be decoded".into());
+    let checked_at = body.try_get_u64_le().map_err(|_| unreadable())?;
+    let mut token_hash = [0; 32];
+    body.try_copy_to_slice(&mut token_hash).map_err(|_| unreadable())?;
+    let user = String::from_utf8(body.to_vec()).map_err(|_| unreadable())?;
+    Ok(Login { user, checked_at, token_hash })
+}
+
+/// Decodes a change of users, roles or permissions.
+pub fn decode_change(kind: Kind, body: Bytes) -> Result<Change, Fatal> {
+    Ok(match kind {
+        Kind::AuthEnable => Change::Enable,
+        Kind::AuthDisable => Change::Disable,
+        Kind::UserAdd => {
+            let pb::AuthUserAddRequest { name, options, hashed_password, .. } = decode(body)?;
+            let no_password = options.is_some_and(|options| options.no_password);
+            Change::AddUser { name, password: hash(&hashed_password), no_password }
+        }
+        Kind::UserDelete => Change::DeleteUser { name: decode::<pb::AuthUserDeleteRequest>(body)?.name },
+        Kind::UserChangePassword => {
+            let pb::AuthUserChangePasswordRequest { name, hashed_password, .. } = decode(body)?;
+            Change::ChangePassword { name, password: hash(&hashed_password) }
+        }
+        Kind::UserGrantRole => {
+            let pb::AuthUserGrantRoleRequest { user, role } = decode(body)?;
+            Change::GrantRole { user, role }
+        }
+        Kind::UserRevokeRole => {
+            let pb::AuthUserRevokeRoleRequest { name, role } = decode(body)?;
+            Change::RevokeRole { user: name, role }
+        }
+        Kind::RoleAdd => Change::AddRole { name: decode::<pb::AuthRoleAddRequest>(body)?.name },
+        Kind::RoleDelete => Change::DeleteRole { name: decode::<pb::AuthRoleDeleteRequest>(body)?.role },
+        Kind::RoleGrantPermission => {
+            let pb::AuthRoleGrantPermissionRequest { name, perm } = decode(body)?;
+            Change::GrantPermission { role: name, permission: perm.map(permission_from_wire) }
+        }
+        Kind::RoleRevokePermission => {
+            let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = decode(body)?;
+            Change::RevokePermission { role, key, range_end }
+        }
+        _ => return Err(Fatal::Entry(format!("command is not about users or roles; kind={kind:?}"))),
+    })
+}
+
+fn decode<M: Message + Default>(body: Bytes) -> Result<M, Fatal> {
+    M::decode(body).map_err(|_| Fatal::Entry("command about users or roles cannot be decoded".into()))
+}
+
+/// Decodes the base64 text of a password's hash. Like Go's decoder, it ignores line breaks.
+fn hash(text: &str) -> Option<PasswordHash> {
+    let text: String = text.chars().filter(|char| !matches!(char, '\r' | '\n')).collect();
+    BASE64.decode(text).ok().map(|hash| PasswordHash(hash.into()))
+}
+
+fn permission_from_wire(permission: authpb::Permission) -> Permission {
+    Permission { kind: permission.perm_type, key: permission.key, range_end: permission.range_end }
+}
+
+/// Converts a permission to its wire message.
+pub fn permission_to_wire(permission: Permission) -> authpb::Permission {
+    authpb::Permission { perm_type: permission.kind, key: permission.key, range_end: permission.range_end }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_password_never_enters_the_log() {
+        let add = pb::AuthUserAddRequest {
+            name: "ann".into(),
+            password: "secret".into(),
+            hashed_password: "aGFz\naB==".into(),
+            ..Default::default()
+        };
+        let change = pb::AuthUserChangePasswordRequest {
+            name: "ann".into(),
+            password: "secret".into(),
+            hashed_password: "x".into(),
+        };
+        let (add, change) = (user_add(add), user_change_password(change));
+        for command in [&add, &change] {
+            assert!(!command.body.windows(6).any(|bytes| bytes == b"secret"));
+        }
+        let password = Some(PasswordHash("hash".into()));
+        let expected = Change::AddUser { name: "ann".into(), password, no_password: false };
+        assert_eq!(decode_change(add.kind, add.body).unwrap(), expected);
+        let expected = Change::ChangePassword { name: "ann".into(), password: None };
+        assert_eq!(decode_change(change.kind, change.body).unwrap(), expected, "not base64");
+    }
+
+    #[test]
+    fn a_login_reads_back_and_a_cut_one_is_refused() {
+        let written = Login { user: "ann".into(), checked_at: 300, token_hash: [7; 32] };
+        let body = login(&written).body;
+        assert_eq!(decode_login(body.clone()).unwrap(), written);
+        for length in 0..40 {
+            assert!(decode_login(body.slice(..length)).is_err());
+        }
+    }
+
+    #[test]
+    fn bytes_that_are_no_message_are_refused() {
+        for number in Kind::UserAdd as u8..=Kind::RoleRevokePermission as u8 {
+            let kind = Kind::from_number(number).unwrap();
+            assert!(decode_change(kind, Bytes::from_static(b"\xff\xff")).is_err(), "{kind:?}");
+            assert!(decode_change(kind, Bytes::new()).is_ok(), "{kind:?}");
+        }
+        assert!(decode_change(Kind::Put, Bytes::new()).is_err());
+    }
+}

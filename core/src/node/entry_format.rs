@@ -1,0 +1,76 @@
+//! Agreement on a newer format of log entries, in a cluster that was created by an older build. See
+//! [`crate::command`].
+//!
+//! Once a second, each member reports to the leader which format it can read. The leader proposes that format once all
+//! members have reported it. The reports stop when it is applied.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Node;
+use super::message::Message;
+use crate::auth::Caller;
+use crate::codec;
+use crate::command::{Command, ENTRY_FORMAT};
+use crate::error::Error;
+use crate::limits::USER_NAME_BYTES_MAX;
+use crate::raft::Role;
+use crate::types::{Instant64, MemberId};
+
+/// Time for which a report counts. The member may have restarted with an older build since.
+const REPORT_VALID_FOR: Duration = Duration::from_millis(2500);
+
+/// Members that have reported to this leader that they can read this build's entry format, with the time.
+#[derive(Default)]
+pub struct EntryFormats {
+    reported: BTreeMap<MemberId, Instant64>,
+}
+
+impl Node {
+    /// Reports this build's format to the leader. On the leader, proposes it if all members can read it. Called once a
+    /// second.
+    pub(super) fn agree_on_entry_format(&mut self) {
+        if self.machine.entry_format() >= ENTRY_FORMAT {
+            return;
+        }
+        if self.raft.role() == Role::Leader {
+            let (me, now) = (self.config.member_id, self.now);
+            let reported = &self.entry_formats.reported;
+            let can_read =
+                |id| id == me || reported.get(&id).is_some_and(|at| now.since(*at) < REPORT_VALID_FOR);
+            if self.machine.members().iter().all(|member| can_read(member.id)) {
+                self.proposals.push_own(codec::cluster::entry_format(ENTRY_FORMAT));
+            }
+        } else if let Some(leader) = self.raft.leader() {
+            self.notices.push((leader, Message::EntryFormat { newest: ENTRY_FORMAT }.encode()));
+        }
+    }
+
+    /// Handles the report of another member.
+    pub(super) fn entry_format_reported(&mut self, from: MemberId, newest: u64) {
+        if newest >= ENTRY_FORMAT {
+            self.entry_formats.reported.insert(from, self.now);
+        }
+    }
+
+    /// Returns the command as it may enter the log: in a format that all members can read, and with a caller only while
+    /// authentication is enabled.
+    ///
+    /// # Errors
+    /// `NotCapable` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
+    /// is too long for a user.
+    pub(super) fn in_agreed_format(&self, command: Command) -> Result<Command, Error> {
+        if command.kind.entry_format() > self.machine.entry_format() {
+            return Err(Error::NotCapable);
+        }
+        if !self.machine.auth().is_enabled() {
+            return Ok(command.by(Caller::Anonymous));
+        }
+        match &command.caller {
+            Caller::User(identity) if identity.name.len() > USER_NAME_BYTES_MAX => {
+                Err(Error::PermissionDenied)
+            }
+            _ => Ok(command),
+        }
+    }
+}

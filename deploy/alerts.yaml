@@ -1,0 +1,176 @@
+# Alerts for Prometheus. They expect that the members are scraped under the job name "folkmoot".
+# Each alert is explained in docs/operations.md, under its name.
+groups:
+  - name: folkmoot
+    rules:
+      - alert: FolkmootMemberDown
+        expr: >-
+          up{job="folkmoot"} == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} cannot be scraped'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootmemberdown
+      - alert: FolkmootNoQuorum
+        expr: >-
+          2 * sum by (job) (up{job="folkmoot"}) <= count by (job) (up{job="folkmoot"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Half of the members or more are down: no writes, no linearizable reads'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnoquorum
+      - alert: FolkmootNoLeader
+        expr: >-
+          etcd_server_has_leader{job="folkmoot"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has no leader'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnoleader
+      - alert: FolkmootStateCorrupt
+        expr: >-
+          folkmoot_state_corrupt{job="folkmoot"} > 0 or etcd_debugging_server_alarms{job="folkmoot",alarm_type="CORRUPT"} > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The state of a member differs from the others (seen by {{ $labels.instance }})'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootstatecorrupt
+      - alert: FolkmootSpaceAlarm
+        expr: >-
+          etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"} > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'All members reject writes for lack of space (alarm of member {{ $labels.server_id }})'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootspacealarm
+      - alert: FolkmootDiskNearlyFull
+        expr: >-
+          folkmoot_disk_free_bytes{job="folkmoot"} < 2 * folkmoot_disk_reserved_bytes{job="folkmoot"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdisknearlyfull
+      - alert: FolkmootQuotaNearlyUsed
+        expr: >-
+          etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} / (etcd_server_quota_backend_bytes{job="folkmoot"} > 0) > 0.8
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The database of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootquotanearlyused
+      - alert: FolkmootDatabaseGrows
+        expr: >-
+          predict_linear(etcd_mvcc_db_total_size_in_bytes{job="folkmoot"}[4h], 4 * 3600) > (etcd_server_quota_backend_bytes{job="folkmoot"} > 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The database of {{ $labels.instance }} reaches its quota within four hours'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootdatabasegrows
+      - alert: FolkmootFragmentation
+        expr: >-
+          etcd_mvcc_db_total_size_in_use_in_bytes{job="folkmoot"} / etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} < 0.5 and etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} > 500e6
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'More than half of the database of {{ $labels.instance }} are removed rows'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootfragmentation
+      - alert: FolkmootLogSyncSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="folkmoot"}[5m]))) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '1 % of the log syncs of {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootlogsyncslow
+      - alert: FolkmootCommitSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_backend_commit_duration_seconds_bucket{job="folkmoot"}[5m]))) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '1 % of the database writes of {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcommitslow
+      - alert: FolkmootLeaderChanges
+        expr: >-
+          increase(etcd_server_leader_changes_seen_total{job="folkmoot"}[15m]) >= 4
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanize }} changes of the leader within 15 minutes'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootleaderchanges
+      - alert: FolkmootProposalsFail
+        expr: >-
+          increase(etcd_server_proposals_failed_total{job="folkmoot"}[15m]) > 100
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanize }} writes through {{ $labels.instance }} got no result within 15 minutes'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootproposalsfail
+      - alert: FolkmootCallsFail
+        expr: >-
+          sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="folkmoot",grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="folkmoot"}[5m])) > 0.01
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the calls of {{ $labels.grpc_method }} on {{ $labels.instance }} fail'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcallsfail
+      - alert: FolkmootRequestsSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, type, le) (rate(etcd_server_request_duration_seconds_bucket{job="folkmoot",type!="Compaction"}[5m]))) > 0.15
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '1 % of the requests of type {{ $labels.type }} on {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootrequestsslow
+      - alert: FolkmootNetworkSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{job="folkmoot"}[5m]))) > 0.15
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Round trips from {{ $labels.instance }} to member {{ $labels.To }} take {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootnetworkslow
+      - alert: FolkmootClientsLimited
+        expr: >-
+          sum by (job, instance, limit) (increase(folkmoot_limited_total{job="folkmoot"}[10m])) > 100
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} refuses or delays work of clients: {{ $labels.limit }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootclientslimited
+      - alert: FolkmootFilesNearlyUsed
+        expr: >-
+          process_open_fds{job="folkmoot"} / process_max_fds{job="folkmoot"} > 0.8
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootfilesnearlyused
+      - alert: FolkmootCertificateExpires
+        expr: >-
+          folkmoot_certificate_expiry_timestamp_seconds{job="folkmoot"} - time() < 14 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The {{ $labels.purpose }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcertificateexpires

@@ -1,0 +1,81 @@
+//! Logins of clients that work while authentication is enabled, and while their tokens become invalid.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::support::{self, eventually, soon};
+use folkmoot_client::{Error, Keys};
+use futures_util::StreamExt as _;
+
+const CALLERS: usize = 8;
+/// Puts of each caller after authentication was enabled.
+const PUTS: usize = 50;
+
+on_each! {
+    async fn c_7_no_call_fails_when_authentication_is_enabled(server) {
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        let client = server.root().await;
+        let ttl = Duration::from_secs(6);
+        let session = client.session().ttl(ttl).open().await.unwrap();
+        let guard = session.mutex("m").lock().await.unwrap();
+        let mut watcher = client.watch(Keys::prefix("k/")).open().await.unwrap();
+        let is_enabled = Arc::new(AtomicBool::new(false));
+        let call = |caller: usize| {
+            let (client, is_enabled) = (client.clone(), is_enabled.clone());
+            tokio::spawn(async move {
+                let (key, mut put_count, mut left) = (format!("k/{caller}"), 0, PUTS);
+                while left > 0 {
+                    client.put(&key, "").await?;
+                    client.get(&key).await?;
+                    put_count += 1;
+                    left -= usize::from(is_enabled.load(Ordering::Relaxed));
+                }
+                Ok::<usize, Error>(put_count)
+            })
+        };
+        let callers: Vec<_> = (0..CALLERS).map(call).collect();
+        let mut seen = soon("a put", watcher.next()).await.unwrap().unwrap().events.len();
+        anonymous.auth().enable().await.unwrap();
+        is_enabled.store(true, Ordering::Relaxed);
+        let mut put_count = 0;
+        for caller in callers {
+            put_count += soon("the calls", caller).await.unwrap().expect("no call fails");
+        }
+        while seen < put_count {
+            seen += soon("all puts", watcher.next()).await.unwrap().unwrap().events.len();
+        }
+        assert_eq!(seen, put_count);
+        // Each keepalive adds a third of the TTL, so there are at least two.
+        let deadline = || Instant::now() + session.remaining();
+        let before = deadline();
+        eventually("keepalives", async || (deadline() > before + ttl / 2).then_some(())).await;
+        assert!(guard.unlock().await.unwrap());
+    }
+
+    async fn c_7_each_kind_of_call_logs_in_again(server) {
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        anonymous.auth().enable().await.unwrap();
+        let (root, client, endpoint) = (server.root().await, server.root().await, server.endpoint());
+        let lease = client.lease_grant(Duration::from_secs(60)).await.unwrap();
+        // Tokens end when authentication is disabled.
+        let end_logins = async || {
+            root.auth().disable().await.unwrap();
+            root.auth().enable().await.unwrap();
+        };
+        end_logins().await;
+        client.put("k", "").await.unwrap();
+        end_logins().await;
+        client.lease_keep_alive_once(lease.id).await.unwrap();
+        end_logins().await;
+        client.hash_kv(&endpoint, 0).await.unwrap();
+        end_logins().await;
+        let mut snapshot = client.snapshot(&endpoint).await.unwrap();
+        soon("a piece of the snapshot", snapshot.next()).await.unwrap().unwrap();
+        end_logins().await;
+        let mut watcher = client.watch("k").from_revision(1).open().await.unwrap();
+        soon("the put", watcher.next()).await.unwrap().unwrap();
+    }
+}

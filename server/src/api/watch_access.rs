@@ -1,0 +1,143 @@
+//! Permissions of the watches on one stream.
+//!
+//! The permission for a watch is checked when it is requested and when it is created, and again after each change of
+//! users, roles or permissions, before its next event. Watches without it are cancelled. If the caller itself is no
+//! longer valid, the stream ends, and the client logs in anew.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use folkmoot_core::auth::{Call, Caller};
+use folkmoot_core::error::Error;
+use folkmoot_core::types::KeyRange;
+use folkmoot_core::watch::WatchFrame;
+use futures_util::Stream as _;
+use tokio_stream::wrappers::WatchStream as Changes;
+use tonic::{Request, Status};
+
+use super::caller::{caller_of, refusal_of};
+use super::status;
+use crate::node::NodeHandle;
+use crate::watch::WatchStream;
+use crate::work::{Client, step_of_stream};
+
+/// The caller of a stream, and the ranges that it watches.
+pub struct WatchAccess {
+    node: NodeHandle,
+    /// The connection, for the audit log.
+    client: Option<Arc<Client>>,
+    caller: Caller,
+    /// Error of the token with which the stream was opened.
+    refusal: Option<Error>,
+    /// Wakes the stream after a change of users, roles or permissions.
+    changes: Changes<()>,
+    /// Version of users, roles and permissions at the last check of all watches.
+    version: u64,
+    /// Ranges of requests that were not answered yet, in order.
+    requested: VecDeque<KeyRange>,
+    /// Range of each watch.
+    watched: HashMap<i64, KeyRange>,
+    /// Watches that were cancelled because the permission was revoked, and whose last frame is still to come.
+    revoked: HashSet<i64>,
+}
+
+impl WatchAccess {
+    /// Creates the permissions of the stream that this request opens.
+    pub fn new<T>(node: NodeHandle, request: &Request<T>) -> Self {
+        let changes = Changes::from_changes(node.authenticator().changes());
+        Self {
+            client: Client::current(),
+            caller: caller_of(request),
+            refusal: refusal_of(request),
+            changes,
+            version: node.authenticator().version(),
+            requested: VecDeque::new(),
+            watched: HashMap::new(),
+            revoked: HashSet::new(),
+            node,
+        }
+    }
+
+    /// Checks a request to create a watch. Returns the reason for which it is refused, in etcd's words.
+    pub fn request(&mut self, key: &Bytes, range_end: &Bytes) -> Option<String> {
+        // The same range as that of the watch: an empty key stands for the first one.
+        let first = Bytes::from_static(b"\0");
+        let range = KeyRange::from_wire(if key.is_empty() { first } else { key.clone() }, range_end.clone());
+        let authenticator = self.node.authenticator();
+        let error = match self.refusal.filter(|_| authenticator.is_enabled()) {
+            Some(error) => Some(error),
+            None => step_of_stream(self.client.as_ref(), || {
+                authenticator.check("Watch", &self.caller, &Call::Watch(&range)).err()
+            }),
+        };
+        // Without a user there is nothing to check again: when authentication is enabled, the stream ends.
+        if matches!(self.caller, Caller::User(_)) {
+            self.requested.push_back(range);
+        }
+        let status = status(error?);
+        Some(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
+    }
+
+    /// Cancels the watches whose permission was revoked. Call it after a frame was taken and before [`Self::pass`]: a
+    /// change that was applied before the events of the frame is known by then.
+    ///
+    /// # Errors
+    /// The caller is no longer valid. The status makes clients open a new stream.
+    pub fn follow_changes(&mut self, cx: &mut Context<'_>, stream: &WatchStream) -> Result<(), Status> {
+        while let Poll::Ready(Some(())) = Pin::new(&mut self.changes).poll_next(cx) {}
+        let authenticator = self.node.authenticator();
+        let version = authenticator.version();
+        if std::mem::replace(&mut self.version, version) == version || !authenticator.is_enabled() {
+            return Ok(());
+        }
+        authenticator.check_user(&self.caller).map_err(|error| {
+            Status::unavailable(format!("{error}; the login of this watch stream has ended"))
+        })?;
+        let lost: Vec<i64> = self
+            .watched
+            .iter()
+            .filter(|(_, range)| !self.may_watch(range))
+            .map(|(watch, _)| *watch)
+            .collect();
+        for watch in lost {
+            self.watched.remove(&watch);
+            self.revoke(stream, watch);
+        }
+        Ok(())
+    }
+
+    /// Follows a frame before it is sent. Returns `None` for events of a revoked watch.
+    pub fn pass(&mut self, mut frame: WatchFrame, stream: &WatchStream) -> Option<WatchFrame> {
+        if frame.created {
+            if let Some(range) = self.requested.pop_front().filter(|_| !frame.canceled) {
+                // The permission may have been revoked since the request.
+                if self.may_watch(&range) {
+                    self.watched.insert(frame.watch_id, range);
+                } else {
+                    self.revoke(stream, frame.watch_id);
+                }
+            }
+        } else if self.revoked.contains(&frame.watch_id) {
+            if !frame.canceled {
+                return None;
+            }
+            self.revoked.remove(&frame.watch_id);
+            frame.cancel_reason = Error::PermissionDenied.to_string();
+        } else if frame.canceled {
+            self.watched.remove(&frame.watch_id);
+        }
+        Some(frame)
+    }
+
+    fn may_watch(&self, range: &KeyRange) -> bool {
+        self.node.authenticator().load().check(&self.caller, &Call::Watch(range)).is_ok()
+    }
+
+    fn revoke(&mut self, stream: &WatchStream, watch: i64) {
+        self.revoked.insert(watch);
+        stream.cancel(watch);
+    }
+}

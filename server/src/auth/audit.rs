@@ -1,0 +1,362 @@
+//! The audit log: one JSON line for each decision about a request.
+//!
+//! A line contains the caller (user, certificate, address), the method, the keys, users or roles that it concerns, and
+//! the outcome with the revision; never a value, a password or a token. Lines are written by a thread of their own. If
+//! the disk is too slow for them, requests do not wait: lines are dropped, and the next one contains their number.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use folkmoot_core::auth::{Call, Caller, Change};
+use folkmoot_core::codec;
+use folkmoot_core::command::{Command, Kind};
+use folkmoot_core::mvcc::{RequestOp, TxnRequest};
+use folkmoot_core::node::Reply;
+use folkmoot_core::types::KeyRange;
+use folkmoot_proto::authpb::permission::Type as PermissionType;
+use serde_json::{Map, Value, json};
+
+use crate::config::LogRotation;
+use crate::observe::RotatedFile;
+use crate::observe::log::timestamp;
+use crate::work::Client;
+
+/// Bytes of lines that wait to be written. Further lines are dropped.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Lines that are written at once.
+const LINES_PER_WRITE: usize = 1000;
+/// Older files that are kept, of 100 MiB each.
+const OLD_FILES_MAX: usize = 9;
+/// Keys of a transaction that a line contains.
+const KEYS_MAX: usize = 16;
+/// Bytes of a key or a name that a line contains.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// The audit log of a member.
+pub struct Audit {
+    lines: Sender<String>,
+    counters: Arc<Counters>,
+}
+
+#[derive(Default)]
+struct Counters {
+    /// Bytes of the lines that wait to be written.
+    waiting_bytes: AtomicUsize,
+    /// Lines that were dropped since the last one.
+    dropped: AtomicU64,
+}
+
+/// A request and the decision about it.
+pub struct Decision {
+    method: String,
+    /// Keys, lease, user and role that the request concerns.
+    about: Map<String, Value>,
+    error: Option<String>,
+    revision: Option<i64>,
+}
+
+impl Decision {
+    /// Describes a request by its method.
+    pub fn new(method: impl Into<String>) -> Self {
+        Self { method: method.into(), about: Map::new(), error: None, revision: None }
+    }
+
+    /// Describes a request by its method and call.
+    pub fn of_call(method: impl Into<String>, call: &Call<'_>) -> Self {
+        let decision = Self::new(method);
+        match call {
+            Call::Range(range) => decision.about_keys(&[range_of(&range.key, &range.range_end)]),
+            Call::Watch(range) => decision.about_keys(&[(*range).clone()]),
+            Call::Put(put) => decision.about_keys(&[KeyRange::One(put.key.clone())]),
+            Call::DeleteRange(delete) => decision.about_keys(&[range_of(&delete.key, &delete.range_end)]),
+            Call::Txn(txn) => {
+                let mut keys = Vec::new();
+                keys_of_txn(txn, &mut keys);
+                decision.about_keys(&keys)
+            }
+            Call::LeaseRevoke(id) => decision.with("lease", *id),
+            Call::UserGet(user) => decision.about_user(user),
+            Call::RoleGet(role) => decision.about_role(role),
+            _ => decision,
+        }
+    }
+
+    /// Describes a command before it is proposed.
+    pub fn of_command(command: &Command) -> Self {
+        let (method, body) = (format!("{:?}", command.kind), command.body.clone());
+        let described = match command.kind {
+            Kind::Put => codec::kv::decode_put(body).ok().map(|put| Self::of_call(&method, &Call::Put(&put))),
+            Kind::DeleteRange => codec::kv::decode_delete_range(body)
+                .ok()
+                .map(|delete| Self::of_call(&method, &Call::DeleteRange(&delete))),
+            Kind::Txn => codec::kv::decode_txn(body).ok().map(|txn| Self::of_call(&method, &Call::Txn(&txn))),
+            Kind::LeaseRevoke => codec::lease::decode_revoke(body)
+                .ok()
+                .map(|id| Self::of_call(&method, &Call::LeaseRevoke(id))),
+            kind => {
+                codec::auth::decode_change(kind, body).ok().map(|change| Self::of_change(&method, &change))
+            }
+        };
+        // Other commands, and bodies that cannot be decoded, are described by their method only.
+        described.unwrap_or_else(|| Self::new(method))
+    }
+
+    fn of_change(method: &str, change: &Change) -> Self {
+        let decision = Self::new(method);
+        match change {
+            Change::Enable | Change::Disable => decision,
+            Change::AddUser { name, .. }
+            | Change::DeleteUser { name }
+            | Change::ChangePassword { name, .. } => decision.about_user(name),
+            Change::GrantRole { user, role } | Change::RevokeRole { user, role } => {
+                decision.about_user(user).about_role(role)
+            }
+            Change::AddRole { name } | Change::DeleteRole { name } => decision.about_role(name),
+            Change::GrantPermission { role, permission: None } => decision.about_role(role),
+            Change::GrantPermission { role, permission: Some(permission) } => {
+                let kind = PermissionType::try_from(permission.kind).map_or("", |kind| kind.as_str_name());
+                decision.about_role(role).about_keys(&[permission.keys()]).with("permission", kind)
+            }
+            Change::RevokePermission { role, key, range_end } => {
+                decision.about_role(role).about_keys(&[range_of(key, range_end)])
+            }
+        }
+    }
+
+    /// Adds the user that the request concerns.
+    pub fn about_user(self, name: &str) -> Self {
+        self.with("about-user", show(name.as_bytes()))
+    }
+
+    fn about_role(self, name: &str) -> Self {
+        self.with("about-role", show(name.as_bytes()))
+    }
+
+    fn about_keys(self, keys: &[KeyRange]) -> Self {
+        let decision = self.with("keys", keys.iter().take(KEYS_MAX).map(show_range).collect::<Vec<_>>());
+        if keys.len() > KEYS_MAX { decision.with("key-count", keys.len()) } else { decision }
+    }
+
+    fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.about.insert(field.into(), value.into());
+        self
+    }
+
+    /// Adds the outcome: the revision, 0 if there is none, or the error.
+    pub fn with_outcome(self, outcome: Result<i64, String>) -> Self {
+        match outcome {
+            Ok(revision) => Self { revision: Some(revision).filter(|revision| *revision != 0), ..self },
+            Err(error) => Self { error: Some(error), ..self },
+        }
+    }
+}
+
+/// Returns the revision in the reply to a command, if it has one before its values are read.
+pub fn revision_of(reply: &Reply) -> Option<i64> {
+    Some(match reply {
+        Reply::Put(put) => put.revision,
+        Reply::Compact { revision }
+        | Reply::LeaseGrant { revision, .. }
+        | Reply::LeaseRevoke { revision }
+        | Reply::Alarm { revision, .. }
+        | Reply::Auth { revision }
+        | Reply::Done { revision } => *revision,
+        _ => return None,
+    })
+}
+
+fn range_of(key: &Bytes, range_end: &Bytes) -> KeyRange {
+    KeyRange::from_wire(key.clone(), range_end.clone())
+}
+
+fn keys_of_txn(txn: &TxnRequest, keys: &mut Vec<KeyRange>) {
+    keys.extend(txn.compare.iter().map(|one| range_of(&one.key, &one.range_end)));
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Range(range) => {
+                keys.push(range_of(&range.key, &range.range_end));
+            }
+            RequestOp::Put(put) => keys.push(KeyRange::One(put.key.clone())),
+            RequestOp::DeleteRange(delete) => {
+                keys.push(range_of(&delete.key, &delete.range_end));
+            }
+            RequestOp::Txn(inner) => keys_of_txn(inner, keys),
+            RequestOp::Unset => {}
+        }
+    }
+}
+
+fn show_range(range: &KeyRange) -> Value {
+    match range {
+        KeyRange::One(key) => json!(show(key)),
+        KeyRange::From(key) => json!({ "from": show(key) }),
+        KeyRange::Span(key, end) => json!({ "from": show(key), "to": show(end) }),
+    }
+}
+
+/// Returns a key or a name as text. Other bytes are escaped as in Rust's byte strings, and long texts are cut.
+fn show(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        _ if bytes.len() > TEXT_BYTES_MAX => format!("{}...", bytes[..TEXT_BYTES_MAX].escape_ascii()),
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+impl Audit {
+    /// Opens the file, or creates it for this user only.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let rotation = LogRotation { max_backups: Some(OLD_FILES_MAX), ..LogRotation::default() };
+        let file = RotatedFile::open(path, rotation)?;
+        let (lines, queue) = unbounded();
+        let counters = Arc::new(Counters::default());
+        let shared = Arc::clone(&counters);
+        std::thread::Builder::new()
+            .name("audit".into())
+            .spawn(move || write_lines(&file, &queue, &shared))?;
+        Ok(Self { lines, counters })
+    }
+
+    /// Records a decision about a request of the running call's client.
+    pub fn record(&self, caller: &Caller, decision: Decision) {
+        let user = match caller {
+            Caller::User(identity) => Some(show(identity.name.as_bytes())),
+            Caller::Anonymous => None,
+            // The member's own work is in its log.
+            Caller::Member => return,
+        };
+        let client = Client::current();
+        let address = client.as_ref().and_then(|client| client.peer()).map(|peer| peer.to_string());
+        let certificate = client.as_ref().and_then(|client| client.certificate());
+        let certificate = certificate.map(|certificate| show(certificate.subject().as_bytes()));
+        let Decision { method, about: mut fields, error, revision } = decision;
+        for (name, value) in [
+            ("time", Some(timestamp(SystemTime::now()).into())),
+            ("method", Some(method.into())),
+            ("allowed", Some(error.is_none().into())),
+            ("user", user.map(Value::from)),
+            ("certificate", certificate.map(Value::from)),
+            ("address", address.map(Value::from)),
+            ("error", error.map(Value::from)),
+            ("revision", revision.map(Value::from)),
+        ] {
+            fields.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        self.write(fields);
+    }
+
+    fn write(&self, mut fields: Map<String, Value>) {
+        let Counters { waiting_bytes, dropped } = self.counters.as_ref();
+        let missing = dropped.swap(0, Ordering::Relaxed);
+        if missing > 0 {
+            fields.insert("dropped-lines".into(), missing.into());
+        }
+        let line = format!("{}\n", Value::Object(fields));
+        let bytes = line.len();
+        if waiting_bytes.fetch_add(bytes, Ordering::Relaxed) >= WAITING_BYTES_MAX
+            || self.lines.send(line).is_err()
+        {
+            waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            dropped.fetch_add(missing + 1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Writes lines until the log is dropped.
+fn write_lines(file: &RotatedFile, queue: &Receiver<String>, counters: &Counters) {
+    let mut fails = false;
+    while let Ok(mut batch) = queue.recv() {
+        let mut count = 1;
+        for line in queue.try_iter().take(LINES_PER_WRITE - 1) {
+            batch.push_str(&line);
+            count += 1;
+        }
+        counters.waiting_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
+        let result = file.write(batch.as_bytes());
+        if let Err(error) = &result {
+            counters.dropped.fetch_add(count, Ordering::Relaxed);
+            if !fails {
+                tracing::error!(%error, "cannot write the audit log, dropping lines");
+            }
+        }
+        fails = result.is_err();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use folkmoot_core::auth::Identity;
+    use folkmoot_core::mvcc::PutRequest;
+    use folkmoot_proto::{authpb, etcdserverpb as pb};
+
+    use super::*;
+
+    /// Records decisions in a new log, and returns its lines.
+    fn lines_of<const N: usize>(decisions: [(Caller, Decision); N]) -> Vec<Value> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("audit.log");
+        let audit = Audit::open(&path).unwrap();
+        let count = decisions.iter().filter(|(caller, _)| *caller != Caller::Member).count();
+        decisions.into_iter().for_each(|(caller, decision)| audit.record(&caller, decision));
+        loop {
+            let text = fs::read_to_string(&path).unwrap();
+            if text.ends_with('\n') && text.lines().count() >= count {
+                return text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+            }
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_line_names_user_method_keys_and_decision_but_no_value() {
+        let ann = Caller::User(Identity { name: "ann".into(), revision: 1 });
+        let put = PutRequest {
+            key: Bytes::from_static(b"a/\xff"),
+            value: Bytes::from_static(b"hunter2"),
+            ..PutRequest::default()
+        };
+        let txn = TxnRequest { success: vec![RequestOp::Put(put)], ..TxnRequest::default() };
+        let denied = Decision::of_call("Txn", &Call::Txn(&txn)).with_outcome(Err("denied".into()));
+        let added = Decision::new("UserAdd").about_user("bob").with_outcome(Ok(7));
+        let own = Decision::of_call("Compact", &Call::Compact);
+        let lines = lines_of([(Caller::Member, own), (ann, denied), (Caller::Anonymous, added)]);
+        assert!(!format!("{lines:?}").contains("hunter2"));
+        assert_eq!((&lines[0]["user"], &lines[0]["method"]), (&json!("ann"), &json!("Txn")));
+        assert_eq!(lines[0]["keys"], json!(["a/\\xff"]));
+        assert_eq!((&lines[0]["allowed"], &lines[0]["error"]), (&json!(false), &json!("denied")));
+        assert_eq!((&lines[1]["about-user"], &lines[1]["revision"]), (&json!("bob"), &json!(7)));
+        assert!(lines.len() == 2 && lines[1].get("user").is_none());
+    }
+
+    #[test]
+    fn a_change_names_what_was_granted_to_whom() {
+        let about = |command: Command| Value::Object(Decision::of_command(&command).about);
+        let granted = pb::AuthUserGrantRoleRequest { user: "ann".into(), role: "root".into() };
+        let granted = about(codec::auth::encode(Kind::UserGrantRole, &granted));
+        assert_eq!(granted, json!({ "about-user": "ann", "about-role": "root" }));
+        let perm = authpb::Permission { perm_type: 1, key: "a".into(), range_end: "b".into() };
+        let permitted = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) };
+        let permitted = about(codec::auth::encode(Kind::RoleGrantPermission, &permitted));
+        let keys = json!([{ "from": "a", "to": "b" }]);
+        assert_eq!(permitted, json!({ "about-role": "r", "keys": keys, "permission": "WRITE" }));
+    }
+
+    #[test]
+    fn long_keys_and_many_keys_are_cut() {
+        let put = PutRequest { key: vec![0xff; 1 << 20].into(), ..PutRequest::default() };
+        let txn = TxnRequest { success: vec![RequestOp::Put(put); 100], ..TxnRequest::default() };
+        let Decision { about, .. } = Decision::of_call("Txn", &Call::Txn(&txn));
+        assert_eq!(about["key-count"], 100);
+        assert!(Value::Object(about).to_string().len() < 2 * KEYS_MAX * "\\\\xff".len() * TEXT_BYTES_MAX);
+    }
+}

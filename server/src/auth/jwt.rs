@@ -1,0 +1,507 @@
+//! JSON Web Tokens (RFC 7519) signed by one algorithm, which the settings name.
+//!
+//! The algorithm in a token's header must be that one, so that neither `none` nor a public key used as a secret can
+//! pass. Members need no common state to accept a token, and accept it after a restart.
+//!
+//! A thread reads the key files again, so that neither a rotation nor the removal of a key needs a restart or a request.
+//! The name of a key in a token's header is ignored: during a rotation, members may know a key by different names.
+//!
+//! The format is written here because the known libraries bring a second implementation of all signatures. Signatures
+//! are those of rustls and ring.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use folkmoot_core::auth::Identity;
+use folkmoot_core::error::Error;
+use parking_lot::RwLock;
+use ring::hmac;
+use serde_json::{Value, json};
+use tokio_rustls::rustls::SignatureScheme;
+use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{
+    PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
+};
+use tokio_rustls::rustls::sign::SigningKey;
+use webpki::{RawPublicKeyEntity, ring as verify};
+
+use super::options::{AuthTokenError, JwtOptions};
+
+/// Keys that one member uses to verify tokens. Each forged token is checked with all of them.
+const KEYS_MAX: usize = 8;
+/// Interval at which the key files are read again.
+const READ_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
+
+macro_rules! algorithms {
+    ($($name:ident $text:literal)*) => {
+        /// Signature algorithm of tokens (RFC 7518, section 3.1).
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Algorithm { $(#[doc = $text] $name,)* }
+
+        impl Algorithm {
+            const ALL: &[(Self, &str)] = &[$((Self::$name, $text),)*];
+        }
+    };
+}
+
+algorithms! {
+    Hs256 "HS256" Hs384 "HS384" Hs512 "HS512"
+    Rs256 "RS256" Rs384 "RS384" Rs512 "RS512"
+    Ps256 "PS256" Ps384 "PS384" Ps512 "PS512"
+    Es256 "ES256" Es384 "ES384"
+    EdDsa "EdDSA"
+}
+
+impl Algorithm {
+    /// Returns the algorithm with this name.
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.iter().find(|(_, name)| *name == text).map(|(algorithm, _)| *algorithm)
+    }
+
+    /// Returns all names, for errors.
+    pub fn names() -> String {
+        Self::ALL.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
+    }
+
+    fn name(self) -> &'static str {
+        Self::ALL.iter().find(|(algorithm, _)| *algorithm == self).map_or("", |(_, name)| name)
+    }
+
+    fn of_secret(self) -> Option<hmac::Algorithm> {
+        match self {
+            Self::Hs256 => Some(hmac::HMAC_SHA256),
+            Self::Hs384 => Some(hmac::HMAC_SHA384),
+            Self::Hs512 => Some(hmac::HMAC_SHA512),
+            _ => None,
+        }
+    }
+
+    /// Returns how rustls names the algorithm, and how a signature is verified; `None` for secrets.
+    fn of_key_pair(self) -> Option<(SignatureScheme, &'static dyn SignatureVerificationAlgorithm)> {
+        Some(match self {
+            Self::Rs256 => (SignatureScheme::RSA_PKCS1_SHA256, verify::RSA_PKCS1_2048_8192_SHA256),
+            Self::Rs384 => (SignatureScheme::RSA_PKCS1_SHA384, verify::RSA_PKCS1_2048_8192_SHA384),
+            Self::Rs512 => (SignatureScheme::RSA_PKCS1_SHA512, verify::RSA_PKCS1_2048_8192_SHA512),
+            Self::Ps256 => (SignatureScheme::RSA_PSS_SHA256, verify::RSA_PSS_2048_8192_SHA256_LEGACY_KEY),
+            Self::Ps384 => (SignatureScheme::RSA_PSS_SHA384, verify::RSA_PSS_2048_8192_SHA384_LEGACY_KEY),
+            Self::Ps512 => (SignatureScheme::RSA_PSS_SHA512, verify::RSA_PSS_2048_8192_SHA512_LEGACY_KEY),
+            Self::Es256 => (SignatureScheme::ECDSA_NISTP256_SHA256, verify::ECDSA_P256_SHA256),
+            Self::Es384 => (SignatureScheme::ECDSA_NISTP384_SHA384, verify::ECDSA_P384_SHA384),
+            Self::EdDsa => (SignatureScheme::ED25519, verify::ED25519),
+            Self::Hs256 | Self::Hs384 | Self::Hs512 => return None,
+        })
+    }
+
+    /// Returns the bytes of each of the two numbers of an elliptic curve signature. Tokens contain them side by side,
+    /// other formats as ASN.1.
+    fn curve_bytes(self) -> Option<usize> {
+        match self {
+            Self::Es256 => Some(32),
+            Self::Es384 => Some(48),
+            _ => None,
+        }
+    }
+}
+
+/// Signs and verifies tokens.
+pub struct Jwt {
+    algorithm: Algorithm,
+    ttl: Duration,
+    keys: Arc<RwLock<Arc<Keys>>>,
+    /// Ends the thread that reads the keys again when it is dropped.
+    _alive: mpsc::Sender<()>,
+}
+
+#[derive(Default)]
+struct Keys {
+    signer: Option<Signer>,
+    verifiers: Vec<Verifier>,
+}
+
+enum Signer {
+    Secret(hmac::Key),
+    Private(Arc<dyn SigningKey>),
+}
+
+enum Verifier {
+    Secret(hmac::Key),
+    Public(SubjectPublicKeyInfoDer<'static>),
+}
+
+impl Jwt {
+    /// Reads the keys, and starts the thread that reads them again.
+    ///
+    /// # Errors
+    /// A file cannot be read, or its key does not fit the algorithm. Later errors are logged, and the last valid keys
+    /// stay in use.
+    pub fn load(options: JwtOptions) -> Result<Self, AuthTokenError> {
+        let (algorithm, ttl) = (options.algorithm, options.ttl);
+        let keys = Arc::new(RwLock::new(Arc::new(Keys::read(&options)?)));
+        let current = Arc::clone(&keys);
+        let (alive, ended) = mpsc::channel::<()>();
+        let follow = move || {
+            let mut failure = String::new();
+            while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(READ_EVERY) {
+                let error = match Keys::read(&options) {
+                    Ok(keys) => {
+                        *current.write() = Arc::new(keys);
+                        String::new()
+                    }
+                    Err(error) => error.to_string(),
+                };
+                if !error.is_empty() && error != failure {
+                    tracing::warn!(%error, "using the last valid keys for tokens");
+                }
+                failure = error;
+            }
+        };
+        let thread = std::thread::Builder::new().name("token-keys".into()).spawn(follow);
+        thread.map_err(AuthTokenError::Thread)?;
+        Ok(Self { algorithm, ttl, keys, _alive: alive })
+    }
+
+    /// Creates a token for a user whose password was checked at this auth revision.
+    ///
+    /// # Errors
+    /// `SigningKeyMissing` without a private key.
+    pub fn sign(&self, user: &str, revision: u64) -> Result<String, Error> {
+        let keys = self.keys.read().clone();
+        let signer = keys.signer.as_ref().ok_or(Error::SigningKeyMissing)?;
+        let header = json!({ "alg": self.algorithm.name(), "typ": "JWT" });
+        let expires = now_seconds() + self.ttl.as_secs();
+        let claims = json!({ "exp": expires, "revision": revision, "username": user });
+        let text = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
+        let signature = signer.sign(self.algorithm, text.as_bytes()).ok_or(Error::SigningKeyMissing)?;
+        Ok(format!("{text}.{}", encode(signature)))
+    }
+
+    /// Returns the user of a valid token.
+    pub fn verify(&self, token: &str) -> Option<Identity> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        if decode_json(header)?.get("alg")? != self.algorithm.name() {
+            return None;
+        }
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        let keys = self.keys.read().clone();
+        let is_valid = |key: &Verifier| key.verifies(self.algorithm, signed.as_bytes(), &signature);
+        if !keys.verifiers.iter().any(is_valid) {
+            return None;
+        }
+        identity_of(&decode_json(claims)?, now_seconds())
+    }
+}
+
+fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
+    let name = claims.get("username")?.as_str()?;
+    let number = |name: &str| {
+        let value = claims.get(name)?;
+        // Go's issuers write large numbers with an exponent.
+        value.as_u64().or_else(|| value.as_f64().filter(|value| *value >= 0.0).map(|value| value as u64))
+    };
+    let is_valid = number("exp")? > now && number("nbf").is_none_or(|start| start <= now);
+    is_valid.then_some(Identity { name: name.into(), revision: number("revision")?.max(1) })
+}
+
+impl Keys {
+    fn read(options: &JwtOptions) -> Result<Self, AuthTokenError> {
+        let mut keys = Self::default();
+        let algorithm = options.algorithm;
+        if let Some(path) = &options.private_key {
+            let (signer, verifier) = read_private(algorithm, path)?;
+            keys.signer = Some(signer);
+            keys.verifiers.push(verifier);
+        }
+        if let Some(path) = options.public_key.as_ref().filter(|_| algorithm.of_secret().is_none()) {
+            keys.verifiers.push(read_verifier(algorithm, path)?);
+        }
+        if let Some(folder) = &options.more_keys {
+            let failed = |error: std::io::Error| refused(folder, error.to_string());
+            for entry in fs::read_dir(folder).map_err(failed)? {
+                let path = entry.map_err(failed)?.path();
+                if path.is_file() {
+                    keys.verifiers.push(read_verifier(algorithm, &path)?);
+                }
+            }
+            if keys.verifiers.len() > KEYS_MAX {
+                return Err(refused(folder, format!("more than {KEYS_MAX} keys, remove those not in use")));
+            }
+        }
+        Ok(keys)
+    }
+}
+
+fn refused(path: &Path, reason: String) -> AuthTokenError {
+    AuthTokenError::Key { path: path.to_owned(), reason }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, AuthTokenError> {
+    let bytes = fs::read(path).map_err(|error| refused(path, error.to_string()))?;
+    if bytes.is_empty() { Err(refused(path, "file is empty".into())) } else { Ok(bytes) }
+}
+
+fn read_private(algorithm: Algorithm, path: &Path) -> Result<(Signer, Verifier), AuthTokenError> {
+    let bytes = read(path)?;
+    let Some((scheme, _)) = algorithm.of_key_pair() else {
+        let key = secret(algorithm, &bytes);
+        return Ok((Signer::Secret(key.clone()), Verifier::Secret(key)));
+    };
+    let wanted = format!("expected a private key (PEM) for {}", algorithm.name());
+    let key =
+        PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| refused(path, format!("{wanted}: {error}")))?;
+    let key = any_supported_type(&key).map_err(|error| refused(path, format!("{wanted}: {error}")))?;
+    let public = key.public_key().map(|public| SubjectPublicKeyInfoDer::from(public.as_ref().to_vec()));
+    match public.filter(|_| key.choose_scheme(&[scheme]).is_some()) {
+        Some(public) => Ok((Signer::Private(key), Verifier::Public(public))),
+        None => Err(refused(path, format!("{wanted}: the key is for another algorithm"))),
+    }
+}
+
+fn read_verifier(algorithm: Algorithm, path: &Path) -> Result<Verifier, AuthTokenError> {
+    let bytes = read(path)?;
+    if algorithm.of_secret().is_some() {
+        return Ok(Verifier::Secret(secret(algorithm, &bytes)));
+    }
+    let key = SubjectPublicKeyInfoDer::from_pem_slice(&bytes).map_err(|error| {
+        let name = algorithm.name();
+        refused(path, format!("expected a public key (PEM, \"BEGIN PUBLIC KEY\") for {name}: {error}"))
+    })?;
+    RawPublicKeyEntity::try_from(&key)
+        .map_err(|error| refused(path, format!("invalid public key: {error}")))?;
+    Ok(Verifier::Public(key))
+}
+
+fn secret(algorithm: Algorithm, bytes: &[u8]) -> hmac::Key {
+    hmac::Key::new(algorithm.of_secret().unwrap_or(hmac::HMAC_SHA256), bytes)
+}
+
+impl Signer {
+    fn sign(&self, algorithm: Algorithm, message: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Secret(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
+            Self::Private(key) => {
+                let signer = key.choose_scheme(&[algorithm.of_key_pair()?.0])?;
+                let signature = signer.sign(message).ok()?;
+                match algorithm.curve_bytes() {
+                    Some(bytes) => from_asn1(&signature, bytes),
+                    None => Some(signature),
+                }
+            }
+        }
+    }
+}
+
+impl Verifier {
+    fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        match self {
+            Self::Secret(key) => hmac::verify(key, message, signature).is_ok(),
+            Self::Public(key) => {
+                let Some((_, verification)) = algorithm.of_key_pair() else { return false };
+                let converted = algorithm.curve_bytes().map(|bytes| to_asn1(signature, bytes));
+                let signature = match &converted {
+                    Some(Some(signature)) => signature,
+                    Some(None) => return false,
+                    None => signature,
+                };
+                RawPublicKeyEntity::try_from(key)
+                    .is_ok_and(|key| key.verify_signature(verification, message, signature).is_ok())
+            }
+        }
+    }
+}
+
+/// Converts two numbers side by side to an ASN.1 sequence of two integers.
+fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    if signature.len() != 2 * bytes {
+        return None;
+    }
+    let mut body = Vec::with_capacity(2 * bytes + 6);
+    for number in signature.chunks(bytes) {
+        let first = number.iter().position(|byte| *byte != 0).unwrap_or(bytes - 1);
+        let number = &number[first..];
+        // A leading zero keeps the number positive.
+        let pad = number[0] >= 0x80;
+        body.extend([2, (number.len() + usize::from(pad)) as u8]);
+        body.extend(pad.then_some(0));
+        body.extend(number);
+    }
+    // Both numbers together are shorter than 128 bytes.
+    let mut sequence = vec![0x30, body.len() as u8];
+    sequence.append(&mut body);
+    Some(sequence)
+}
+
+/// Converts an ASN.1 sequence of two integers to two numbers side by side.
+fn from_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    let [0x30, _, integers @ ..] = signature else { return None };
+    let mut rest = integers;
+    let mut numbers = Vec::with_capacity(2 * bytes);
+    for _ in 0..2 {
+        let [2, length, tail @ ..] = rest else { return None };
+        let (number, tail) = tail.split_at_checked(usize::from(*length))?;
+        let number = number.strip_prefix(&[0]).unwrap_or(number);
+        numbers.resize(numbers.len() + bytes.checked_sub(number.len())?, 0);
+        numbers.extend(number);
+        rest = tail;
+    }
+    Some(numbers)
+}
+
+fn encode(bytes: impl AsRef<[u8]>) -> String {
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+fn decode_json(text: &str) -> Option<Value> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+}
+
+fn now_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    struct Folder(TempDir);
+
+    impl Folder {
+        fn new() -> Self {
+            Self(tempfile::tempdir().unwrap())
+        }
+
+        fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
+            let path = self.0.path().join(name);
+            fs::write(&path, text).unwrap();
+            path
+        }
+    }
+
+    fn options(algorithm: Algorithm, private_key: Option<PathBuf>) -> JwtOptions {
+        let ttl = Duration::from_secs(60);
+        JwtOptions { algorithm, public_key: None, private_key, more_keys: None, ttl }
+    }
+
+    fn forged(header: &Value, claims: &Value, signature: &[u8]) -> String {
+        format!("{}.{}.{}", encode(header.to_string()), encode(claims.to_string()), encode(signature))
+    }
+
+    #[test]
+    fn a_token_is_accepted_with_the_public_key_alone() {
+        for (algorithm, kind) in [
+            (Algorithm::Es256, &PKCS_ECDSA_P256_SHA256),
+            (Algorithm::Es384, &PKCS_ECDSA_P384_SHA384),
+            (Algorithm::EdDsa, &PKCS_ED25519),
+        ] {
+            let folder = Folder::new();
+            let pair = KeyPair::generate_for(kind).unwrap();
+            let private = folder.write("one.pem", pair.serialize_pem());
+            let public = folder.write("public.pem", pair.public_key_pem());
+            let signing = Jwt::load(options(algorithm, Some(private))).unwrap();
+            let verifying =
+                Jwt::load(JwtOptions { public_key: Some(public), ..options(algorithm, None) }).unwrap();
+            for revision in 5..40 {
+                let token = signing.sign("ann", revision).unwrap();
+                let identity = Identity { name: "ann".into(), revision };
+                assert_eq!(signing.verify(&token), Some(identity.clone()), "{algorithm:?}");
+                assert_eq!(verifying.verify(&token), Some(identity), "{algorithm:?}");
+                let (text, signature) = token.rsplit_once('.').unwrap();
+                let first = if signature.starts_with('x') { 'y' } else { 'x' };
+                assert_eq!(verifying.verify(&format!("{text}.{first}{}", &signature[1..])), None);
+            }
+            assert_eq!(verifying.sign("ann", 1), Err(Error::SigningKeyMissing));
+        }
+    }
+
+    #[test]
+    fn neither_another_algorithm_nor_a_public_key_as_secret_passes() {
+        let folder = Folder::new();
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let private = folder.write("one.pem", pair.serialize_pem());
+        let jwt = Jwt::load(options(Algorithm::Es256, Some(private))).unwrap();
+        let claims = json!({ "username": "root", "revision": 9, "exp": now_seconds() + 60 });
+        for name in ["none", "None", "", "HS256", "ES384"] {
+            assert_eq!(jwt.verify(&forged(&json!({ "alg": name }), &claims, b"")), None, "{name}");
+        }
+        let header = json!({ "alg": "HS256" });
+        let text = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, pair.public_key_pem().as_bytes());
+        let signature = hmac::sign(&secret, text.as_bytes());
+        assert_eq!(jwt.verify(&forged(&header, &claims, signature.as_ref())), None);
+        for odd in ["", ".", "..", "a.b.c", "a.b.c.d", "\u{e9}.x.y"] {
+            assert_eq!(jwt.verify(odd), None, "{odd}");
+        }
+    }
+
+    #[test]
+    fn claims_must_name_a_user_a_revision_and_an_end() {
+        let claims = json!({ "username": "ann", "revision": 3.0, "exp": 101, "nbf": 100 });
+        assert_eq!(identity_of(&claims, 100), Some(Identity { name: "ann".into(), revision: 3 }));
+        assert_eq!(identity_of(&claims, 101), None, "expired");
+        assert_eq!(identity_of(&claims, 99), None, "not valid yet");
+        for missing in ["username", "revision", "exp"] {
+            let mut cut = claims.clone();
+            cut.as_object_mut().unwrap().remove(missing);
+            assert_eq!(identity_of(&cut, 100), None, "{missing}");
+        }
+        assert_eq!(identity_of(&json!({ "username": 1, "revision": "x", "exp": true }), 0), None);
+    }
+
+    #[test]
+    fn a_rotation_and_the_removal_of_a_key_need_no_restart() {
+        let folder = Folder::new();
+        fs::create_dir(folder.0.path().join("keys")).unwrap();
+        let own = folder.write("own", "first secret");
+        let issue = |path| Jwt::load(options(Algorithm::Hs256, Some(path))).unwrap().sign("ann", 1).unwrap();
+        let new = folder.write("new", "second secret");
+        let (by_old, by_new) = (issue(own.clone()), issue(new.clone()));
+        let more_keys = Some(folder.0.path().join("keys"));
+        let jwt = Jwt::load(JwtOptions { more_keys, ..options(Algorithm::Hs256, Some(own)) }).unwrap();
+        assert!(jwt.verify(&by_old).is_some() && jwt.verify(&by_new).is_none());
+        folder.write("keys/new", "second secret");
+        while jwt.verify(&by_new).is_none() {
+            std::thread::yield_now();
+        }
+        let old = folder.write("keys/old", "first secret");
+        folder.write("own", "second secret");
+        let knows_new = Jwt::load(options(Algorithm::Hs256, Some(new))).unwrap();
+        while knows_new.verify(&jwt.sign("ann", 1).unwrap()).is_none() {
+            std::thread::yield_now();
+        }
+        assert!(jwt.verify(&by_old).is_some(), "the old key is valid until it is removed");
+        fs::remove_file(old).unwrap();
+        while jwt.verify(&by_old).is_some() {
+            std::thread::yield_now();
+        }
+        assert!(jwt.verify(&by_new).is_some());
+    }
+
+    #[test]
+    fn a_key_for_another_algorithm_is_refused_by_name() {
+        let folder = Folder::new();
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let key = folder.write("ec.pem", pair.serialize_pem());
+        for (algorithm, path) in [
+            (Algorithm::Rs256, key.clone()),
+            (Algorithm::Es384, key),
+            (Algorithm::Es256, folder.write("text.pem", "no key")),
+            (Algorithm::Hs256, folder.write("empty", "")),
+            (Algorithm::Hs256, folder.0.path().join("missing")),
+        ] {
+            let error =
+                Jwt::load(options(algorithm, Some(path.clone()))).err().expect("unusable").to_string();
+            assert!(error.contains(&path.display().to_string()), "{error}");
+        }
+    }
+}

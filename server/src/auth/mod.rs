@@ -1,0 +1,341 @@
+//! Credentials of clients: tokens, passwords and certificates.
+//!
+//! [`Authenticator::caller`] returns the [`Caller`] of a request. It does not decide what the caller may do: the core
+//! does that, for writes when they are applied ([`folkmoot_core::auth`]). Reads run on the state that this member
+//! publishes, so [`Authenticator::read`] checks their permissions, with the same function.
+//!
+//! Invariants:
+//! - A request without valid credentials is never made by a user, and never by the member itself.
+//! - Passwords and tokens are neither logged nor stored. The log contains bcrypt hashes of passwords and SHA-256 hashes
+//!   of tokens.
+//! - Passwords are hashed on a few threads, with a bounded queue: logins do not delay other calls.
+
+mod audit;
+mod jwt;
+mod options;
+mod passwords;
+mod tokens;
+
+use std::future::Future;
+use std::sync::Arc;
+
+use folkmoot_core::auth::{Auth, AuthReader, Call, Caller, Identity};
+use folkmoot_core::error::Error;
+use folkmoot_core::mvcc::TxnRequest;
+use folkmoot_core::types::LeaseId;
+use http::HeaderMap;
+use rand::distr::{Alphanumeric, SampleString as _};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::node::{CallError, NodeHandle};
+use crate::work::Client;
+
+pub use audit::{Audit, Decision, revision_of};
+use jwt::Jwt;
+pub use options::{AuthTokenError, check_auth_token};
+use options::{TokenOptions, parse};
+pub use passwords::{Passwords, Secret};
+use tokens::Tokens;
+
+/// Metadata with the token of a request; the first one that is present counts.
+const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
+/// Metadata that a gateway in another process adds to its requests.
+const GATEWAY_HEADER: &str = "grpcgateway-accept";
+/// Length of a simple token: 190 random bits.
+const TOKEN_CHARS: usize = 32;
+
+/// SHA-256 of a simple token.
+pub type TokenHash = [u8; 32];
+
+/// Checks credentials and issues tokens.
+pub struct Authenticator {
+    auth: AuthReader,
+    provider: Provider,
+    passwords: Passwords,
+    /// Whether a client certificate logs in the user of its common name.
+    by_certificate: bool,
+    /// Signals that users, roles or permissions have changed.
+    changes: watch::Sender<()>,
+    audit: Option<Audit>,
+}
+
+enum Provider {
+    Simple(Tokens),
+    Jwt(Jwt),
+}
+
+/// A new token, not valid before the login is in the log.
+pub enum NewToken {
+    /// A simple token, valid once every member has applied a log entry with its hash.
+    Simple {
+        /// The token.
+        token: String,
+        /// Its hash.
+        hash: TokenHash,
+    },
+    /// A signed token, valid at once.
+    Signed(String),
+}
+
+impl Authenticator {
+    /// Creates the authenticator of a member.
+    ///
+    /// # Errors
+    /// A file of `--auth-token` or the audit log cannot be used.
+    pub fn new(auth: AuthReader, config: &Config) -> Result<Self, AuthTokenError> {
+        let provider = match parse(&config.auth_token)? {
+            TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
+            TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?),
+        };
+        let audit = match &config.audit_log {
+            Some(path) => Some(
+                Audit::open(path).map_err(|source| AuthTokenError::Audit { path: path.clone(), source })?,
+            ),
+            None => None,
+        };
+        Ok(Self {
+            auth,
+            provider,
+            passwords: Passwords::new(config.bcrypt_cost),
+            by_certificate: config.client_tls.client_cert_auth,
+            changes: watch::Sender::new(()),
+            audit,
+        })
+    }
+
+    /// Returns the current users, roles and permissions.
+    pub fn load(&self) -> Arc<Auth> {
+        self.auth.load()
+    }
+
+    /// Returns whether authentication is enabled.
+    pub fn is_enabled(&self) -> bool {
+        self.auth.is_enabled()
+    }
+
+    /// Returns the hashing of passwords.
+    pub fn passwords(&self) -> &Passwords {
+        &self.passwords
+    }
+
+    /// Returns the audit log, if there is one.
+    pub fn audit(&self) -> Option<&Audit> {
+        self.audit.as_ref()
+    }
+
+    /// Wakes the watch streams, which cancel watches without a permission.
+    pub fn changed(&self) {
+        self.changes.send_replace(());
+    }
+
+    /// Returns a signal for each change of users, roles or permissions.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Stores a login that was applied.
+    pub fn logged_in(&self, token_hash: TokenHash, identity: Identity) {
+        if let Provider::Simple(tokens) = &self.provider {
+            tokens.insert(token_hash, identity);
+        }
+    }
+
+    /// Returns the caller of a request on the running call's connection. While authentication is disabled, credentials
+    /// are ignored.
+    ///
+    /// # Errors
+    /// `InvalidAuthToken`; while this member looks for a token that it may not have received yet, those of a
+    /// linearizable read.
+    pub async fn caller(
+        &self,
+        node: &NodeHandle,
+        headers: &HeaderMap,
+        is_gateway: bool,
+    ) -> Result<Caller, CallError> {
+        if !self.is_enabled() {
+            return Ok(Caller::Anonymous);
+        }
+        if let Some(token) = token_of(headers) {
+            return self.identity(node, token).await.map(Caller::User);
+        }
+        // The certificate of a gateway's caller could belong to a proxy, as in etcd (CVE-2018-16886).
+        if self.by_certificate
+            && !is_gateway
+            && !headers.contains_key(GATEWAY_HEADER)
+            && let Some(client) = Client::current()
+            && let Some(certificate) = client.certificate()
+            && !certificate.common_name().is_empty()
+        {
+            let identity =
+                Identity { name: certificate.common_name().into(), revision: self.auth.revision() };
+            return Ok(Caller::User(identity));
+        }
+        Ok(Caller::Anonymous)
+    }
+
+    async fn identity(&self, node: &NodeHandle, token: &str) -> Result<Identity, CallError> {
+        let tokens = match &self.provider {
+            Provider::Simple(tokens) => tokens,
+            Provider::Jwt(jwt) => return jwt.verify(token).ok_or(Error::InvalidAuthToken.into()),
+        };
+        let hash = hash(token);
+        let identity = match tokens.find(&hash) {
+            Some(identity) => identity,
+            None => {
+                // The login may have been accepted by another member, whose log entry this one has not applied yet.
+                node.read_index().await?;
+                tokens.find(&hash).ok_or(Error::InvalidAuthToken)?
+            }
+        };
+        // A token ends with its user's password. Expired and unknown ones get the same error.
+        match self.auth.load().is_valid_login(&identity.name, identity.revision) {
+            true => Ok(identity),
+            false => Err(Error::InvalidAuthToken.into()),
+        }
+    }
+
+    /// Creates a token for a user whose password was checked at auth revision `checked_at`.
+    ///
+    /// # Errors
+    /// `SigningKeyMissing` if this member can only verify tokens.
+    pub fn new_token(&self, user: &str, checked_at: u64) -> Result<NewToken, Error> {
+        match &self.provider {
+            Provider::Simple(_) => {
+                let token = Alphanumeric.sample_string(&mut rand::rng(), TOKEN_CHARS);
+                let hash = hash(&token);
+                Ok(NewToken::Simple { token, hash })
+            }
+            Provider::Jwt(jwt) => jwt.sign(user, checked_at).map(NewToken::Signed),
+        }
+    }
+
+    /// Returns a number that differs after each change of users, roles or permissions.
+    pub fn version(&self) -> u64 {
+        self.auth.version()
+    }
+
+    /// Checks whether a caller may make the calls that are open to every user.
+    ///
+    /// # Errors
+    /// Those of [`Auth::check`].
+    pub fn check_user(&self, caller: &Caller) -> Result<(), Error> {
+        self.auth.check(caller, &Call::LeaseGrant)
+    }
+
+    /// Checks whether a caller may make a call that does not concern leases, and records the decision. Returns the state
+    /// with which it was made.
+    ///
+    /// # Errors
+    /// Those of [`Auth::check`].
+    pub fn check(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<Auth>, Error> {
+        let state = self.load();
+        let result = state.check(caller, call);
+        if state.is_enabled() {
+            self.record(method, caller, call, result.err());
+        }
+        result.map(|()| state)
+    }
+
+    /// Like [`Self::check`], before expensive work for a command. Records only a denial, because the command is recorded
+    /// with its outcome.
+    ///
+    /// # Errors
+    /// Those of [`Auth::check`].
+    pub fn check_early(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
+        let result = self.auth.check(caller, call);
+        if result.is_err() {
+            self.record(method, caller, call, result.err());
+        }
+        result
+    }
+
+    /// Returns whether a caller may read and write all keys that a transaction names, leases aside. Decides nothing: the
+    /// core does, when it applies the transaction.
+    pub fn may_use_keys(&self, caller: &Caller, request: &TxnRequest) -> bool {
+        let without_keys = |_: LeaseId, _: &[u8]| None;
+        !self.is_enabled()
+            || self.load().check_with_leases(caller, &Call::Txn(request), &without_keys).is_ok()
+    }
+
+    /// Runs a read if the caller has the permissions for it. If users or roles have changed when it ends, they are
+    /// checked again: the read may have returned keys that were written after a permission was revoked.
+    ///
+    /// # Errors
+    /// Those of [`Auth::check`], and those of the read.
+    pub async fn read<Q, A, E, F>(
+        &self,
+        method: &str,
+        caller: &Caller,
+        request: Q,
+        call: impl for<'a> Fn(&'a Q) -> Call<'a>,
+        read: impl FnOnce(Q) -> F,
+    ) -> Result<A, E>
+    where
+        Q: Clone,
+        E: From<CallError>,
+        F: Future<Output = Result<A, E>>,
+    {
+        let denied = |error: Error| E::from(CallError::Answer(error));
+        if !self.is_enabled() {
+            let answer = read(request).await?;
+            // Without credentials, because they were ignored when the call started. Clients log in and repeat it.
+            return if self.is_enabled() { Err(denied(Error::UserEmpty)) } else { Ok(answer) };
+        }
+        let before = self.check(method, caller, &call(&request)).map_err(denied)?;
+        let kept = request.clone();
+        let answer = read(request).await?;
+        let after = self.load();
+        if !Arc::ptr_eq(&before, &after) {
+            after.check(caller, &call(&kept)).map_err(denied)?;
+        }
+        Ok(answer)
+    }
+
+    /// Records a request with an invalid token.
+    pub fn record_invalid_token(&self, method: &str) {
+        if let Some(audit) = &self.audit {
+            let outcome = Err(Error::InvalidAuthToken.to_string());
+            audit.record(&Caller::Anonymous, Decision::new(method).with_outcome(outcome));
+        }
+    }
+
+    fn record(&self, method: &str, caller: &Caller, call: &Call<'_>, error: Option<Error>) {
+        if let Some(audit) = &self.audit {
+            let outcome = error.map_or(Ok(0), |error| Err(error.to_string()));
+            audit.record(caller, Decision::of_call(method, call).with_outcome(outcome));
+        }
+    }
+}
+
+/// Returns the token in the metadata of a request.
+fn token_of(headers: &HeaderMap) -> Option<&str> {
+    let value = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name))?;
+    // A value that is not text is an invalid token, not a request without one.
+    let text = value.to_str().unwrap_or("\0");
+    Some(text.strip_prefix("Bearer ").unwrap_or(text))
+}
+
+fn hash(token: &str) -> TokenHash {
+    Sha256::digest(token).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_is_found_in_either_header_with_or_without_bearer() {
+        let headers = |pairs: &[(&'static str, &str)]| {
+            let pairs = pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            pairs.collect::<HeaderMap>()
+        };
+        assert_eq!(token_of(&headers(&[])), None);
+        assert_eq!(token_of(&headers(&[("authorization", "a")])), Some("a"));
+        assert_eq!(token_of(&headers(&[("authorization", "a"), ("token", "Bearer b")])), Some("b"));
+        let mut odd = HeaderMap::new();
+        odd.insert("token", http::HeaderValue::from_bytes(b"\xff").unwrap());
+        assert_eq!(token_of(&odd), Some("\0"), "an invalid token, not an anonymous request");
+    }
+}

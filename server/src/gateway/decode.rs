@@ -1,0 +1,362 @@
+//! Converts requests from JSON to protobuf, without a value in between, with etcd's rules and error texts.
+//!
+//! The rules are those of proto3 JSON, with these additions of etcd: unknown fields and unknown names of enum values are
+//! ignored, and numbers in quotes may have an exponent. The syntax was checked by [`super::scan`].
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
+use base64::engine::{DecodePaddingMode, Engine as _, GeneralPurpose, GeneralPurposeConfig};
+use bytes::Bytes;
+use folkmoot_core::error::Error;
+use memchr::memchr2;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::Status;
+
+use super::scan::Scanner;
+use super::schema::{Field, Kind, MessageId};
+use crate::api;
+use crate::http::PREFIX_BYTES;
+
+/// Deepest nesting of messages, as in prost. Only transactions can be nested.
+const DEPTH_MAX: usize = 100;
+
+/// Decoders of base64 for texts whose length is a multiple of four, which may be padded, and for all others.
+static BASE64: [GeneralPurpose; 2] = decoders(&STANDARD);
+static BASE64_URL: [GeneralPurpose; 2] = decoders(&URL_SAFE);
+
+const fn decoders(alphabet: &Alphabet) -> [GeneralPurpose; 2] {
+    let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
+    let padded = config.with_decode_padding_mode(DecodePaddingMode::RequireCanonical);
+    let bare = config.with_decode_padding_mode(DecodePaddingMode::RequireNone);
+    [GeneralPurpose::new(alphabet, padded), GeneralPurpose::new(alphabet, bare)]
+}
+
+/// Converts a request to a gRPC message with its prefix. `text` is one JSON value without blanks around it.
+///
+/// # Errors
+/// The status that etcd returns if the value does not have the form of the message.
+pub fn decode(message: MessageId, text: &[u8]) -> Result<Bytes, Status> {
+    // Most of a request is base64.
+    let mut out = Vec::with_capacity(PREFIX_BYTES + text.len() * 3 / 4);
+    out.resize(PREFIX_BYTES, 0);
+    let mut decoder = Decoder { text, at: 0, out };
+    decoder.message(message, 0)?;
+    let mut out = decoder.out;
+    let length = u32::try_from(out.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
+    out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    Ok(out.into())
+}
+
+struct Decoder<'a> {
+    text: &'a [u8],
+    /// Position in `text`.
+    at: usize,
+    out: Vec<u8>,
+}
+
+impl<'a> Decoder<'a> {
+    fn message(&mut self, message: MessageId, depth: usize) -> Result<(), Status> {
+        if depth == DEPTH_MAX {
+            return Err(api::status(Error::TooManyOps));
+        }
+        self.open(b'{')?;
+        // Bits by the index of the field or group.
+        let (mut seen, mut seen_oneofs) = (0_u64, 0_u64);
+        while self.has_more(b'}') {
+            let name_at = self.at;
+            let name = self.string()?;
+            self.peek();
+            // The colon.
+            self.at += 1;
+            let Some((index, field)) = message.get().field_named(&name) else {
+                self.skip_value()?;
+                continue;
+            };
+            if seen & (1 << index) != 0 {
+                return Err(self.error(name_at, &format!("duplicate field {}", self.token(name_at))));
+            }
+            seen |= 1 << index;
+            if self.peek() == b'n' {
+                self.at += "null".len();
+                continue;
+            }
+            if let Some(oneof) = &field.oneof {
+                if seen_oneofs & (1 << oneof.index) != 0 {
+                    let name = self.token(name_at);
+                    let text = format!("error parsing {name}, oneof {} is already set", oneof.name);
+                    return Err(self.error(name_at, &text));
+                }
+                seen_oneofs |= 1 << oneof.index;
+            }
+            match field.repeated {
+                true => self.list(field, depth)?,
+                false => self.value(field, depth)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn list(&mut self, field: &Field, depth: usize) -> Result<(), Status> {
+        self.open(b'[')?;
+        if !field.kind.is_number() {
+            while self.has_more(b']') {
+                self.value(field, depth)?;
+            }
+            return Ok(());
+        }
+        self.delimited(field.number, |decoder| {
+            while decoder.has_more(b']') {
+                if let Some(number) = decoder.number(field)? {
+                    encode_varint(number, &mut decoder.out);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn value(&mut self, field: &Field, depth: usize) -> Result<(), Status> {
+        let quoted = self.peek() == b'"';
+        // Other fields are absent if they have their default value.
+        let explicit = field.repeated || field.oneof.is_some();
+        match field.kind {
+            Kind::Message(message) => {
+                return self.delimited(field.number, |decoder| decoder.message(message, depth + 1));
+            }
+            Kind::String if quoted => {
+                let text = self.string()?;
+                if explicit || !text.is_empty() {
+                    self.put_length(field.number, text.len());
+                    self.out.extend_from_slice(text.as_bytes());
+                }
+            }
+            Kind::Bytes if quoted => {
+                let (value_at, start) = (self.at, self.out.len());
+                let text = self.string()?;
+                let length = self.base64(field.number, &text);
+                match length.ok_or_else(|| self.invalid(value_at, field))? {
+                    0 if !explicit => self.out.truncate(start),
+                    _ => {}
+                }
+            }
+            Kind::String | Kind::Bytes => return Err(self.invalid(self.at, field)),
+            _ => {
+                if let Some(number) = self.number(field)?
+                    && (explicit || number != 0)
+                {
+                    encode_key(field.number, WireType::Varint, &mut self.out);
+                    encode_varint(number, &mut self.out);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a number, truth value or enum, and returns it as protobuf encodes it; `None` for the unknown name of an
+    /// enum value.
+    fn number(&mut self, field: &Field) -> Result<Option<u64>, Status> {
+        let quoted = self.peek() == b'"';
+        let value_at = self.at;
+        let text = if quoted { self.string()? } else { self.word() };
+        let signed = |value: i64| value.cast_unsigned();
+        let number = match field.kind {
+            Kind::Enum(values) if quoted => return Ok(values.number_of(&text).map(|n| signed(n.into()))),
+            Kind::Bool if quoted => None,
+            Kind::Bool => match &*text {
+                "true" => Some(1),
+                "false" => Some(0),
+                _ => None,
+            },
+            _ if quoted && !is_number(&text) => None,
+            Kind::Int32 | Kind::Enum(_) => integer::<i32>(&text).map(|value| signed(value.into())),
+            Kind::Int64 => integer::<i64>(&text).map(signed),
+            Kind::Uint32 => integer::<u32>(&text).map(u64::from),
+            _ => integer::<u64>(&text),
+        };
+        number.map(Some).ok_or_else(|| self.invalid(value_at, field))
+    }
+
+    /// Writes a field of bytes, and returns their number; `None` if `text` is not base64.
+    fn base64(&mut self, number: u32, text: &str) -> Option<usize> {
+        let url_safe = memchr2(b'-', b'_', text.as_bytes()).is_some();
+        let decoders = if url_safe { &BASE64_URL } else { &BASE64 };
+        let decoder = &decoders[usize::from(!text.len().is_multiple_of(4))];
+        let text = match memchr2(b'\r', b'\n', text.as_bytes()) {
+            Some(_) => Cow::Owned(text.replace(['\r', '\n'], "")),
+            None => Cow::Borrowed(text),
+        };
+        let length = text.trim_end_matches('=').len() * 3 / 4;
+        self.put_length(number, length);
+        let start = self.out.len();
+        decoder.decode_vec(&*text, &mut self.out).ok()?;
+        (self.out.len() - start == length).then_some(length)
+    }
+
+    fn put_length(&mut self, number: u32, length: usize) {
+        encode_key(number, WireType::LengthDelimited, &mut self.out);
+        encode_varint(length as u64, &mut self.out);
+    }
+
+    /// Writes a field whose length is known only afterwards.
+    fn delimited(
+        &mut self,
+        number: u32,
+        write: impl FnOnce(&mut Self) -> Result<(), Status>,
+    ) -> Result<(), Status> {
+        encode_key(number, WireType::LengthDelimited, &mut self.out);
+        let start = self.out.len();
+        write(self)?;
+        let end = self.out.len();
+        encode_varint((end - start) as u64, &mut self.out);
+        let length_bytes = self.out.len() - end;
+        self.out[start..].rotate_right(length_bytes);
+        Ok(())
+    }
+
+    /// Skips blanks and returns the next byte; 0 at the end.
+    fn peek(&mut self) -> u8 {
+        while let Some(byte) = self.text.get(self.at) {
+            if !matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
+                return *byte;
+            }
+            self.at += 1;
+        }
+        0
+    }
+
+    fn open(&mut self, bracket: u8) -> Result<(), Status> {
+        if self.peek() != bracket {
+            let text = format!("unexpected token {}", self.token(self.at));
+            return Err(self.syntax_error(self.at, &text));
+        }
+        self.at += 1;
+        Ok(())
+    }
+
+    /// Moves to the next member or element. Returns false after the closing bracket.
+    fn has_more(&mut self, bracket: u8) -> bool {
+        if self.peek() == b',' {
+            self.at += 1;
+        }
+        let ended = self.peek() == bracket;
+        self.at += usize::from(ended);
+        !ended
+    }
+
+    /// Skips the value of an unknown field.
+    fn skip_value(&mut self) -> Result<(), Status> {
+        let mut depth = 0;
+        loop {
+            match self.peek() {
+                b'"' => drop(self.string()?),
+                b'{' | b'[' => (depth, self.at) = (depth + 1, self.at + 1),
+                b'}' | b']' => (depth, self.at) = (depth - 1, self.at + 1),
+                b',' | b':' => self.at += 1,
+                0 => return Ok(()),
+                _ => drop(self.word()),
+            }
+            if depth == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads a number, `true`, `false` or `null`. Empty if there is none.
+    fn word(&mut self) -> Cow<'a, str> {
+        let range = self.word_at(self.at);
+        self.at = range.end;
+        String::from_utf8_lossy(&self.text[range])
+    }
+
+    fn word_at(&self, at: usize) -> Range<usize> {
+        let belongs = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
+        at..at + self.text[at..].iter().take_while(|byte| belongs(byte)).count()
+    }
+
+    fn string(&mut self) -> Result<Cow<'a, str>, Status> {
+        let start = self.at;
+        let (range, escaped) = self.string_at(start);
+        self.at = range.end;
+        let Ok(text) = std::str::from_utf8(&self.text[range]) else {
+            return Err(self.syntax_error(start, "invalid UTF-8 in string"));
+        };
+        if !escaped {
+            return Ok(Cow::Borrowed(&text[1..text.len() - 1]));
+        }
+        // The only error left is one half of a surrogate pair.
+        let unescaped = serde_json::from_str(text).map(Cow::Owned);
+        unescaped.map_err(|_| self.syntax_error(start, &format!("invalid escape code {text} in string")))
+    }
+
+    /// Returns where a string is, with its quotes, and whether it contains escape codes.
+    fn string_at(&self, start: usize) -> (Range<usize>, bool) {
+        let (mut at, mut escaped) = (start + 1, false);
+        while let Some(next) = memchr2(b'"', b'\\', &self.text[at..]) {
+            if self.text[at + next] == b'"' {
+                return (start..at + next + 1, escaped);
+            }
+            (at, escaped) = (at + next + 2, true);
+        }
+        (start..self.text.len(), escaped)
+    }
+
+    /// Returns the text of a token for an error.
+    fn token(&self, at: usize) -> Cow<'a, str> {
+        let range = match self.text.get(at) {
+            Some(b'"') => self.string_at(at).0,
+            Some(b'{' | b'[' | b'}' | b']') => at..at + 1,
+            _ => self.word_at(at),
+        };
+        String::from_utf8_lossy(&self.text[range])
+    }
+
+    fn invalid(&self, at: usize, field: &Field) -> Status {
+        let (kind, name, token) = (field.kind.name(), &field.json_name, self.token(at));
+        self.error(at, &format!("invalid value for {kind} field {name}: {token}"))
+    }
+
+    fn syntax_error(&self, at: usize, text: &str) -> Status {
+        Status::invalid_argument(format!("proto: syntax error ({}): {text}", self.position(at)))
+    }
+
+    fn error(&self, at: usize, text: &str) -> Status {
+        Status::invalid_argument(format!("proto: ({}): {text}", self.position(at)))
+    }
+
+    fn position(&self, at: usize) -> String {
+        let before = String::from_utf8_lossy(&self.text[..at]);
+        let line = before.matches('\n').count() + 1;
+        let column = before.rsplit('\n').next().unwrap_or("").chars().count() + 1;
+        format!("line {line}:{column}")
+    }
+}
+
+/// Returns whether the content of a string is a JSON number.
+fn is_number(text: &str) -> bool {
+    let mut scanner = Scanner::default();
+    scanner.scan(text.as_bytes()) == Ok(None) && scanner.ends_here()
+}
+
+/// Returns the value of a number in any form, such as `15`, `1.5e1` or `150e-1`; `None` if it is not an integer in the
+/// range of the type.
+fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
+    let value = match text.parse::<i128>() {
+        Ok(value) => value,
+        Err(_) => {
+            let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+            let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+            let fraction = fraction.trim_end_matches('0');
+            let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+            let exponent: i64 = exponent.parse().ok()?;
+            let zeros = exponent.checked_sub(i64::try_from(fraction.len()).ok()?)?;
+            let power = 10_i128.checked_pow(u32::try_from(zeros.unsigned_abs()).ok()?)?;
+            match zeros {
+                0.. => digits.checked_mul(power)?,
+                _ if digits % power == 0 => digits / power,
+                _ => return None,
+            }
+        }
+    };
+    T::try_from(value).ok()
+}

@@ -1,0 +1,178 @@
+//! Converts responses from protobuf to JSON, without a value in between, one field at a time.
+//!
+//! The form is that of etcd: names from the `.proto` file, 64-bit numbers as strings, no fields with default values.
+//! Only this server's own messages are converted, so all elements of a list follow one another.
+
+use std::io::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Buf as _, Bytes};
+use prost::encoding::{WireType, decode_key, decode_varint};
+use tonic::Status;
+
+use super::schema::{Field, Kind, Message, MessageId};
+
+/// State of a message that is being converted.
+pub struct Encoder {
+    /// The message, and those within it that contain the next field.
+    levels: Vec<Level>,
+    /// Bytes of the message that have been converted.
+    at: usize,
+}
+
+struct Level {
+    message: &'static Message,
+    /// Where the message ends, in bytes from the start of the outermost one.
+    end: usize,
+    /// Whether a field has been written.
+    written: bool,
+    /// Number of the list field that is open.
+    list: Option<u32>,
+}
+
+/// Result of [`Encoder::step`].
+#[derive(PartialEq, Eq, Debug)]
+pub enum Step {
+    /// More of the message can be converted.
+    Continue,
+    /// The next field has not arrived completely.
+    Incomplete,
+    /// The message is complete.
+    Ended,
+}
+
+impl Encoder {
+    /// Starts a message of `length` bytes, and writes its opening bracket.
+    pub fn begin(message: MessageId, length: usize, out: &mut Vec<u8>) -> Self {
+        let mut encoder = Self { levels: Vec::with_capacity(4), at: 0 };
+        encoder.enter(message, length, out);
+        encoder
+    }
+
+    fn enter(&mut self, message: MessageId, length: usize, out: &mut Vec<u8>) {
+        out.push(b'{');
+        let end = self.at + length;
+        self.levels.push(Level { message: message.get(), end, written: false, list: None });
+    }
+
+    /// Converts the next field, and removes it from `wire`.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the message does not have the form that its type describes.
+    pub fn step(&mut self, wire: &mut Bytes, out: &mut Vec<u8>) -> Result<Step, Status> {
+        let Some(level) = self.levels.last_mut() else { return Ok(Step::Ended) };
+        if self.at == level.end {
+            out.extend_from_slice(if level.list.is_some() { b"]}" } else { b"}" });
+            self.levels.pop();
+            return Ok(if self.levels.is_empty() { Step::Ended } else { Step::Continue });
+        }
+        let mut rest: &[u8] = wire;
+        let Some((number, wire_type, value)) = read_field(&mut rest) else {
+            return if wire.len() < level.end - self.at { Ok(Step::Incomplete) } else { Err(malformed()) };
+        };
+        let field = level.message.field_numbered(number).ok_or_else(malformed)?;
+        let length = usize::try_from(value).map_err(|_| malformed())?;
+        let header_bytes = wire.len() - rest.len();
+        if wire_type == WireType::LengthDelimited && length > level.end.saturating_sub(self.at + header_bytes)
+        {
+            return Err(malformed());
+        }
+        let content_bytes = match (field.kind, wire_type) {
+            (Kind::Message(_), WireType::LengthDelimited) => 0,
+            (_, WireType::LengthDelimited) => length,
+            (kind, WireType::Varint) if kind.is_number() => 0,
+            _ => return Err(malformed()),
+        };
+        let Some(content) = rest.get(..content_bytes) else { return Ok(Step::Incomplete) };
+        level.begin_value(field, out);
+        match (field.kind, wire_type) {
+            (Kind::Message(_), _) => {}
+            (Kind::Bytes, _) => put_base64(content, out),
+            (Kind::String, _) => {
+                let text = std::str::from_utf8(content).map_err(|_| malformed())?;
+                // Only a writer can fail, and a vector does not.
+                serde_json::to_writer(&mut *out, text).map_err(|_| malformed())?;
+            }
+            (_, WireType::Varint) => put_number(field.kind, value, out),
+            (..) => put_packed(field.kind, content, out)?,
+        }
+        wire.advance(header_bytes + content_bytes);
+        self.at += header_bytes + content_bytes;
+        if let Kind::Message(message) = field.kind {
+            self.enter(message, length, out);
+        }
+        Ok(Step::Continue)
+    }
+}
+
+impl Level {
+    /// Writes what precedes a value: the name of the field, or a comma in a list.
+    fn begin_value(&mut self, field: &Field, out: &mut Vec<u8>) {
+        if self.list == Some(field.number) {
+            out.push(b',');
+            return;
+        }
+        if self.list.take().is_some() {
+            out.push(b']');
+        }
+        if std::mem::replace(&mut self.written, true) {
+            out.push(b',');
+        }
+        out.push(b'"');
+        out.extend_from_slice(field.name.as_bytes());
+        out.extend_from_slice(b"\":");
+        if field.repeated {
+            out.push(b'[');
+            self.list = Some(field.number);
+        }
+    }
+}
+
+/// Reads field number, type, and the value of a number or the length of anything else; `None` if they are not complete.
+fn read_field(wire: &mut &[u8]) -> Option<(u32, WireType, u64)> {
+    let (number, wire_type) = decode_key(wire).ok()?;
+    Some((number, wire_type, decode_varint(wire).ok()?))
+}
+
+fn put_number(kind: Kind, value: u64, out: &mut Vec<u8>) {
+    let signed = value.cast_signed();
+    // Numbers of 32 bits are encoded with 64.
+    let short = signed as i32;
+    let written = match kind {
+        Kind::Int64 => write!(out, "\"{signed}\""),
+        Kind::Uint64 => write!(out, "\"{value}\""),
+        Kind::Bool => write!(out, "{}", value != 0),
+        Kind::Enum(values) => match values.name_of(short) {
+            Some(name) => write!(out, "\"{name}\""),
+            None => write!(out, "{short}"),
+        },
+        Kind::Uint32 => write!(out, "{}", value as u32),
+        _ => write!(out, "{short}"),
+    };
+    written.expect("writing to a vector succeeds");
+}
+
+/// Writes the elements of a list of numbers, which are encoded as one field.
+fn put_packed(kind: Kind, mut content: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
+    let mut first = true;
+    while !content.is_empty() {
+        if !std::mem::replace(&mut first, false) {
+            out.push(b',');
+        }
+        put_number(kind, decode_varint(&mut content).map_err(|_| malformed())?, out);
+    }
+    Ok(())
+}
+
+fn put_base64(content: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    let start = out.len();
+    out.resize(start + content.len().div_ceil(3) * 4, 0);
+    STANDARD.encode_slice(content, &mut out[start..]).expect("the buffer has the exact length");
+    out.push(b'"');
+}
+
+fn malformed() -> Status {
+    Status::internal("folkmoot: cannot convert the response to JSON")
+}

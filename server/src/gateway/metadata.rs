@@ -1,0 +1,129 @@
+//! Request headers: those that become metadata of the gRPC call, and the timeout.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use tonic::Status;
+
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// Start of the headers that are passed on without it.
+const PREFIX: &str = "grpc-metadata-";
+/// Metadata of gRPC itself, which clients cannot set.
+const RESERVED: [&str; 8] = [
+    "content-type",
+    "grpc-encoding",
+    "grpc-message",
+    "grpc-message-type",
+    "grpc-status",
+    "grpc-timeout",
+    "te",
+    "user-agent",
+];
+
+/// Returns the metadata that the client sends with a call.
+pub fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        if name == header::AUTHORIZATION {
+            metadata.append(name, value.clone());
+        }
+        let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
+        // In etcd, the gateway sets `grpcgateway-*`. Here, `FromGateway` marks its calls.
+        if RESERVED.contains(&key) || key.starts_with("grpcgateway-") {
+            continue;
+        }
+        // Other values are not valid in gRPC, and are left out, as in etcd.
+        if value.to_str().is_ok()
+            && let Ok(key) = HeaderName::from_bytes(key.as_bytes())
+        {
+            metadata.append(key, value.clone());
+        }
+    }
+    metadata
+}
+
+/// Returns the time that the client will wait; `None` if it set no limit.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if the header `Grpc-Timeout` is not a number and a unit.
+pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+    let Some(value) = headers.get(GRPC_TIMEOUT).filter(|value| !value.is_empty()) else { return Ok(None) };
+    let text = String::from_utf8_lossy(value.as_bytes());
+    let nanos = parse(&text).ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
+    // Zero means no limit, and a negative time is over.
+    Ok(match nanos? {
+        0 => None,
+        nanos => Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))),
+    })
+}
+
+fn parse(text: &str) -> Option<i64> {
+    let (amount, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_nanos = match unit {
+        "H" => 3_600_000_000_000,
+        "M" => 60_000_000_000,
+        "S" => 1_000_000_000,
+        "m" => 1_000_000,
+        "u" => 1_000,
+        "n" => 1,
+        _ => return None,
+    };
+    Some(amount.parse::<i64>().ok()?.saturating_mul(unit_nanos))
+}
+
+/// Sets the timeout of a gRPC call. gRPC allows up to eight digits, so a long time is rounded up.
+pub fn set_timeout(metadata: &mut HeaderMap, timeout: Duration) {
+    let nanos = timeout.as_nanos();
+    let units = [("n", 1), ("u", 1_000), ("m", 1_000_000), ("S", 1_000_000_000), ("M", 60_000_000_000)];
+    let mut amounts = units.iter().map(|(unit, unit_nanos)| (unit, nanos.div_ceil(*unit_nanos)));
+    // Longer than the member will run.
+    let Some((unit, amount)) = amounts.find(|(_, amount)| *amount < 100_000_000) else { return };
+    let text = format!("{amount}{unit}");
+    metadata.insert(GRPC_TIMEOUT, HeaderValue::from_str(&text).expect("digits and a letter"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        let pairs = pairs.iter();
+        pairs.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn only_the_token_and_prefixed_headers_become_metadata() {
+        let sent = headers(&[
+            ("authorization", "Bearer a.1"),
+            ("grpc-metadata-hasleader", "true"),
+            ("grpc-metadata-token", "b.2"),
+            ("grpc-metadata-grpc-timeout", "1n"),
+            ("grpc-metadata-grpcgateway-accept", "x"),
+            ("grpc-metadata-", "empty"),
+            ("token", "not passed on"),
+            ("accept", "*/*"),
+        ]);
+        let wanted = headers(&[("authorization", "Bearer a.1"), ("hasleader", "true"), ("token", "b.2")]);
+        assert_eq!(metadata(&sent), wanted);
+    }
+
+    #[test]
+    fn a_timeout_is_passed_on_as_grpc_writes_it() {
+        let passed_on = |text| -> Result<Option<String>, String> {
+            let timeout =
+                timeout(&headers(&[("grpc-timeout", text)])).map_err(|status| status.to_string())?;
+            let mut metadata = HeaderMap::new();
+            set_timeout(&mut metadata, timeout.unwrap_or(Duration::MAX));
+            Ok(metadata.get(GRPC_TIMEOUT).map(|value| value.to_str().unwrap().to_owned()))
+        };
+        for (sent, wanted) in
+            [("500m", Some("500000u")), ("1000000000S", Some("16666667M")), ("-1S", Some("0n")), ("0S", None)]
+        {
+            assert_eq!(passed_on(sent), Ok(wanted.map(str::to_owned)), "{sent}");
+        }
+        for invalid in ["S", "xyz", "1", "1.5S", "5s"] {
+            let error = passed_on(invalid).unwrap_err();
+            assert!(error.contains(&format!("invalid grpc-timeout: {invalid}")), "{error}");
+        }
+    }
+}

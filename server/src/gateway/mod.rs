@@ -1,0 +1,87 @@
+//! etcd's gateway: the API as JSON over HTTP, on the same port as gRPC.
+//!
+//! A request becomes the gRPC request that a client would send ([`open`]), passes the same checks, limits and services,
+//! and its gRPC response becomes JSON ([`Call::close`]). Both directions are converted as the bytes arrive, so that
+//! neither an endless body nor a slow reader uses much memory.
+//!
+//! | file | content |
+//! |---|---|
+//! | `access` | rules for browsers, which apply to all plain HTTP requests |
+//! | `routes`, `schema` | paths, and the methods and messages behind them |
+//! | `metadata` | headers that are passed on, and the timeout |
+//! | `request`, `scan`, `decode` | bodies of requests: split into values, converted to protobuf |
+//! | `response`, `encode` | bodies of responses: converted to JSON |
+//! | `websocket` | streams for browsers |
+
+mod access;
+mod decode;
+mod encode;
+mod metadata;
+mod request;
+mod response;
+mod routes;
+mod scan;
+mod schema;
+#[cfg(test)]
+mod tests;
+mod websocket;
+
+use http::{Method, Request, Response};
+use tokio::time::Instant;
+use tonic::Status;
+
+pub use access::{AccessRules, Security};
+pub use request::{JsonBody, JsonRequest};
+pub use response::JsonResponse;
+pub use websocket::{WebSocket, accept as accept_websocket, is_upgrade};
+
+use crate::http::{RequestBody, ResponseBody};
+
+/// Extension of requests that come from the gateway. The certificate of such a client does not log it in.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FromGateway;
+
+/// A gateway request that is being answered.
+pub struct Call {
+    method: &'static schema::Method,
+    /// End of a stream. gRPC clients end streams themselves, but an HTTP client relies on the gateway.
+    deadline: Option<Instant>,
+}
+
+/// Converts a request with a path of the gateway to a gRPC request, whose messages may have up to `limit` bytes.
+///
+/// # Errors
+/// The response, if the path, the HTTP method or the timeout is invalid.
+pub fn open(
+    request: Request<JsonBody>,
+    limit: usize,
+) -> Result<(Call, Request<RequestBody>), Box<Response<ResponseBody>>> {
+    let (head, body) = request.into_parts();
+    let path = routes::gateway_path(head.uri.path()).unwrap_or("");
+    let refused = |status: Status| Box::new(response::error(&status));
+    let method = routes::method_at(path).ok_or_else(|| refused(Status::not_found("Not Found")))?;
+    if head.method != Method::POST {
+        return Err(refused(Status::unimplemented("Method Not Allowed")));
+    }
+    let timeout = metadata::timeout(&head.headers).map_err(refused)?;
+    let mut metadata = metadata::metadata(&head.headers);
+    let mut deadline = None;
+    if let Some(timeout) = timeout {
+        metadata::set_timeout(&mut metadata, timeout);
+        deadline = Instant::now().checked_add(timeout).filter(|_| method.server_streams);
+    }
+    let mut request = Request::new(RequestBody::Json(Box::new(JsonRequest::new(body, method, limit))));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = method.uri.clone();
+    *request.headers_mut() = metadata;
+    *request.extensions_mut() = head.extensions;
+    request.extensions_mut().insert(FromGateway);
+    Ok((Call { method, deadline }, request))
+}
+
+impl Call {
+    /// Converts the gRPC response. Returns when its first message has arrived.
+    pub async fn close(self, response: Response<ResponseBody>) -> Response<ResponseBody> {
+        response::convert(response, self.method, self.deadline.map(tokio::time::sleep_until)).await
+    }
+}

@@ -1,0 +1,190 @@
+//! Request bodies: JSON values that become gRPC messages as they arrive.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use hyper::body::{Body, Frame, Incoming};
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+
+use super::decode::decode;
+use super::scan::Scanner;
+use super::schema::Method;
+use crate::http::{frame_message, too_large};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Bytes of JSON per byte of the largest gRPC message. Base64 needs a third more than the bytes, and names need some.
+const TEXT_PER_BYTE: usize = 2;
+
+/// Source of JSON values.
+pub enum JsonBody {
+    /// The body of an HTTP request.
+    Http(Incoming),
+    /// Messages of a WebSocket, which ends when the sender is dropped.
+    Messages(mpsc::Receiver<Bytes>),
+}
+
+/// Body of a gRPC request, converted from the JSON values in `body`.
+pub struct JsonRequest {
+    body: JsonBody,
+    method: &'static Method,
+    values: Values,
+    /// Message of a call that sends one, or its error, kept until the body ends.
+    only: Option<Result<Bytes, Status>>,
+    ended: bool,
+}
+
+impl JsonRequest {
+    /// Wraps the body of a call whose gRPC messages may have up to `limit` bytes.
+    pub fn new(body: JsonBody, method: &'static Method, limit: usize) -> Self {
+        let values = Values { limit: limit.saturating_mul(TEXT_PER_BYTE), ..Values::default() };
+        Self { body, method, values, only: None, ended: false }
+    }
+
+    /// Reads one message from the first value. The rest of the body is read and ignored, as in etcd. Otherwise the
+    /// connection would close, and the client might not receive the response.
+    fn poll_only(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+        while !self.ended {
+            let data = ready!(self.body.poll_data(cx))?;
+            self.ended = data.is_none();
+            if self.only.is_some() {
+                continue;
+            }
+            self.only = match data {
+                Some(data) => {
+                    self.values.input = data;
+                    self.values.next().transpose()
+                }
+                None => Some(self.values.last()),
+            }
+            .map(|text| text.and_then(|text| self.convert(&text)));
+        }
+        Poll::Ready(self.only.take().map(|message| message.map_err(BoxError::from)))
+    }
+
+    /// Reads the next message of a stream. As in etcd, an invalid value ends the client's side of the stream, without an
+    /// error.
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+        while !self.ended {
+            match self.values.next().and_then(|text| text.map(|text| self.convert(&text)).transpose()) {
+                Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
+                Ok(None) => match ready!(self.body.poll_data(cx))? {
+                    Some(data) => self.values.input = data,
+                    None => self.ended = true,
+                },
+                Err(status) => {
+                    self.ended = true;
+                    self.body.close();
+                    if status.code() != Code::InvalidArgument {
+                        return Poll::Ready(Some(Err(status.into())));
+                    }
+                    tracing::debug!(error = status.message(), "invalid JSON in a stream");
+                }
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    fn convert(&self, text: &[u8]) -> Result<Bytes, Status> {
+        if text.is_empty() {
+            return Ok(frame_message(&()));
+        }
+        decode(self.method.request, text)
+    }
+}
+
+impl JsonBody {
+    /// Returns the next bytes; `None` at the end.
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BoxError>> {
+        let body = match self {
+            Self::Http(body) => body,
+            Self::Messages(messages) => return messages.poll_recv(cx).map(Ok),
+        };
+        while !body.is_end_stream() {
+            match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data() {
+                        return Poll::Ready(Ok(Some(data)));
+                    }
+                }
+                Some(Err(error)) => return Poll::Ready(Err(error.into())),
+                None => break,
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// Accepts no more messages, so that the socket does not wait for this side.
+    fn close(&mut self) {
+        if let Self::Messages(messages) = self {
+            messages.close();
+        }
+    }
+}
+
+impl Body for JsonRequest {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        let message = if this.method.client_streams { this.poll_next(cx) } else { this.poll_only(cx) };
+        message.map(|message| message.map(|message| message.map(Frame::data)))
+    }
+}
+
+/// Splits a body into JSON values.
+#[derive(Default)]
+struct Values {
+    scanner: Scanner,
+    /// Received bytes that have not been scanned.
+    input: Bytes,
+    /// The start of a value that continues in `input`.
+    begun: BytesMut,
+    /// Largest value in bytes.
+    limit: usize,
+}
+
+impl Values {
+    /// Returns the next complete value, without blanks around it.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for invalid syntax, `RESOURCE_EXHAUSTED` for a value above the limit.
+    fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        if self.begun.is_empty() {
+            let blanks = self.input.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+            let count = blanks.count();
+            self.input.advance(count);
+        }
+        if self.input.is_empty() {
+            return Ok(None);
+        }
+        let length = self.scanner.scan(&self.input).map_err(Status::invalid_argument)?;
+        let part = self.input.split_to(length.unwrap_or(self.input.len()));
+        let total = self.begun.len() + part.len();
+        if total > self.limit {
+            return Err(too_large(total, self.limit / TEXT_PER_BYTE));
+        }
+        if length.is_some() && self.begun.is_empty() {
+            return Ok(Some(part));
+        }
+        self.begun.extend_from_slice(&part);
+        Ok(length.map(|_| self.begun.split().freeze()))
+    }
+
+    /// Returns the value that the end of the body completes; empty if there is none.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the value is not complete.
+    fn last(&mut self) -> Result<Bytes, Status> {
+        if self.begun.is_empty() || self.scanner.ends_here() {
+            return Ok(self.begun.split().freeze());
+        }
+        Err(Status::invalid_argument("unexpected EOF"))
+    }
+}

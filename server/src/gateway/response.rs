@@ -1,0 +1,204 @@
+//! Responses: gRPC messages that become JSON while they are sent.
+
+use std::future::Future as _;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf as _, Bytes};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use hyper::body::{Body, Frame};
+use tokio::time::Sleep;
+use tonic::{Code, Status};
+
+use super::encode::{Encoder, Step};
+use super::schema::Method;
+use crate::http::{PREFIX_BYTES, ResponseBody};
+use crate::work::held_until_sent;
+
+/// JSON is produced in parts of about this size, when the client takes them. A longer key or value is not divided.
+const PART_BYTES: usize = 64 << 10;
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// Converts a gRPC response. Waits for its first message, because an error before that decides the HTTP status.
+pub async fn convert(
+    response: Response<ResponseBody>,
+    method: &'static Method,
+    deadline: Option<Sleep>,
+) -> Response<ResponseBody> {
+    if let Some(status) = Status::from_header_map(response.headers()) {
+        return error(&status);
+    }
+    let mut body = JsonResponse::new(response.into_body(), method, deadline);
+    let first = match std::future::poll_fn(|cx| body.poll_part(cx)).await {
+        // A stream without messages.
+        None => return Response::new(ResponseBody::End),
+        Some(Err(status)) => return error(&status),
+        Some(Ok(part)) => part,
+    };
+    let mut response = Response::new(match body.ended {
+        true => ResponseBody::Plain(held_until_sent(first)),
+        false => {
+            body.first = Some(first);
+            ResponseBody::Json(Box::new(body))
+        }
+    });
+    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+    response.headers_mut().insert(
+        HeaderName::from_static("grpc-metadata-content-type"),
+        HeaderValue::from_static("application/grpc"),
+    );
+    response
+}
+
+/// Returns the HTTP response for an error.
+pub fn error(status: &Status) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Plain(error_text(status).into()));
+    *response.status_mut() = http_status(status.code());
+    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+    if status.code() == Code::Unauthenticated
+        && let Ok(message) = HeaderValue::from_str(status.message())
+    {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, message);
+    }
+    response
+}
+
+fn error_text(status: &Status) -> String {
+    let (code, message) = (status.code() as i32, status.message());
+    // Fields with default values are left out, as in messages.
+    match message.is_empty() {
+        true => format!("{{\"code\":{code}}}"),
+        false => format!("{{\"code\":{code},\"message\":{}}}", serde_json::Value::from(message)),
+    }
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        // Not registered, but used for requests that the client has closed.
+        Code::Cancelled => StatusCode::from_u16(499).expect("a valid number"),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// Body of a gRPC response as JSON. The messages of a stream are one line each.
+pub struct JsonResponse {
+    source: ResponseBody,
+    method: &'static Method,
+    /// Ends a stream.
+    deadline: Option<Pin<Box<Sleep>>>,
+    /// The first part, if it was taken before the response began.
+    first: Option<Bytes>,
+    /// Received bytes that have not been converted.
+    wire: Bytes,
+    /// The message that is being converted.
+    message: Option<Encoder>,
+    ended: bool,
+}
+
+impl JsonResponse {
+    fn new(source: ResponseBody, method: &'static Method, deadline: Option<Sleep>) -> Self {
+        let deadline = deadline.map(Box::pin);
+        Self { source, method, deadline, first: None, wire: Bytes::new(), message: None, ended: false }
+    }
+
+    /// Returns the next part; `None` at the end.
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        loop {
+            if self.ended {
+                return Poll::Ready(None);
+            }
+            let part = self.convert()?;
+            if !part.is_empty() {
+                return Poll::Ready(Some(Ok(part.into())));
+            }
+            if let Some(deadline) = &mut self.deadline
+                && deadline.as_mut().poll(cx).is_ready()
+            {
+                self.ended = true;
+                return Poll::Ready(Some(Err(Status::deadline_exceeded("context deadline exceeded"))));
+            }
+            match ready!(Pin::new(&mut self.source).poll_frame(cx)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) if self.wire.is_empty() => self.wire = data,
+                    Ok(data) => self.wire = [&self.wire[..], &data].concat().into(),
+                    Err(frame) => {
+                        self.ended = true;
+                        let status = frame.into_trailers().ok().and_then(|map| Status::from_header_map(&map));
+                        return Poll::Ready(status.filter(|status| status.code() != Code::Ok).map(Err));
+                    }
+                },
+                Some(Err(status)) => {
+                    self.ended = true;
+                    return Poll::Ready(Some(Err(status)));
+                }
+                None => self.ended = true,
+            }
+        }
+    }
+
+    /// Converts what has arrived, up to the size of a part.
+    fn convert(&mut self) -> Result<Vec<u8>, Status> {
+        let mut out = Vec::new();
+        while out.len() < PART_BYTES {
+            let Some(message) = &mut self.message else {
+                let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
+                let length = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.wire.advance(PREFIX_BYTES);
+                out.reserve(PART_BYTES.min(128 + length * 2));
+                if self.method.server_streams {
+                    out.extend_from_slice(b"{\"result\":");
+                }
+                self.message = Some(Encoder::begin(self.method.response, length, &mut out));
+                continue;
+            };
+            match message.step(&mut self.wire, &mut out)? {
+                Step::Continue => {}
+                Step::Incomplete => break,
+                Step::Ended => {
+                    self.message = None;
+                    if self.method.server_streams {
+                        out.extend_from_slice(b"}\n");
+                    } else {
+                        self.ended = true;
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(out)
+    }
+
+    /// Returns what follows an error. The client learns the reason only in a stream; in a single message, the connection
+    /// is closed before its end.
+    fn fail(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
+        self.ended = true;
+        match self.method.server_streams && self.message.is_none() {
+            true => Ok(Frame::data(format!("{{\"error\":{}}}\n", error_text(&status)).into())),
+            false => Err(status),
+        }
+    }
+}
+
+impl Body for JsonResponse {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        if let Some(first) = this.first.take() {
+            return Poll::Ready(Some(Ok(Frame::data(first))));
+        }
+        let part = ready!(this.poll_part(cx));
+        Poll::Ready(part.map(|part| part.map(Frame::data).or_else(|status| this.fail(status))))
+    }
+}

@@ -1,0 +1,327 @@
+//! Finds the end of a JSON value in text that arrives in parts, and rejects invalid syntax in etcd's words.
+//!
+//! A request body can hold several values, one after the other, without a separator. Later steps rely on the syntax
+//! that was checked here.
+
+use memchr::memchr2;
+
+/// Deepest nesting of arrays and objects, as in etcd.
+const DEPTH_MAX: usize = 10_000;
+
+const IN_STRING: &str = "in string literal";
+const IN_NUMBER: &str = "in numeric literal";
+const NO_VALUE: &str = "looking for beginning of value";
+const NO_KEY: &str = "looking for beginning of object key string";
+
+/// Position within a value.
+#[derive(Clone, Copy, Default)]
+enum Place {
+    /// Before a value.
+    #[default]
+    Value,
+    /// After `[`.
+    FirstElement,
+    /// After `{`.
+    FirstKey,
+    /// After a comma in an object.
+    Key,
+    /// After a value within an array or object, or after a key.
+    Separator,
+    /// In a string.
+    Text,
+    /// After a backslash in a string.
+    Escape,
+    /// In an escape code, before this number of hexadecimal digits.
+    Hex(u8),
+    /// In `true`, `false` or `null`, with the number of bytes read.
+    Word(&'static str, usize),
+    /// In a number.
+    Number(Digits),
+}
+
+/// Position within a number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Digits {
+    Minus,
+    Zero,
+    Integer,
+    Point,
+    Fraction,
+    ExponentSign,
+    FirstExponentDigit,
+    Exponent,
+}
+
+impl Digits {
+    /// Returns whether a number may end here.
+    fn complete(self) -> bool {
+        matches!(self, Self::Zero | Self::Integer | Self::Fraction | Self::Exponent)
+    }
+
+    /// Returns the position after another byte; `None` if the number ended before it.
+    fn after(self, byte: u8) -> Result<Option<Self>, &'static str> {
+        Ok(Some(match (self, byte) {
+            (Self::Minus, b'0') => Self::Zero,
+            (Self::Minus, b'1'..=b'9') | (Self::Integer, b'0'..=b'9') => Self::Integer,
+            (Self::Zero | Self::Integer, b'.') => Self::Point,
+            (Self::Point | Self::Fraction, b'0'..=b'9') => Self::Fraction,
+            (Self::Zero | Self::Integer | Self::Fraction, b'e' | b'E') => Self::ExponentSign,
+            (Self::ExponentSign, b'+' | b'-') => Self::FirstExponentDigit,
+            (Self::ExponentSign | Self::FirstExponentDigit | Self::Exponent, b'0'..=b'9') => Self::Exponent,
+            (Self::Minus, _) => return Err(IN_NUMBER),
+            (Self::Point, _) => return Err("after decimal point in numeric literal"),
+            (Self::ExponentSign | Self::FirstExponentDigit, _) => {
+                return Err("in exponent of numeric literal");
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// An array or object that is not closed yet.
+#[derive(Clone, Copy)]
+enum Open {
+    Array,
+    /// An object, before the colon of a member.
+    Key,
+    /// An object, after the colon of a member.
+    Member,
+}
+
+/// Position within a value that arrives in parts. The default is the start.
+#[derive(Default)]
+pub struct Scanner {
+    place: Place,
+    open: Vec<Open>,
+}
+
+impl Scanner {
+    /// Reads more of a value. Returns the number of bytes up to its end, and starts over; `None` if it continues after
+    /// `text`.
+    ///
+    /// # Errors
+    /// The description of the first invalid character.
+    pub fn scan(&mut self, text: &[u8]) -> Result<Option<usize>, String> {
+        let mut at = 0;
+        while let Some(&byte) = text.get(at) {
+            if let Place::Text = self.place {
+                let rest = &text[at..];
+                let length = memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
+                if let Some(control) = control_character(&rest[..length]) {
+                    return Err(invalid(control, IN_STRING));
+                }
+                at += length;
+                match text.get(at) {
+                    None => break,
+                    Some(b'"') => self.value_ended(),
+                    Some(_) => self.place = Place::Escape,
+                }
+                at += 1;
+            } else if self.step(byte).map_err(|place| invalid(byte, place))? {
+                at += 1;
+            }
+            if self.open.is_empty() && matches!(self.place, Place::Separator) {
+                self.place = Place::Value;
+                return Ok(Some(at));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the value is complete if nothing follows. Only a number does not show its end.
+    pub fn ends_here(&self) -> bool {
+        self.open.is_empty() && matches!(self.place, Place::Number(digits) if digits.complete())
+    }
+
+    /// Moves over one byte outside of the plain text of a string. Returns false if the byte follows a number that it
+    /// ended, and has to be read again.
+    fn step(&mut self, byte: u8) -> Result<bool, &'static str> {
+        let blank = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+        match self.place {
+            Place::Value | Place::FirstElement | Place::FirstKey | Place::Key | Place::Separator if blank => {
+            }
+            Place::FirstElement if byte == b']' => self.close(),
+            Place::Value | Place::FirstElement => self.begin_value(byte)?,
+            Place::FirstKey if byte == b'}' => self.close(),
+            Place::FirstKey | Place::Key if byte == b'"' => self.place = Place::Text,
+            Place::FirstKey | Place::Key => return Err(NO_KEY),
+            Place::Separator => self.separate(byte)?,
+            Place::Text => unreachable!("the caller reads the text of strings"),
+            Place::Escape => match byte {
+                b'u' => self.place = Place::Hex(4),
+                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.place = Place::Text,
+                _ => return Err("in string escape code"),
+            },
+            Place::Hex(left) if byte.is_ascii_hexdigit() => {
+                self.place = if left == 1 { Place::Text } else { Place::Hex(left - 1) };
+            }
+            Place::Hex(_) => return Err("in \\u hexadecimal character escape"),
+            Place::Word(word, read) => {
+                if byte != word.as_bytes()[read] {
+                    return Err(wrong_letter(word, read));
+                }
+                self.place = Place::Word(word, read + 1);
+                if read + 1 == word.len() {
+                    self.value_ended();
+                }
+            }
+            Place::Number(digits) => match digits.after(byte)? {
+                Some(digits) => self.place = Place::Number(digits),
+                None => {
+                    self.value_ended();
+                    return Ok(false);
+                }
+            },
+        }
+        Ok(true)
+    }
+
+    fn begin_value(&mut self, byte: u8) -> Result<(), &'static str> {
+        self.place = match byte {
+            b'{' => Place::FirstKey,
+            b'[' => Place::FirstElement,
+            b'"' => Place::Text,
+            b't' => Place::Word("true", 1),
+            b'f' => Place::Word("false", 1),
+            b'n' => Place::Word("null", 1),
+            b'-' => Place::Number(Digits::Minus),
+            b'0' => Place::Number(Digits::Zero),
+            b'1'..=b'9' => Place::Number(Digits::Integer),
+            _ => return Err(NO_VALUE),
+        };
+        match byte {
+            b'{' => self.open.push(Open::Key),
+            b'[' => self.open.push(Open::Array),
+            _ => {}
+        }
+        if self.open.len() > DEPTH_MAX { Err("exceeded max depth") } else { Ok(()) }
+    }
+
+    fn separate(&mut self, byte: u8) -> Result<(), &'static str> {
+        let Some(open) = self.open.last_mut() else { return Err("after top-level value") };
+        match (*open, byte) {
+            (Open::Key, b':') => (*open, self.place) = (Open::Member, Place::Value),
+            (Open::Member, b',') => (*open, self.place) = (Open::Key, Place::Key),
+            (Open::Array, b',') => self.place = Place::Value,
+            (Open::Member, b'}') | (Open::Array, b']') => self.close(),
+            (Open::Key, _) => return Err("after object key"),
+            (Open::Member, _) => return Err("after object key:value pair"),
+            (Open::Array, _) => return Err("after array element"),
+        }
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        self.open.pop();
+        self.value_ended();
+    }
+
+    fn value_ended(&mut self) {
+        self.place = Place::Separator;
+    }
+}
+
+fn control_character(text: &[u8]) -> Option<u8> {
+    // Without an early exit the compiler uses vector instructions.
+    let any = text.iter().fold(false, |any, byte| any | (*byte < b' '));
+    if any { text.iter().copied().find(|byte| *byte < b' ') } else { None }
+}
+
+fn wrong_letter(word: &str, read: usize) -> &'static str {
+    match (word, read) {
+        ("true", 1) => "in literal true (expecting 'r')",
+        ("true", 2) => "in literal true (expecting 'u')",
+        ("true", _) => "in literal true (expecting 'e')",
+        ("false", 1) => "in literal false (expecting 'a')",
+        ("false", 2) => "in literal false (expecting 'l')",
+        ("false", 3) => "in literal false (expecting 's')",
+        ("false", _) => "in literal false (expecting 'e')",
+        (_, 1) => "in literal null (expecting 'u')",
+        _ => "in literal null (expecting 'l')",
+    }
+}
+
+/// Describes an invalid byte, which etcd shows as the character with that number.
+fn invalid(byte: u8, place: &str) -> String {
+    let shown = match byte {
+        b'\'' => "\\'".into(),
+        b'\\' => "\\\\".into(),
+        0x07 => "\\a".into(),
+        0x08 => "\\b".into(),
+        b'\t' => "\\t".into(),
+        b'\n' => "\\n".into(),
+        0x0b => "\\v".into(),
+        0x0c => "\\f".into(),
+        b'\r' => "\\r".into(),
+        0..0x20 | 0x7f => format!("\\x{byte:02x}"),
+        0x80..=0xa0 | 0xad => format!("\\u{byte:04x}"),
+        _ => char::from(byte).to_string(),
+    };
+    format!("invalid character '{shown}' {place}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the lengths of the values, or the error, for text that arrives in parts of `part_bytes`.
+    fn lengths(text: &str, part_bytes: usize) -> Result<Vec<usize>, String> {
+        let (mut scanner, mut lengths, mut length) = (Scanner::default(), Vec::new(), 0);
+        for mut part in text.as_bytes().chunks(part_bytes) {
+            while !part.is_empty() {
+                match scanner.scan(part)? {
+                    Some(end) => {
+                        lengths.push(length + end);
+                        (part, length) = (&part[end..], 0);
+                    }
+                    None => {
+                        length += part.len();
+                        break;
+                    }
+                }
+            }
+        }
+        if scanner.ends_here() {
+            lengths.push(length);
+        }
+        Ok(lengths)
+    }
+
+    #[test]
+    fn values_end_where_the_next_begins_however_they_are_cut() {
+        let text = r#"{"a":[1,-2.5e+3,"\"]\u00e9",{}],"b":null} [] {}true"x"0.5"#;
+        for part_bytes in 1..=text.len() {
+            assert_eq!(lengths(text, part_bytes), Ok(vec![41, 3, 3, 4, 3, 3]), "{part_bytes}");
+        }
+    }
+
+    #[test]
+    fn invalid_syntax_is_described_in_etcds_words() {
+        let cases = [
+            ("hello", "invalid character 'h' looking for beginning of value"),
+            (r#"{"a":1,}"#, "invalid character '}' looking for beginning of object key string"),
+            (r#"{a:1}"#, "invalid character 'a' looking for beginning of object key string"),
+            (r#"{"a" 1}"#, "invalid character '1' after object key"),
+            (r#"{"a":1 "b"}"#, "invalid character '\"' after object key:value pair"),
+            ("[1 2]", "invalid character '2' after array element"),
+            ("[01]", "invalid character '1' after array element"),
+            ("[-]", "invalid character ']' in numeric literal"),
+            ("[1.]", "invalid character ']' after decimal point in numeric literal"),
+            ("[1e]", "invalid character ']' in exponent of numeric literal"),
+            ("[nul]", "invalid character ']' in literal null (expecting 'l')"),
+            ("[\"a\nb\"]", "invalid character '\\n' in string literal"),
+            (r#"["\x"]"#, "invalid character 'x' in string escape code"),
+            (r#"["\u00g0"]"#, "invalid character 'g' in \\u hexadecimal character escape"),
+            ("é", "invalid character 'Ã' looking for beginning of value"),
+        ];
+        for (text, error) in cases {
+            for part_bytes in [1, 100] {
+                assert_eq!(lengths(text, part_bytes), Err(error.into()), "{text}");
+            }
+        }
+        assert_eq!(
+            lengths(&"[".repeat(10_001), 5000),
+            Err("invalid character '[' exceeded max depth".into())
+        );
+    }
+}

@@ -1,0 +1,143 @@
+//! WebSockets: each message is a JSON value, in both directions. Browsers use them for watches and keepalives.
+//!
+//! The HTTP request becomes the socket of [`accept`], and its connection serves that afterwards. As in etcd, only the
+//! token of the HTTP request is passed on, as `Sec-WebSocket-Protocol: Bearer, <token>`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt as _, StreamExt as _};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::body::{Body as _, Incoming};
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use sha1::{Digest as _, Sha1};
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use super::request::JsonBody;
+use crate::http::{ResponseBody, plain_text};
+
+/// Appended to the client's key in the answer to its handshake (RFC 6455, section 1.3).
+const HANDSHAKE_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// An accepted WebSocket, whose connection still has to change its protocol.
+pub struct WebSocket {
+    upgrade: OnUpgrade,
+    path: http::Uri,
+    authorization: Option<HeaderValue>,
+}
+
+/// Returns whether a request asks for a WebSocket.
+pub fn is_upgrade(headers: &HeaderMap) -> bool {
+    let lists = |name: HeaderName, wanted: &str| {
+        let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
+        value.split(',').any(|item| item.trim().eq_ignore_ascii_case(wanted))
+    };
+    lists(header::CONNECTION, "upgrade") && lists(header::UPGRADE, "websocket")
+}
+
+/// Accepts a WebSocket. Returns the response, and the socket to serve after it.
+///
+/// # Errors
+/// The response, if the handshake is invalid.
+pub fn accept(
+    mut request: Request<Incoming>,
+) -> Result<(Response<ResponseBody>, WebSocket), Box<Response<ResponseBody>>> {
+    let headers = request.headers();
+    let known_version = headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
+    let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| known_version) else {
+        return Err(Box::new(plain_text(StatusCode::BAD_REQUEST, "Bad Request\n".into())));
+    };
+    let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(HANDSHAKE_SUFFIX).finalize();
+    let answer = HeaderValue::from_str(&STANDARD.encode(hash)).expect("base64 is valid in a header");
+    let token = headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()).and_then(
+        |protocols| {
+            let (_, token) = protocols.split_once("Bearer,")?;
+            HeaderValue::from_str(&format!("Bearer {}", token.trim())).ok()
+        },
+    );
+    let mut response = Response::new(ResponseBody::End);
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, answer);
+    if token.is_some() {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    }
+    let path = request.uri().clone();
+    let socket = WebSocket { upgrade: hyper::upgrade::on(&mut request), path, authorization: token };
+    Ok((response, socket))
+}
+
+impl WebSocket {
+    /// Serves the socket until either side closes it. `answer` answers the request that its messages make up.
+    /// Messages may have up to `limit` bytes.
+    pub async fn serve<F>(self, limit: usize, answer: impl FnOnce(Request<JsonBody>) -> F)
+    where
+        F: Future<Output = Response<ResponseBody>>,
+    {
+        let Ok(upgraded) = self.upgrade.await else { return };
+        let config = WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
+        let socket =
+            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+        let (responses, requests) = socket.split();
+        let (sender, receiver) = mpsc::channel(1);
+        let mut request = Request::new(JsonBody::Messages(receiver));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.path;
+        if let Some(token) = self.authorization {
+            request.headers_mut().insert(header::AUTHORIZATION, token);
+        }
+        tokio::select! {
+            () = receive(requests, sender) => {}
+            () = async { respond(responses, answer(request).await.into_body()).await } => {}
+        }
+    }
+}
+
+type Socket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// Passes messages on until the client closes the socket.
+async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>) {
+    while let Some(Ok(message)) = requests.next().await {
+        let data = match message {
+            Message::Text(_) | Message::Binary(_) => message.into_data(),
+            Message::Close(_) => return,
+            _ => continue,
+        };
+        // Fails if the call accepts no more requests. Its responses go on.
+        let _ = sender.send(data).await;
+    }
+}
+
+/// Sends each line of a response as one message, then closes the socket.
+async fn respond(mut responses: SplitSink<Socket, Message>, mut body: ResponseBody) {
+    let mut text = Vec::new();
+    while let Some(Ok(frame)) = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
+    {
+        let data = frame.into_data().unwrap_or_default();
+        for part in data.split_inclusive(|byte| *byte == b'\n') {
+            text.extend_from_slice(part);
+            if text.pop_if(|byte| *byte == b'\n').is_some()
+                && send(&mut responses, std::mem::take(&mut text)).await.is_err()
+            {
+                return;
+            }
+        }
+    }
+    if !text.is_empty() && send(&mut responses, text).await.is_err() {
+        return;
+    }
+    // Fails if the client has closed the socket.
+    let _ = responses.close().await;
+}
+
+async fn send(responses: &mut SplitSink<Socket, Message>, line: Vec<u8>) -> Result<(), ()> {
+    let text = String::from_utf8(line).map_err(|_| ())?;
+    responses.send(Message::text(text)).await.map_err(|_| ())
+}

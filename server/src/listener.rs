@@ -1,0 +1,252 @@
+//! Listeners for clients: TCP and Unix sockets, with and without TLS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::net as unix;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use folkmoot_tls::{AcceptError, Acceptor, Socket};
+use parking_lot::Mutex;
+use rustix::net::sockopt;
+
+use crate::config::{ServiceUrl, Settings};
+use crate::http::Serves;
+use crate::server::StartError;
+
+/// Shortest interval between two log lines about refused connections of a listener.
+const LOG_EVERY: Duration = Duration::from_secs(1);
+
+/// A bound listener. URLs with the same address share one, such as `http://0.0.0.0:2379` and `https://0.0.0.0:2379`.
+pub struct Listener {
+    socket: Bound,
+    /// Its URLs, with the port that is bound.
+    pub urls: Vec<ServiceUrl>,
+    /// Requests that it answers.
+    pub serves: Serves,
+}
+
+enum Bound {
+    Tcp(std::net::TcpListener),
+    Unix(unix::UnixListener, SocketFile),
+}
+
+/// Removes the file of a Unix socket when dropped.
+pub struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // A file that stays is removed at the next start.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Binds all listeners for clients: for gRPC and HTTP, for HTTP only, and for metrics.
+///
+/// # Errors
+/// The first address that cannot be used.
+pub fn bind(settings: &Settings) -> Result<Vec<Listener>, StartError> {
+    let calls = if settings.listen_client_http.is_empty() { Serves::Everything } else { Serves::Grpc };
+    let lists = [
+        (&settings.listen_client, calls),
+        (&settings.listen_client_http, Serves::Http),
+        (&settings.listen_metrics, Serves::Metrics),
+    ];
+    let mut listeners = Vec::new();
+    for (urls, serves) in lists {
+        for urls in by_address(urls) {
+            let url = urls[0].to_string();
+            let listener = Listener::bind(urls, serves);
+            let whom = if serves == Serves::Metrics { "metrics" } else { "clients" };
+            listeners.push(listener.map_err(|source| StartError::Listen { whom, url, source })?);
+        }
+    }
+    Ok(listeners)
+}
+
+/// Groups URLs that differ only in their use of TLS, in the order of their first URLs.
+pub fn by_address(urls: &[ServiceUrl]) -> Vec<Vec<&ServiceUrl>> {
+    let mut groups: Vec<Vec<&ServiceUrl>> = Vec::new();
+    for url in urls {
+        match groups.iter_mut().find(|group| group[0].shares_address(url)) {
+            Some(group) => group.push(url),
+            None => groups.push(vec![url]),
+        }
+    }
+    groups
+}
+
+/// Returns the acceptor for a listener with these URLs. `tls` is the one for connections with TLS.
+///
+/// # Panics
+/// If a URL uses TLS and there is no such acceptor. The settings require a certificate for these URLs.
+pub fn acceptor_for<'a>(urls: impl IntoIterator<Item = &'a ServiceUrl>, tls: Option<&Acceptor>) -> Acceptor {
+    let (secure, plain): (Vec<_>, Vec<_>) = urls.into_iter().partition(|url| url.is_secure());
+    if secure.is_empty() {
+        return Acceptor::plain();
+    }
+    let tls = tls.expect("URLs with TLS have a certificate").clone();
+    if plain.is_empty() { tls } else { tls.or_plain() }
+}
+
+impl Listener {
+    fn bind(urls: Vec<&ServiceUrl>, serves: Serves) -> io::Result<Self> {
+        let mut urls: Vec<ServiceUrl> = urls.into_iter().cloned().collect();
+        let socket = match urls[0].bind_ip() {
+            _ if urls[0].is_unix() => {
+                let path = PathBuf::from(&urls[0].host);
+                remove_stale(&path)?;
+                Bound::Unix(unix::UnixListener::bind(&path)?, SocketFile(path))
+            }
+            Some(ip) => {
+                let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
+                notice_vanished_clients(&listener)?;
+                let port = listener.local_addr()?.port();
+                urls.iter_mut().for_each(|url| url.port = port);
+                Bound::Tcp(listener)
+            }
+            None => return Err(io::Error::other("host is not an IP address")),
+        };
+        Ok(Self { socket, urls, serves })
+    }
+
+    /// Returns the address; `None` for a Unix socket.
+    pub fn address(&self) -> Option<SocketAddr> {
+        match &self.socket {
+            Bound::Tcp(listener) => listener.local_addr().ok(),
+            Bound::Unix(..) => None,
+        }
+    }
+
+    /// Returns the address or the path, for logs.
+    pub fn place(&self) -> String {
+        self.address().map_or_else(|| self.urls[0].host.clone(), |address| address.to_string())
+    }
+
+    /// Registers the listener with the current runtime.
+    pub fn register(self) -> io::Result<Registered> {
+        match self.socket {
+            Bound::Tcp(listener) => {
+                listener.set_nonblocking(true)?;
+                Ok(Registered::Tcp(tokio::net::TcpListener::from_std(listener)?))
+            }
+            Bound::Unix(listener, file) => {
+                listener.set_nonblocking(true)?;
+                Ok(Registered::Unix(tokio::net::UnixListener::from_std(listener)?, file))
+            }
+        }
+    }
+}
+
+/// Removes the file of a socket that no server listens on any more.
+fn remove_stale(path: &Path) -> io::Result<()> {
+    match std::fs::metadata(path) {
+        Ok(found) if !found.file_type().is_socket() => {
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, "path exists and is not a socket"))
+        }
+        Ok(_) if unix::UnixStream::connect(path).is_ok() => Err(io::ErrorKind::AddrInUse.into()),
+        Ok(_) => std::fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Enables TCP keepalive, so that connections of vanished clients end within minutes even while idle.
+/// Accepted connections inherit it.
+fn notice_vanished_clients(listener: &std::net::TcpListener) -> io::Result<()> {
+    const EVERY: Duration = Duration::from_secs(30);
+    sockopt::set_socket_keepalive(listener, true)?;
+    sockopt::set_tcp_keepidle(listener, EVERY)?;
+    sockopt::set_tcp_keepintvl(listener, EVERY)?;
+    Ok(())
+}
+
+/// A listener that is registered with a runtime.
+pub enum Registered {
+    /// TCP.
+    Tcp(tokio::net::TcpListener),
+    /// A Unix socket, and its file, which is removed when this is dropped.
+    Unix(tokio::net::UnixListener, #[expect(dead_code, reason = "only its drop matters")] SocketFile),
+}
+
+impl Registered {
+    /// Accepts a connection. Cancel safe.
+    pub async fn accept(&self) -> io::Result<Accepted> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                Ok(Accepted::Tcp(stream.into_std()?, peer))
+            }
+            Self::Unix(listener, _) => Ok(Accepted::Unix(listener.accept().await?.0.into_std()?)),
+        }
+    }
+}
+
+/// An accepted connection on its way to the runtime that serves it.
+pub enum Accepted {
+    /// TCP, with the address of the client.
+    Tcp(std::net::TcpStream, SocketAddr),
+    /// Unix socket.
+    Unix(unix::UnixStream),
+}
+
+impl Accepted {
+    /// Registers the connection with the current runtime. Returns the client's address, too.
+    pub fn register(self) -> io::Result<(Socket, Option<SocketAddr>)> {
+        match self {
+            Self::Tcp(stream, peer) => Ok((tokio::net::TcpStream::from_std(stream)?.into(), Some(peer))),
+            Self::Unix(stream) => Ok((tokio::net::UnixStream::from_std(stream)?.into(), None)),
+        }
+    }
+}
+
+/// Properties of a listener that its connections need.
+pub struct Service {
+    /// Performs their handshakes.
+    pub acceptor: Acceptor,
+    /// Requests that they may send.
+    pub serves: Serves,
+    /// When a refused connection was logged last, and how many were refused since.
+    refused: Mutex<(Option<Instant>, u64)>,
+}
+
+impl Service {
+    /// Creates the properties of a listener.
+    pub fn new(acceptor: Acceptor, serves: Serves) -> Self {
+        Self { acceptor, serves, refused: Mutex::default() }
+    }
+
+    /// Logs a refused connection, unless another one was logged a moment ago.
+    pub fn log_refused(&self, peer: Option<SocketAddr>, error: &AcceptError) {
+        let peer = peer.map(|peer| peer.to_string());
+        if !error.is_notable() {
+            tracing::debug!("remote-addr" = peer, %error, "connection ended before its handshake");
+            return;
+        }
+        let mut refused = self.refused.lock();
+        let (logged, suppressed) = &mut *refused;
+        if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
+            *suppressed += 1;
+            return;
+        }
+        *logged = Some(Instant::now());
+        let suppressed = std::mem::take(suppressed);
+        drop(refused);
+        tracing::warn!("remote-addr" = peer, %error, suppressed, "rejected connection on client endpoint");
+    }
+}
+
+/// Warns about listeners that other machines can use without TLS. `flags` names the files to set.
+pub fn warn_about_open_ports(whom: &str, urls: &[ServiceUrl], flags: &str) {
+    let is_open = |url: &&ServiceUrl| {
+        !url.is_secure() && url.bind_ip().is_some_and(|ip| !ip.is_loopback() && !url.is_unix())
+    };
+    let open: Vec<String> = urls.iter().filter(is_open).map(ToString::to_string).collect();
+    if !open.is_empty() {
+        tracing::warn!(
+            urls = open.join(","),
+            "{whom} on other machines can connect without encryption and certificates, use https URLs and set {flags}"
+        );
+    }
+}

@@ -1,0 +1,245 @@
+//! Counters of one runtime. Its thread writes them alone, so recording never waits for another processor.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use folkmoot_core::command::Kind;
+use http::HeaderValue;
+
+use super::calls::CallMetrics;
+use super::instruments::{Counter, Histogram, InProgress};
+use super::methods::{CallType, METHODS, find};
+use super::operations::{Durations, Operation};
+use crate::watch::WakeQueue;
+
+/// Minor versions of the client API that are counted apart.
+const CLIENT_MINORS: usize = 16;
+/// Time after which a read-index request counts as slow. etcd repeats it then.
+const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
+
+/// Counters of one runtime.
+#[repr(align(128))]
+pub struct RuntimeMetrics {
+    /// gRPC calls.
+    pub calls: CallMetrics,
+    /// Durations of requests from their arrival to their result.
+    pub requests: Durations,
+    /// Durations of ranges on the published state, failures first.
+    pub ranges: [Histogram; 2],
+    /// Ranges read by read-only transactions.
+    pub txn_ranges: Counter,
+    /// Commands that wait for their result.
+    pub proposals_pending: InProgress,
+    /// Commands that got no result: they timed out or their client is gone.
+    pub proposals_failed: Counter,
+    /// Read-index requests that failed.
+    pub read_indexes_failed: Counter,
+    /// Read-index requests that took long or timed out.
+    pub read_indexes_slow: Counter,
+    /// Events sent to watchers.
+    pub events: Counter,
+    /// Leases renewed for clients of this runtime.
+    pub leases_renewed: Counter,
+    /// Open connections of clients.
+    pub connections: InProgress,
+    /// Calls by API version of the client: unary ones first, streams second; the last version is any other.
+    clients: [[Counter; CLIENT_MINORS + 1]; 2],
+    wake_queue: Arc<WakeQueue>,
+}
+
+impl RuntimeMetrics {
+    /// Creates the counters of the runtime whose watch streams `wake_queue` wakes. `extensive` adds the durations of
+    /// calls.
+    pub fn new(extensive: bool, wake_queue: Arc<WakeQueue>) -> Self {
+        let range = || Histogram::in_seconds(Duration::from_micros(100), 20);
+        Self {
+            calls: CallMetrics::new(extensive),
+            requests: Durations::new(Duration::from_millis(1), 14),
+            ranges: [range(), range()],
+            txn_ranges: Counter::default(),
+            proposals_pending: InProgress::default(),
+            proposals_failed: Counter::default(),
+            read_indexes_failed: Counter::default(),
+            read_indexes_slow: Counter::default(),
+            events: Counter::default(),
+            leases_renewed: Counter::default(),
+            connections: InProgress::default(),
+            clients: Default::default(),
+            wake_queue,
+        }
+    }
+
+    /// Returns the number of events that wait for a watch stream to send them.
+    pub fn pending_events(&self) -> u64 {
+        self.wake_queue.pending_events()
+    }
+
+    /// Counts a call by the API version that its client sent.
+    pub fn client_request(&self, path: &str, version: Option<&HeaderValue>) {
+        let Some(method) = find(path) else { return };
+        let is_stream = METHODS[method].call_type != CallType::Unary;
+        self.clients[usize::from(is_stream)][client_minor(version)].increment();
+    }
+
+    /// Returns the calls by type and API version. The version is `unknown` unless it is one of etcd's: clients must not
+    /// be able to create labels.
+    pub fn client_requests(&self) -> impl Iterator<Item = (&'static str, String, u64)> {
+        let of_type = |(name, counts): (&'static str, &[Counter; CLIENT_MINORS + 1])| {
+            let version = |minor: usize| match minor {
+                CLIENT_MINORS => "unknown".to_owned(),
+                minor => format!("3.{minor}"),
+            };
+            let counts = counts.iter().map(Counter::get).enumerate();
+            counts.map(move |(minor, count)| (name, version(minor), count)).collect::<Vec<_>>()
+        };
+        ["unary", "stream"].into_iter().zip(&self.clients).flat_map(of_type)
+    }
+
+    /// Measures a read request.
+    pub fn read(&self, operation: Operation) -> Read<'_> {
+        Read { metrics: self, operation, start: Instant::now(), success: false }
+    }
+
+    /// Records a range on the published state.
+    pub fn range(&self, start: Instant, success: bool) {
+        self.ranges[usize::from(success)].observe(start.elapsed());
+    }
+
+    /// Counts a command that waits for its result since `start`.
+    pub fn proposal(&self, kind: Kind, start: Instant) -> Proposal<'_> {
+        self.proposals_pending.begin();
+        Proposal { metrics: self, kind, start, success: None }
+    }
+
+    /// Records a read-index request of this duration.
+    pub fn read_index(&self, duration: Duration, success: bool) {
+        if duration >= SLOW_READ_INDEX {
+            self.read_indexes_slow.increment();
+        }
+        if !success {
+            self.read_indexes_failed.increment();
+        }
+    }
+
+    /// Counts a connection until the result is dropped.
+    pub fn connection(self: &Arc<Self>) -> OpenConnection {
+        self.connections.begin();
+        OpenConnection(Arc::clone(self))
+    }
+}
+
+fn client_minor(version: Option<&HeaderValue>) -> usize {
+    let minor = version.and_then(|version| version.as_bytes().strip_prefix(b"3."));
+    match minor {
+        Some([digit @ b'0'..=b'9']) => usize::from(digit - b'0'),
+        Some([b'1', digit @ b'0'..=b'5']) => 10 + usize::from(digit - b'0'),
+        _ => CLIENT_MINORS,
+    }
+}
+
+/// A read request in progress. It failed unless [`Self::succeeded`] is called.
+pub struct Read<'a> {
+    metrics: &'a RuntimeMetrics,
+    operation: Operation,
+    start: Instant,
+    success: bool,
+}
+
+impl Read<'_> {
+    /// Records the end of a successful request.
+    pub fn succeeded(mut self) {
+        self.success = true;
+    }
+}
+
+impl Drop for Read<'_> {
+    fn drop(&mut self) {
+        if let Some(histogram) = self.metrics.requests.of(self.operation, self.success) {
+            histogram.observe(self.start.elapsed());
+        }
+    }
+}
+
+/// A command that waits for its result. Dropped without one, it counts as failed.
+pub struct Proposal<'a> {
+    metrics: &'a RuntimeMetrics,
+    kind: Kind,
+    start: Instant,
+    success: Option<bool>,
+}
+
+impl Proposal<'_> {
+    /// Records the result: success, or an error from the state machine.
+    pub fn answered(mut self, success: bool) {
+        self.success = Some(success);
+    }
+}
+
+impl Drop for Proposal<'_> {
+    fn drop(&mut self) {
+        self.metrics.proposals_pending.end();
+        if self.success.is_none() {
+            self.metrics.proposals_failed.increment();
+        }
+        let operation = Operation::Command(self.kind);
+        if let Some(histogram) = self.metrics.requests.of(operation, self.success == Some(true)) {
+            histogram.observe(self.start.elapsed());
+        }
+    }
+}
+
+/// An open connection of a client.
+pub struct OpenConnection(Arc<RuntimeMetrics>);
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.0.connections.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn metrics() -> RuntimeMetrics {
+        RuntimeMetrics::new(false, Arc::default())
+    }
+
+    #[test]
+    fn a_client_cannot_create_a_version() {
+        let metrics = metrics();
+        for version in ["3.4", "3.15", "3.16", "3.007", "4.1", "3.", "\u{e9}vil"] {
+            let version = HeaderValue::from_bytes(version.as_bytes()).expect("a header");
+            metrics.client_request("/etcdserverpb.KV/Put", Some(&version));
+        }
+        metrics.client_request("/etcdserverpb.Watch/Watch", None);
+        metrics.client_request("/x", None);
+        let used: Vec<_> = metrics.client_requests().filter(|(.., count)| *count > 0).collect();
+        let expected =
+            [("unary", "3.4", 1), ("unary", "3.15", 1), ("unary", "unknown", 5), ("stream", "unknown", 1)];
+        assert_eq!(used, expected.map(|(name, version, count)| (name, version.to_owned(), count)));
+    }
+
+    #[test]
+    fn a_command_without_a_result_has_failed() {
+        let metrics = metrics();
+        let (one, two) =
+            (metrics.proposal(Kind::Put, Instant::now()), metrics.proposal(Kind::Put, Instant::now()));
+        assert_eq!(metrics.proposals_pending.get(), 2);
+        one.answered(false);
+        assert_eq!((metrics.proposals_pending.get(), metrics.proposals_failed.get()), (1, 0));
+        drop(two);
+        assert_eq!((metrics.proposals_pending.get(), metrics.proposals_failed.get()), (0, 1));
+        let failed = metrics.requests.of(Operation::Command(Kind::Put), false).expect("is recorded");
+        assert_eq!(failed.count(), 2);
+    }
+
+    #[test]
+    fn a_slow_read_index_need_not_fail() {
+        let metrics = metrics();
+        metrics.read_index(SLOW_READ_INDEX, true);
+        metrics.read_index(Duration::ZERO, false);
+        metrics.read_index(Duration::ZERO, true);
+        assert_eq!((metrics.read_indexes_slow.get(), metrics.read_indexes_failed.get()), (1, 1));
+    }
+}

@@ -1,0 +1,236 @@
+//! Prometheus' text format, version 0.0.4, written as etcd writes it.
+
+use std::fmt::Write as _;
+
+use super::instruments::{Distribution, Histogram};
+
+/// Type of a metric.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Type {
+    /// A number that only grows until the process restarts.
+    Counter,
+    /// A number that may grow and shrink.
+    Gauge,
+    /// Counts of numbers below certain bounds.
+    Histogram,
+}
+
+impl Type {
+    /// Returns the name of the type in the text format.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        }
+    }
+}
+
+/// A number in a sample.
+pub trait Number {
+    /// Returns the number as Prometheus stores it.
+    fn number(self) -> f64;
+}
+
+macro_rules! numbers {
+    ($($of:ident)*) => { $(impl Number for $of {
+        fn number(self) -> f64 {
+            self as f64
+        }
+    })* };
+}
+
+numbers! { u64 i64 usize f64 }
+
+impl Number for bool {
+    fn number(self) -> f64 {
+        f64::from(self)
+    }
+}
+
+/// Writes the samples of one metric. Label values are given in the order of the metric's labels.
+pub struct Samples<'a> {
+    text: &'a mut String,
+    name: &'static str,
+    labels: &'static [&'static str],
+    /// Number of samples written.
+    count: usize,
+}
+
+/// Writes a metric with its header to `text`; nothing if `write` writes no samples.
+pub fn write_metric(
+    text: &mut String,
+    (name, metric_type): (&'static str, Type),
+    labels: &'static [&'static str],
+    help: &str,
+    write: impl FnOnce(&mut Samples<'_>),
+) {
+    let start = text.len();
+    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}", metric_type.name());
+    let mut samples = Samples { text, name, labels, count: 0 };
+    write(&mut samples);
+    if samples.count == 0 {
+        text.truncate(start);
+    }
+}
+
+impl Samples<'_> {
+    /// Writes the only sample of a metric without labels.
+    pub fn value(&mut self, value: impl Number) {
+        self.labelled(&[], value);
+    }
+
+    /// Writes a sample with these label values.
+    pub fn labelled(&mut self, values: &[&str], value: impl Number) {
+        self.sample("", values, None, value.number());
+    }
+
+    /// Writes a histogram with these label values.
+    pub fn histogram(&mut self, values: &[&str], histogram: &Histogram) {
+        self.distribution(values, &histogram.read());
+    }
+
+    /// Writes the sum of histograms that have the same buckets; nothing if there are none.
+    pub fn histograms<'h>(&mut self, values: &[&str], histograms: impl IntoIterator<Item = &'h Histogram>) {
+        let mut histograms = histograms.into_iter();
+        let Some(mut total) = histograms.next().map(Histogram::read) else { return };
+        histograms.for_each(|histogram| histogram.add_to(&mut total));
+        self.distribution(values, &total);
+    }
+
+    fn distribution(&mut self, values: &[&str], distribution: &Distribution) {
+        let mut below: u64 = 0;
+        let bounds = distribution.bounds.iter().copied().chain([f64::INFINITY]);
+        for (bound, count) in bounds.zip(&distribution.counts) {
+            below += count;
+            self.sample("_bucket", values, Some(bound), below.number());
+        }
+        self.sample("_sum", values, None, distribution.sum);
+        self.sample("_count", values, None, below.number());
+    }
+
+    fn sample(&mut self, suffix: &str, values: &[&str], bound: Option<f64>, value: f64) {
+        debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
+        self.count += 1;
+        self.text.push_str(self.name);
+        self.text.push_str(suffix);
+        let mut separator = '{';
+        for (label, value) in self.labels.iter().zip(values) {
+            self.text.push(separator);
+            separator = ',';
+            let _ = write!(self.text, "{label}=\"");
+            push_escaped(self.text, value);
+            self.text.push('"');
+        }
+        if let Some(bound) = bound {
+            self.text.push(separator);
+            separator = ',';
+            self.text.push_str("le=\"");
+            push_number(self.text, bound);
+            self.text.push('"');
+        }
+        if separator == ',' {
+            self.text.push('}');
+        }
+        self.text.push(' ');
+        push_number(self.text, value);
+        self.text.push('\n');
+    }
+}
+
+fn push_escaped(text: &mut String, value: &str) {
+    for c in value.chars() {
+        match c {
+            '\\' => text.push_str("\\\\"),
+            '"' => text.push_str("\\\""),
+            '\n' => text.push_str("\\n"),
+            c => text.push(c),
+        }
+    }
+}
+
+/// Writes a number in the shortest form, as Go does: with an exponent from a million on, and below a ten-thousandth.
+/// Bounds of buckets are labels, and must be equal to etcd's as text.
+fn push_number(text: &mut String, number: f64) {
+    if number.is_infinite() {
+        text.push_str(if number > 0.0 { "+Inf" } else { "-Inf" });
+        return;
+    }
+    let magnitude = number.abs();
+    let _ = if magnitude == 0.0 || (1e-4..1e6).contains(&magnitude) || number.is_nan() {
+        write!(text, "{number}")
+    } else {
+        let scientific = format!("{number:e}");
+        let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+        match exponent.strip_prefix('-') {
+            Some(exponent) => write!(text, "{digits}e-{exponent:0>2}"),
+            None => write!(text, "{digits}e+{exponent:0>2}"),
+        }
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn text_of(labels: &'static [&'static str], write: impl FnOnce(&mut Samples<'_>)) -> String {
+        let mut text = String::new();
+        write_metric(&mut text, ("m", Type::Gauge), labels, "Help.", write);
+        text
+    }
+
+    #[test]
+    fn numbers_are_written_as_go_writes_them() {
+        let written = |number| {
+            let mut text = String::new();
+            push_number(&mut text, number);
+            text
+        };
+        for (number, expected) in [
+            (0.0, "0"),
+            (3.0, "3"),
+            (0.001, "0.001"),
+            (0.0001, "0.0001"),
+            (0.00002, "2e-05"),
+            (819_200.0, "819200"),
+            (1_048_576.0, "1.048576e+06"),
+            (2_147_483_648.0, "2.147483648e+09"),
+            (u64::MAX as f64, "1.8446744073709552e+19"),
+            (f64::INFINITY, "+Inf"),
+        ] {
+            assert_eq!(written(number), expected);
+        }
+    }
+
+    #[test]
+    fn a_metric_without_samples_is_not_written() {
+        assert_eq!(text_of(&[], |_| ()), "");
+        assert_eq!(text_of(&[], |out| out.value(true)), "# HELP m Help.\n# TYPE m gauge\nm 1\n");
+    }
+
+    #[test]
+    fn label_values_are_escaped() {
+        let text = text_of(&["a", "b"], |out| out.labelled(&["x\"\\\n", ""], 2.5));
+        assert!(text.ends_with("m{a=\"x\\\"\\\\\\n\",b=\"\"} 2.5\n"), "{text}");
+    }
+
+    #[test]
+    fn buckets_contain_those_below_them() {
+        let histogram = Histogram::in_seconds(Duration::from_millis(1), 2);
+        for millis in [1, 2, 9] {
+            histogram.observe(Duration::from_millis(millis));
+        }
+        let text = text_of(&["op"], |out| out.histograms(&["Put"], [&histogram, &histogram]));
+        let samples: Vec<&str> = text.lines().skip(2).collect();
+        let expected = [
+            "m_bucket{op=\"Put\",le=\"0.001\"} 2",
+            "m_bucket{op=\"Put\",le=\"0.002\"} 4",
+            "m_bucket{op=\"Put\",le=\"+Inf\"} 6",
+            "m_sum{op=\"Put\"} 0.024",
+            "m_count{op=\"Put\"} 6",
+        ];
+        assert_eq!(samples, expected);
+    }
+}

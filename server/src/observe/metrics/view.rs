@@ -1,0 +1,128 @@
+//! The state of the member at a scrape, and the text made from it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use folkmoot_core::cluster::{Alarm, AlarmKind};
+use folkmoot_core::mvcc::StoreCounts;
+use folkmoot_core::node::StatusCounts;
+use folkmoot_core::types::MemberId;
+use folkmoot_core::watch::HubStats;
+use folkmoot_storage::DiskRoom;
+
+use super::Metrics;
+use super::peers::PeerMetrics;
+use super::process::ProcessUsage;
+use super::runtime::RuntimeMetrics;
+use super::table::METRICS;
+use super::text::write_metric;
+use crate::node::{NodeHandle, Published};
+
+/// Initial size of the text in bytes.
+const TEXT_BYTES: usize = 192 << 10;
+
+/// Sources of the metrics. Numbers that several metrics need are read once.
+pub struct View<'a> {
+    /// The member.
+    pub node: &'a NodeHandle,
+    /// Its published status.
+    pub status: &'a Published,
+    /// Its id, as in labels.
+    pub id: String,
+    /// Its counters.
+    pub metrics: &'a Metrics,
+    /// The counters of its runtimes.
+    pub runtimes: Vec<Arc<RuntimeMetrics>>,
+    /// The counters of other members, with their ids.
+    pub peers: Vec<(String, Arc<PeerMetrics>)>,
+    /// Numbers of the state machine.
+    pub counts: StatusCounts,
+    /// Numbers of the key store.
+    pub store: StoreCounts,
+    /// Numbers of the watch hub.
+    pub watches: HubStats,
+    /// Bytes of events that the watch hub has not processed yet.
+    pub watch_backlog_bytes: usize,
+    /// Memory and views of the engine.
+    pub engine: EngineState,
+    /// Space on the disk of the data directory; `None` if it is unknown.
+    pub disk: Option<DiskRoom>,
+    /// Resources of the process.
+    pub process: ProcessUsage,
+}
+
+/// Numbers of the engine.
+pub struct EngineState {
+    /// Memory of its buffers and caches, in bytes.
+    pub memory_bytes: u64,
+    /// Open views.
+    pub views: u64,
+}
+
+impl<'a> View<'a> {
+    /// Reads the current state. Blocks for some milliseconds at most.
+    pub fn of(node: &'a NodeHandle) -> Self {
+        let shared = node.shared();
+        let metrics = shared.metrics.as_ref();
+        let engine = shared.engine.current();
+        let view = Self {
+            node,
+            status: node.status(),
+            id: node.member_id().to_string(),
+            metrics,
+            runtimes: metrics.runtimes(),
+            peers: Vec::new(),
+            counts: node.status().counts(),
+            store: node.reader().counts(),
+            watches: shared.hub.stats(),
+            watch_backlog_bytes: shared.hub.backlog_bytes(),
+            engine: EngineState { memory_bytes: engine.memory_bytes(), views: engine.view_count() },
+            disk: DiskRoom::of(node.data_dir().path()).ok(),
+            process: ProcessUsage::read(),
+        };
+        for member in view.others() {
+            let peer = metrics.peers.of(member);
+            shared.peers.take_round_trips(member).into_iter().for_each(|time| peer.round_trips.observe(time));
+        }
+        let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
+        Self { peers, ..view }
+    }
+
+    /// Returns the ids of the other members.
+    pub fn others(&self) -> impl Iterator<Item = MemberId> + use<> {
+        let (own, members) = (self.node.member_id(), self.status.members());
+        let ids: Vec<MemberId> = members.iter().map(|member| member.id).filter(|id| *id != own).collect();
+        ids.into_iter()
+    }
+
+    /// Returns the active alarms by type and member. Alarms of other ids than members' count as one of `unknown`,
+    /// because a client can raise them for any number.
+    pub fn alarms(&self) -> BTreeSet<(&'static str, String)> {
+        let members = self.status.members();
+        let labels = |alarm: &Alarm| {
+            let is_member = members.iter().any(|member| member.id == alarm.member);
+            let kind = match alarm.kind {
+                AlarmKind::NoSpace => "NOSPACE",
+                AlarmKind::Corrupt => "CORRUPT",
+            };
+            (kind, if is_member { alarm.member.to_string() } else { "unknown".into() })
+        };
+        self.status.alarms().iter().map(labels).collect()
+    }
+
+    /// Returns the sum of a number over all runtimes.
+    pub fn sum(&self, number: impl Fn(&RuntimeMetrics) -> u64) -> u64 {
+        self.runtimes.iter().map(|runtime| number(runtime)).sum()
+    }
+}
+
+/// Returns all metrics of a member in Prometheus' text format. Blocks for some milliseconds.
+pub fn render(node: &NodeHandle) -> String {
+    let view = View::of(node);
+    let mut text = String::with_capacity(TEXT_BYTES);
+    for metric in METRICS {
+        let name_and_type = (metric.name, metric.metric_type);
+        write_metric(&mut text, name_and_type, metric.labels, metric.help, |out| (metric.write)(&view, out));
+    }
+    text
+}

@@ -1,0 +1,218 @@
+//! The log line about a slow request, with etcd's fields. It contains keys, but never values.
+
+use std::fmt::Write as _;
+use std::time::{Duration, SystemTime};
+
+use folkmoot_proto::etcdserverpb as pb;
+use http::Response;
+use pb::request_op::Request as Op;
+use prost::Message as _;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use super::log::timestamp;
+use crate::http::{PREFIX_BYTES, ResponseBody};
+use crate::work::{Client, current_request};
+
+/// Bytes after which the description of a request is cut.
+const CONTENT_BYTES_MAX: usize = 1024;
+/// Bytes of a key that are logged.
+const KEY_BYTES_MAX: usize = 128;
+/// Stands for a number that is not known for this call, as in etcd.
+const UNKNOWN: i64 = -1;
+
+/// Logs that the running call took long. `response` is its response, or the start of it.
+pub fn log_request(path: &str, took: Duration, response: &Response<ResponseBody>) {
+    let request = current_request();
+    let answer = match response.body() {
+        ResponseBody::Message(framed) => framed.get(PREFIX_BYTES..),
+        _ => None,
+    };
+    let remote = Client::current().and_then(|client| client.peer());
+    let is_known = request.size_bytes > 0;
+    let size = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
+    tracing::warn!(
+        "start time" = timestamp(SystemTime::now() - took),
+        "time spent" = format!("{took:?}"),
+        remote = remote.map_or_else(String::new, |remote| remote.to_string()),
+        "response type" = path,
+        "request count" = request_count(path),
+        "request size" = if is_known { size(request.size_bytes) } else { UNKNOWN },
+        "response count" = answer.map_or(UNKNOWN, |answer| response_count(path, answer)),
+        "response size" = answer.map_or(UNKNOWN, |answer| size(answer.len())),
+        "request content" = content(path, &request.encoded),
+        "request stats"
+    );
+}
+
+/// Returns the number of keys that a request writes.
+fn request_count(path: &str) -> i64 {
+    match path {
+        "/etcdserverpb.KV/Put" => 1,
+        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/DeleteRange" => 0,
+        _ => UNKNOWN,
+    }
+}
+
+/// Returns the number of keys that a response is about.
+fn response_count(path: &str, answer: &[u8]) -> i64 {
+    match path {
+        "/etcdserverpb.KV/Range" => number_field(answer, 4),
+        "/etcdserverpb.KV/DeleteRange" => number_field(answer, 2),
+        _ => UNKNOWN,
+    }
+}
+
+/// Returns a number of an encoded message without decoding the rest, which may be long.
+fn number_field(mut message: &[u8], number: u32) -> i64 {
+    while !message.is_empty() {
+        let Ok((tag, wire_type)) = decode_key(&mut message) else { return UNKNOWN };
+        if tag == number && wire_type == WireType::Varint {
+            return decode_varint(&mut message).map_or(UNKNOWN, |number| number as i64);
+        }
+        if skip_field(wire_type, tag, &mut message, DecodeContext::default()).is_err() {
+            return UNKNOWN;
+        }
+    }
+    // As usual, a field that is 0 is not sent.
+    0
+}
+
+/// Describes a request in the notation of etcd. Empty if the request is large or of another type.
+fn content(path: &str, encoded: &[u8]) -> String {
+    let mut text = String::new();
+    match path {
+        "/etcdserverpb.KV/Put" => {
+            if let Ok(put) = pb::PutRequest::decode(encoded) {
+                push_put(&mut text, &put);
+            }
+        }
+        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => {
+            if let Ok(range) = pb::RangeRequest::decode(encoded) {
+                push_range(&mut text, &range);
+            }
+        }
+        "/etcdserverpb.KV/DeleteRange" => {
+            if let Ok(delete) = pb::DeleteRangeRequest::decode(encoded) {
+                push_keys(&mut text, &delete.key, &delete.range_end);
+            }
+        }
+        "/etcdserverpb.KV/Txn" => {
+            if let Ok(txn) = pb::TxnRequest::decode(encoded) {
+                push_txn(&mut text, &txn);
+            }
+        }
+        _ => {}
+    }
+    text.trim_end().to_owned()
+}
+
+fn push_keys(text: &mut String, key: &[u8], range_end: &[u8]) {
+    for (name, key) in [("key", key), ("range_end", range_end)] {
+        if !key.is_empty() {
+            let cut = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
+            let _ = write!(text, "{name}:\"{}{cut}\" ", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii());
+        }
+    }
+}
+
+fn push_put(text: &mut String, put: &pb::PutRequest) {
+    push_keys(text, &put.key, &[]);
+    let _ = write!(text, "value_size:{} ", put.value.len());
+}
+
+fn push_range(text: &mut String, range: &pb::RangeRequest) {
+    push_keys(text, &range.key, &range.range_end);
+    for (name, number) in [("limit", range.limit), ("revision", range.revision)] {
+        if number != 0 {
+            let _ = write!(text, "{name}:{number} ");
+        }
+    }
+}
+
+fn push_txn(text: &mut String, txn: &pb::TxnRequest) {
+    text.push_str("compare:<");
+    for compare in &txn.compare {
+        if text.len() < CONTENT_BYTES_MAX {
+            push_keys(text, &compare.key, &compare.range_end);
+        }
+    }
+    for (name, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
+        let _ = write!(text, "> {name}:<");
+        for op in ops {
+            if text.len() >= CONTENT_BYTES_MAX {
+                text.push_str("...");
+                break;
+            }
+            match &op.request {
+                Some(Op::RequestPut(put)) => {
+                    text.push_str("put ");
+                    push_put(text, put);
+                }
+                Some(Op::RequestRange(range)) => {
+                    text.push_str("range ");
+                    push_range(text, range);
+                }
+                Some(Op::RequestDeleteRange(delete)) => {
+                    text.push_str("delete_range ");
+                    push_keys(text, &delete.key, &delete.range_end);
+                }
+                Some(Op::RequestTxn(inner)) => push_txn(text, inner),
+                None => {}
+            }
+        }
+    }
+    text.push('>');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
+        pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_request_is_described_without_its_values() {
+        let text = content("/etcdserverpb.KV/Put", &put("a\u{0}\"", "secret").encode_to_vec());
+        assert_eq!(text, r#"key:"a\x00\"" value_size:6"#);
+        let range =
+            pb::RangeRequest { key: "a".into(), range_end: "b".into(), limit: 3, ..Default::default() };
+        assert_eq!(
+            content("/etcdserverpb.KV/Range", &range.encode_to_vec()),
+            r#"key:"a" range_end:"b" limit:3"#
+        );
+        let compare = pb::Compare {
+            key: "c".into(),
+            target_union: Some(pb::compare::TargetUnion::Value("secret".into())),
+            ..Default::default()
+        };
+        let txn = pb::TxnRequest {
+            compare: vec![compare],
+            success: vec![pb::RequestOp { request: Some(Op::RequestPut(put("d", "secret"))) }],
+            failure: vec![],
+        };
+        let text = content("/etcdserverpb.KV/Txn", &txn.encode_to_vec());
+        assert_eq!(text, r#"compare:<key:"c" > success:<put key:"d" value_size:6 > failure:<>"#);
+    }
+
+    #[test]
+    fn a_description_is_bounded() {
+        let ops = vec![pb::RequestOp { request: Some(Op::RequestPut(put("key", "value"))) }; 1000];
+        let inner = pb::TxnRequest { success: ops.clone(), failure: ops, ..Default::default() };
+        let nested = pb::RequestOp { request: Some(Op::RequestTxn(inner)) };
+        let txn = pb::TxnRequest { success: vec![nested; 100], ..Default::default() };
+        assert!(content("/etcdserverpb.KV/Txn", &txn.encode_to_vec()).len() < 2 * CONTENT_BYTES_MAX);
+        let long = pb::DeleteRangeRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
+        assert!(content("/etcdserverpb.KV/DeleteRange", &long.encode_to_vec()).len() < 2 * KEY_BYTES_MAX);
+    }
+
+    #[test]
+    fn the_count_of_a_response_is_found_after_its_keys() {
+        let kv = folkmoot_proto::mvccpb::KeyValue { key: "k".into(), ..Default::default() };
+        let response = pb::RangeResponse { kvs: vec![kv; 3], count: 70_000, more: true, header: None };
+        assert_eq!(response_count("/etcdserverpb.KV/Range", &response.encode_to_vec()), 70_000);
+        assert_eq!(response_count("/etcdserverpb.KV/DeleteRange", &[]), 0);
+        assert_eq!(response_count("/etcdserverpb.KV/Range", b"\xff\xff"), UNKNOWN);
+    }
+}

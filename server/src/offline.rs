@@ -1,0 +1,18 @@
+//! Work on the data directory of a member that does not run.
+
+use std::path::Path;
+
+use folkmoot_storage::{DataDir, OpenOptions, RocksEngine, RocksOptions, StorageError};
+
+/// Rewrites the database in a data directory, which frees the space of removed rows.
+///
+/// # Errors
+/// Fails if there is no data directory, or if a member uses it.
+pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
+    let dir = DataDir::open(data_dir, OpenOptions::default())?;
+    // Opening the database of a member that has never run would create one.
+    if dir.is_new() {
+        return Ok(());
+    }
+    RocksEngine::open(&dir.db_dir(), RocksOptions::for_machine(0))?.compact_all()
+}

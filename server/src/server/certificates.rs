@@ -1,0 +1,132 @@
+//! Certificates of the member: those from files, and those that it makes itself.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use folkmoot_peer::PeerTls;
+use folkmoot_tls::{Acceptor, TlsError, TlsOptions};
+
+use super::StartError;
+use crate::config::{ServiceUrl, Settings};
+use crate::listener::warn_about_open_ports;
+
+/// Protocols for clients, the preferred one first.
+const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
+
+/// Acceptors and connectors of the member, with their certificates.
+pub struct Certificates {
+    /// For connections to other members.
+    pub peers: PeerTls,
+    /// For connections of clients; `None` without an https URL.
+    pub client_acceptor: Option<Acceptor>,
+    /// For connections of other members; `None` without an https URL.
+    pub peer_acceptor: Option<Acceptor>,
+}
+
+impl Certificates {
+    /// Reads the files that the settings name, before anything is created on disk.
+    ///
+    /// # Errors
+    /// The first file or setting that cannot be used.
+    pub fn load(settings: &Settings) -> Result<Self, StartError> {
+        warn_about_urls(settings);
+        let (options, protocol) = (&settings.config.peer_tls, &settings.config.tls_protocol);
+        let peers = PeerTls::new(options, protocol).map_err(|source| failed("peers", source))?;
+        let mut certificates = Self { peers, client_acceptor: None, peer_acceptor: None };
+        certificates.add_acceptors(settings, None)?;
+        Ok(certificates)
+    }
+
+    /// Makes the certificates that the member signs itself, in its data directory.
+    ///
+    /// # Errors
+    /// The files cannot be written.
+    pub fn add_self_signed(&mut self, settings: &Settings, data_dir: &Path) -> Result<(), StartError> {
+        self.add_acceptors(settings, Some(&data_dir.join("tls")))
+    }
+
+    /// Returns the acceptors for connections with TLS, by the purpose of their certificates.
+    pub fn acceptors(&self) -> Vec<(&'static str, Acceptor)> {
+        let all = [("client", &self.client_acceptor), ("peer", &self.peer_acceptor)];
+        all.into_iter().filter_map(|(purpose, acceptor)| Some((purpose, acceptor.clone()?))).collect()
+    }
+
+    /// Creates the missing acceptors. Without a folder for certificates, only those whose certificate is given.
+    fn add_acceptors(&mut self, settings: &Settings, folder: Option<&Path>) -> Result<(), StartError> {
+        let (config, protocol) = (&settings.config, &settings.config.tls_protocol);
+        let with_certificate = |options: &TlsOptions, name: &str, hosts: &[String]| match folder {
+            Some(folder) => options.with_self_signed(&folder.join(name), hosts, protocol).map(Some),
+            None => Ok(options.has_certificate().then(|| options.clone())),
+        };
+        let client_urls = settings.urls_for_clients();
+        if self.client_acceptor.is_none() && client_urls.iter().any(ServiceUrl::is_secure) {
+            let hosts = hosts(&client_urls, &settings.advertise_client);
+            let options = with_certificate(&config.client_tls, "client", &hosts);
+            let acceptor = options.and_then(|options| {
+                options.map(|options| Acceptor::new(&options, protocol, &HTTP)).transpose()
+            });
+            self.client_acceptor = acceptor.map_err(|source| failed("clients", source))?;
+        }
+        if self.peer_acceptor.is_none() && settings.listen_peer.iter().any(ServiceUrl::is_secure) {
+            let hosts = hosts(&settings.listen_peer, &settings.advertise_peer);
+            let options = with_certificate(&config.peer_tls, "peer", &hosts);
+            let acceptor = options
+                .and_then(|options| options.map(|options| PeerTls::acceptor(&options, protocol)).transpose());
+            self.peer_acceptor = acceptor.map_err(|source| failed("peers", source))?;
+        }
+        Ok(())
+    }
+}
+
+fn failed(whom: &'static str, source: TlsError) -> StartError {
+    StartError::Tls { whom, source }
+}
+
+/// Returns the hosts that a certificate for these URLs must cover, and those of this machine.
+fn hosts(listen: &[ServiceUrl], advertised: &[String]) -> Vec<String> {
+    let listen = listen.iter().cloned();
+    let advertised = advertised.iter().filter_map(|url| ServiceUrl::parse(url).ok());
+    let named = listen.chain(advertised).filter(|url| !url.is_unix() && !url.host.is_empty());
+    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    named.map(|url| url.host).chain(local).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Warns about connections without TLS, and about certificates that are not used for them.
+fn warn_about_urls(settings: &Settings) {
+    let config = &settings.config;
+    let client_urls = settings.urls_for_clients();
+    for (key, urls, options) in [
+        ("client-url", &client_urls, &config.client_tls),
+        ("peer-url", &settings.listen_peer, &config.peer_tls),
+    ] {
+        for url in urls.iter().filter(|url| !url.is_secure() && options.has_certificate()) {
+            tracing::warn!(
+                kind = key,
+                %url,
+                "scheme is http or unix while key and cert files are present; ignoring key and cert files"
+            );
+        }
+    }
+    warn_about_open_ports("clients", &client_urls, "--cert-file, --key-file and --trusted-ca-file");
+    warn_about_open_ports(
+        "other programs",
+        &settings.listen_peer,
+        "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+    );
+    if config.peer_tls.auto_tls && !config.peer_tls.has_certificate() {
+        tracing::warn!("connections between members are encrypted, but --peer-auto-tls verifies no member");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_covers_the_hosts_of_all_urls() {
+        let listen = ["https://0.0.0.0:1", "unixs:///socket", "https://[::1]:1"];
+        let listen = listen.map(|url| ServiceUrl::parse(url).unwrap());
+        let advertised = ["https://m1.test:1".to_owned()];
+        assert_eq!(hosts(&listen, &advertised), ["0.0.0.0", "127.0.0.1", "::1", "localhost", "m1.test"]);
+    }
+}

@@ -1,0 +1,295 @@
+//! Users, roles, permissions and logins.
+
+use std::path::{Path, PathBuf};
+
+use folkmoot_harness::Authority;
+use folkmoot_proto::authpb::permission::Type as Access;
+use folkmoot_proto::authpb::{Permission, UserAddOptions};
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
+use folkmoot_proto::etcdserverpb::kv_client::KvClient;
+use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
+use folkmoot_server::{Config, restore};
+use folkmoot_tls::TlsOptions;
+use serde_json::Value;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+
+use crate::common::{TestServer, Watcher, assert_status, bytes, put_request, watch_key};
+use crate::restore::back_up;
+use crate::security::{HOST, connector, options, secure_channel};
+
+pub const DENIED: &str = "etcdserver: permission denied";
+pub const NO_USER: &str = "etcdserver: user name is empty";
+pub const BAD_TOKEN: &str = "etcdserver: invalid auth token";
+const FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
+
+pub fn cheap_hashes(config: &mut Config) {
+    config.bcrypt_cost = 4;
+}
+
+/// Returns a request with this token.
+pub fn by<T>(token: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+}
+
+/// Adds a user whose password is its name, and a role of the same name with permissions for prefixes that end in `/`.
+pub async fn add_user(auth: &mut AuthClient<Channel>, name: &str, permissions: &[(Access, &str)]) {
+    let user = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
+    auth.user_add(user).await.unwrap();
+    auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
+    for (access, prefix) in permissions {
+        let perm = Some(prefix_permission(*access, prefix));
+        let grant = pb::AuthRoleGrantPermissionRequest { name: name.into(), perm };
+        auth.role_grant_permission(grant).await.unwrap();
+    }
+    let grant = pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
+    auth.user_grant_role(grant).await.unwrap();
+}
+
+fn prefix_permission(access: Access, prefix: &str) -> Permission {
+    // `0` follows `/`.
+    let range_end = bytes(&prefix.replace('/', "0"));
+    Permission { perm_type: access.into(), key: bytes(prefix), range_end }
+}
+
+/// Adds `root`, and enables authentication.
+pub async fn enable(auth: &mut AuthClient<Channel>) {
+    add_user(auth, "root", &[]).await;
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+}
+
+async fn log_in(auth: &mut AuthClient<Channel>, name: &str, password: &str) -> Result<String, Status> {
+    let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+    Ok(auth.authenticate(request).await?.into_inner().token)
+}
+
+async fn change_password(auth: &mut AuthClient<Channel>, root: &str, name: &str, password: &str) {
+    let change = pb::AuthUserChangePasswordRequest {
+        name: name.into(),
+        password: password.into(),
+        ..Default::default()
+    };
+    auth.user_change_password(by(root, change)).await.unwrap();
+}
+
+#[tokio::test]
+async fn authentication_needs_a_root_and_only_root_disables_it() {
+    let server = TestServer::start_with(cheap_hashes);
+    let (mut auth, mut kv) = (server.auth().await, server.kv().await);
+    let enabled = auth.auth_enable(pb::AuthEnableRequest {}).await;
+    assert_status(enabled, Code::FailedPrecondition, "etcdserver: root user does not exist");
+    let root = pb::AuthUserAddRequest { name: "root".into(), password: "root".into(), ..Default::default() };
+    auth.user_add(root).await.unwrap();
+    let enabled = auth.auth_enable(pb::AuthEnableRequest {}).await;
+    assert_status(enabled, Code::FailedPrecondition, "etcdserver: root user does not have root role");
+    let off = "etcdserver: authentication is not enabled";
+    assert_status(log_in(&mut auth, "root", "root").await, Code::FailedPrecondition, off);
+    // The role `root` needs no object.
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    auth.user_grant_role(grant).await.unwrap();
+    add_user(&mut auth, "ann", &[]).await;
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+
+    assert_status(kv.put(put_request("a", "1")).await, Code::InvalidArgument, NO_USER);
+    assert_status(log_in(&mut auth, "root", "wrong").await, Code::InvalidArgument, FAILED);
+    assert_status(log_in(&mut auth, "eve", "root").await, Code::InvalidArgument, FAILED);
+    let ann = log_in(&mut auth, "ann", "ann").await.unwrap();
+    let disabled = auth.auth_disable(by(&ann, pb::AuthDisableRequest {})).await;
+    assert_status(disabled, Code::PermissionDenied, DENIED);
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    kv.put(by(&root, put_request("a", "1"))).await.unwrap();
+    auth.auth_disable(by(&root, pb::AuthDisableRequest {})).await.unwrap();
+    // Tokens are ignored now.
+    kv.put(by("any", put_request("a", "2"))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_token_ends_with_its_password_and_users_survive_a_restart() {
+    let mut server = TestServer::start_with(cheap_hashes);
+    let mut auth = server.auth().await;
+    add_user(&mut auth, "ann", &[(Access::Readwrite, "k/")]).await;
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    let old = log_in(&mut auth, "ann", "ann").await.unwrap();
+    let mut kv = server.kv().await;
+    kv.put(by(&old, put_request("k/a", "1"))).await.unwrap();
+    assert_status(kv.put(by(&old, put_request("x", "1"))).await, Code::PermissionDenied, DENIED);
+
+    change_password(&mut auth, &root, "ann", "new").await;
+    assert_status(kv.put(by(&old, put_request("k/a", "2"))).await, Code::Unauthenticated, BAD_TOKEN);
+    assert_status(log_in(&mut auth, "ann", "ann").await, Code::InvalidArgument, FAILED);
+    // A client may still send its old token when it logs in.
+    let login = pb::AuthenticateRequest { name: "ann".into(), password: "new".into() };
+    let token = auth.authenticate(by(&old, login)).await.unwrap().into_inner().token;
+    kv.put(by(&token, put_request("k/a", "2"))).await.unwrap();
+
+    let delete = pb::AuthUserDeleteRequest { name: "ann".into() };
+    auth.user_delete(by(&root, delete)).await.unwrap();
+    assert_status(kv.put(by(&token, put_request("k/a", "3"))).await, Code::Unauthenticated, BAD_TOKEN);
+
+    server.restart().await;
+    let (mut auth, mut kv) = (server.auth().await, server.kv().await);
+    assert_status(kv.put(put_request("k/a", "3")).await, Code::InvalidArgument, NO_USER);
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    kv.put(by(&root, put_request("k/a", "3"))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_watch_ends_with_its_permission_and_its_stream_with_the_login() {
+    let server = TestServer::start_with(cheap_hashes);
+    let mut auth = server.auth().await;
+    add_user(&mut auth, "ann", &[(Access::Read, "k/"), (Access::Read, "q/")]).await;
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    let ann = log_in(&mut auth, "ann", "ann").await.unwrap();
+    let mut kv = server.kv().await;
+    let (requests, receiver) = tokio::sync::mpsc::channel(16);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
+    let responses = WatchClient::new(server.channel().await).watch(by(&ann, stream)).await.unwrap();
+    let mut watcher = Watcher { requests, responses: responses.into_inner() };
+
+    let refused = watcher.create(watch_key("x")).await;
+    assert!(refused.created && refused.canceled);
+    assert_eq!(refused.cancel_reason, format!("rpc error: code = PermissionDenied desc = {DENIED}"));
+    let of_k = watcher.create(watch_key("k/a")).await.watch_id;
+    let of_q = watcher.create(watch_key("q/a")).await.watch_id;
+    kv.put(by(&root, put_request("k/a", "1"))).await.unwrap();
+    assert_eq!(watcher.next().await.events.len(), 1);
+
+    let Permission { key, range_end, .. } = prefix_permission(Access::Read, "k/");
+    let revoke = pb::AuthRoleRevokePermissionRequest { role: "ann".into(), key, range_end };
+    auth.role_revoke_permission(by(&root, revoke)).await.unwrap();
+    kv.put(by(&root, put_request("k/a", "2"))).await.unwrap();
+    let last = watcher.next().await;
+    assert!(last.canceled && last.events.is_empty());
+    assert_eq!((last.watch_id, last.cancel_reason.as_str()), (of_k, DENIED));
+    kv.put(by(&root, put_request("q/a", "1"))).await.unwrap();
+    assert_eq!(watcher.next().await.watch_id, of_q);
+
+    change_password(&mut auth, &root, "ann", "new").await;
+    // Clients open a new stream after this status, with a new login.
+    assert_eq!(watcher.responses.message().await.unwrap_err().code(), Code::Unavailable);
+}
+
+#[tokio::test]
+async fn a_watch_of_a_client_without_a_login_ends_when_authentication_is_enabled() {
+    let server = TestServer::start_with(cheap_hashes);
+    let mut watcher = server.watcher().await;
+    watcher.create(watch_key("a")).await;
+    enable(&mut server.auth().await).await;
+    assert_eq!(watcher.responses.message().await.unwrap_err().code(), Code::Unavailable);
+    let mut watcher = server.watcher().await;
+    let refused = watcher.create(watch_key("a")).await;
+    assert_eq!(refused.cancel_reason, format!("rpc error: code = InvalidArgument desc = {NO_USER}"));
+}
+
+#[tokio::test]
+async fn a_certificate_logs_in_the_user_of_its_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::create(folder.path(), "ca");
+    let own = options(&authority, &authority.issue("server", &[HOST]));
+    let server = TestServer::start_with(|config| {
+        cheap_hashes(config);
+        config.listen_client_urls = vec![format!("https://{HOST}:0")];
+        config.client_tls = TlsOptions { client_cert_auth: true, ..own };
+    });
+    let connect = async |name: &str| {
+        let issued = authority.issue(name, &[]);
+        secure_channel(server.addr(), &connector(&options(&authority, &issued))).await.unwrap()
+    };
+    let channel = connect("ann").await;
+    let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel));
+    let no_password = Some(UserAddOptions { no_password: true });
+    auth.user_add(pb::AuthUserAddRequest { name: "ann".into(), options: no_password, ..Default::default() })
+        .await
+        .unwrap();
+    enable(&mut auth).await;
+    assert_status(kv.put(put_request("a", "1")).await, Code::PermissionDenied, DENIED);
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    kv.put(by(&root, put_request("a", "1"))).await.expect("a token counts more than the certificate");
+    let grant = pb::AuthUserGrantRoleRequest { user: "ann".into(), role: "root".into() };
+    auth.user_grant_role(by(&root, grant)).await.unwrap();
+    kv.put(put_request("a", "2")).await.unwrap();
+    // The certificate of a gateway is not that of its clients.
+    let mut request = Request::new(put_request("a", "3"));
+    request.metadata_mut().insert("grpcgateway-accept", "*/*".parse().unwrap());
+    assert_status(kv.put(request).await, Code::InvalidArgument, NO_USER);
+    let mut stranger = KvClient::new(connect("bob").await);
+    assert_status(stranger.put(put_request("a", "3")).await, Code::PermissionDenied, DENIED);
+}
+
+#[tokio::test]
+async fn a_backup_is_restored_with_its_users_or_without() {
+    let server = TestServer::start_with(cheap_hashes);
+    let mut auth = server.auth().await;
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    server.kv().await.put(by(&root, put_request("a", "1"))).await.unwrap();
+    let backup = back_up(&server, by(&root, pb::SnapshotRequest {})).await;
+    let folder = tempfile::tempdir().unwrap();
+    for drop_auth in [false, true] {
+        let mut config = Config::alone_in(folder.path().join(drop_auth.to_string()));
+        cheap_hashes(&mut config);
+        restore(backup.path(), &config, drop_auth).unwrap();
+        let restored = TestServer::start_with(|given| *given = config);
+        let mut auth = restored.auth().await;
+        let status = auth.auth_status(pb::AuthStatusRequest {}).await.unwrap().into_inner();
+        assert_eq!(status.enabled, !drop_auth);
+        if drop_auth {
+            assert!(auth.user_list(pb::AuthUserListRequest {}).await.unwrap().into_inner().users.is_empty());
+            restored.assert_serves().await;
+        } else {
+            log_in(&mut auth, "root", "root").await.unwrap();
+        }
+    }
+}
+
+fn files_in(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
+}
+
+#[tokio::test]
+async fn passwords_and_tokens_are_in_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("audit.log");
+    let mut server = TestServer::start_with(|config| {
+        cheap_hashes(config);
+        config.data_dir = folder.path().join("member");
+        config.audit_log = Some(log.clone());
+    });
+    let mut auth = server.auth().await;
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    let secrets = ["first-canary", "second-canary", "wrong-canary"];
+    let add =
+        pb::AuthUserAddRequest { name: "ann".into(), password: secrets[0].into(), ..Default::default() };
+    auth.user_add(by(&root, add)).await.unwrap();
+    change_password(&mut auth, &root, "ann", secrets[1]).await;
+    let ann = log_in(&mut auth, "ann", secrets[1]).await.unwrap();
+    log_in(&mut auth, "ann", secrets[2]).await.unwrap_err();
+    let mut kv = server.kv().await;
+    assert_status(kv.put(by(&ann, put_request("a", "value"))).await, Code::PermissionDenied, DENIED);
+
+    let denied = loop {
+        let text = std::fs::read_to_string(&log).unwrap();
+        let mut lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        if let Some(line) = lines.find(|line| line["error"] == DENIED) {
+            break line;
+        }
+        tokio::task::yield_now().await;
+    };
+    assert!(denied["user"] == "ann" && denied["method"] == "Put", "{denied}");
+    assert!(denied["address"].as_str().unwrap().starts_with(HOST), "{denied}");
+    server.stop().await;
+    for path in files_in(folder.path()) {
+        let content = std::fs::read(&path).unwrap();
+        for secret in secrets.iter().copied().chain([root.as_str(), ann.as_str()]) {
+            let found = memchr::memmem::find(&content, secret.as_bytes());
+            assert_eq!(found, None, "{secret} in {}", path.display());
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Each call of the API, made by callers with different permissions. A new method needs a row.
+
+use std::collections::BTreeSet;
+
+use ::bytes::{Buf as _, BufMut as _, Bytes};
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::authpb::permission::Type as Access;
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::health::HealthCheckRequest;
+use folkmoot_proto::v3electionpb as election;
+use folkmoot_proto::v3lockpb as lock;
+use pb::request_op::Request as Op;
+use pb::watch_request::RequestUnion;
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use crate::auth::{BAD_TOKEN, DENIED, NO_USER, add_user, by, cheap_hashes, enable};
+use crate::common::{TestServer, bytes, put_request, watch_key};
+
+/// The stream ends without a response or an error, as in etcd.
+const ENDED: &str = "(ended)";
+
+/// Users: the first has no permissions, `reader` may read `k/` and `q/`, `writer` may write `k/`, and read and write
+/// `q/`.
+const USERS: [&str; 4] = ["none", "reader", "writer", "root"];
+
+/// The error of each caller, or an empty text for a response: without a token, with a wrong one, and the [`USERS`].
+type Outcomes = [&'static str; 6];
+
+const ALL: Outcomes = [""; 6];
+const ANY_USER: Outcomes = [NO_USER, BAD_TOKEN, "", "", "", ""];
+const READERS: Outcomes = [NO_USER, BAD_TOKEN, DENIED, "", DENIED, ""];
+const WRITERS: Outcomes = [NO_USER, BAD_TOKEN, DENIED, DENIED, "", ""];
+const BOTH: Outcomes = [NO_USER, BAD_TOKEN, DENIED, "", "", ""];
+const ROOT: Outcomes = [NO_USER, BAD_TOKEN, DENIED, DENIED, DENIED, ""];
+
+/// Returns the outcomes of a call that `root` may make, but that fails then.
+const fn root_gets(error: &'static str) -> Outcomes {
+    [NO_USER, BAD_TOKEN, DENIED, DENIED, DENIED, error]
+}
+
+fn row(path: &'static str, message: &impl Message, outcomes: Outcomes) -> (&'static str, Bytes, Outcomes) {
+    (path, message.encode_to_vec().into(), outcomes)
+}
+
+fn range(key: &str) -> pb::RangeRequest {
+    pb::RangeRequest { key: bytes(key), ..Default::default() }
+}
+
+fn txn(ops: Vec<Op>) -> pb::TxnRequest {
+    let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
+    let delete = |prev_kv| pb::DeleteRangeRequest { key: bytes("k/b"), prev_kv, ..Default::default() };
+    let with_prev_kv = pb::PutRequest { prev_kv: true, ..put_request("k/a", "1") };
+    let compare = pb::Compare { key: bytes("k/a"), ..Default::default() };
+    let put = || Op::RequestPut(put_request("k/a", "1"));
+    let compared = pb::TxnRequest { compare: vec![compare], ..txn(vec![put()]) };
+    let create = RequestUnion::CreateRequest(watch_key("k/a"));
+    let time = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
+    let leader = |rev| {
+        let (name, key) = (bytes("q/election"), bytes("q/election/9"));
+        Some(election::LeaderKey { name, key, rev, lease: 9 })
+    };
+    let campaign = election::CampaignRequest { name: bytes("q/election"), lease: 9, value: bytes("v") };
+    let observe = election::LeaderRequest { name: bytes("q/election") };
+    let not_found = "etcdserver: member not found";
+    let url = || vec!["http://127.0.0.1:1".to_owned()];
+    let name = || "new".to_owned();
+    let perm = Permission { perm_type: Access::Read.into(), key: bytes("a"), range_end: Bytes::new() };
+    vec![
+        row("/etcdserverpb.KV/Range", &range("k/a"), READERS),
+        row("/etcdserverpb.KV/RangeStream", &range("k/a"), READERS),
+        row("/etcdserverpb.KV/Put", &put_request("k/a", "1"), WRITERS),
+        row("/etcdserverpb.KV/Put", &with_prev_kv, ROOT),
+        row("/etcdserverpb.KV/DeleteRange", &delete(false), WRITERS),
+        row("/etcdserverpb.KV/DeleteRange", &delete(true), ROOT),
+        row("/etcdserverpb.KV/Txn", &txn(vec![]), ANY_USER),
+        row("/etcdserverpb.KV/Txn", &txn(vec![Op::RequestRange(range("k/a"))]), READERS),
+        row("/etcdserverpb.KV/Txn", &txn(vec![Op::RequestTxn(txn(vec![put()]))]), WRITERS),
+        row("/etcdserverpb.KV/Txn", &compared, ROOT),
+        row("/etcdserverpb.KV/Compact", &pb::CompactionRequest { revision: 1, physical: false }, ROOT),
+        row("/etcdserverpb.Watch/Watch", &pb::WatchRequest { request_union: Some(create) }, READERS),
+        row("/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 600, id: 0 }, ANY_USER),
+        row("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: 7 }, WRITERS),
+        row("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: 0 }, ANY_USER),
+        row("/etcdserverpb.Lease/LeaseTimeToLive", &time(7, false), ANY_USER),
+        row("/etcdserverpb.Lease/LeaseTimeToLive", &time(7, true), READERS),
+        row("/etcdserverpb.Lease/LeaseTimeToLive", &time(0, true), ANY_USER),
+        row("/etcdserverpb.Lease/LeaseLeases", &pb::LeaseLeasesRequest {}, READERS),
+        row(
+            "/etcdserverpb.Lease/LeaseRevoke",
+            &pb::LeaseRevokeRequest { id: 8 },
+            [NO_USER, BAD_TOKEN, DENIED, DENIED, "", "etcdserver: requested lease not found"],
+        ),
+        row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
+        row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
+        row("/v3electionpb.Election/Campaign", &campaign, WRITERS),
+        row("/v3electionpb.Election/Leader", &observe, BOTH),
+        row("/v3electionpb.Election/Observe", &observe, [ENDED, BAD_TOKEN, ENDED, "", "", ""]),
+        row(
+            "/v3electionpb.Election/Proclaim",
+            &election::ProclaimRequest { leader: leader(1), value: bytes("v") },
+            [NO_USER, BAD_TOKEN, DENIED, DENIED, "election: not leader", "election: not leader"],
+        ),
+        row("/v3electionpb.Election/Resign", &election::ResignRequest { leader: leader(1) }, WRITERS),
+        row("/etcdserverpb.Cluster/MemberList", &pb::MemberListRequest { linearizable: true }, ANY_USER),
+        row("/etcdserverpb.Cluster/MemberRemove", &pb::MemberRemoveRequest { id: 1 }, root_gets(not_found)),
+        row(
+            "/etcdserverpb.Cluster/MemberUpdate",
+            &pb::MemberUpdateRequest { id: 1, peer_urls: url() },
+            root_gets(not_found),
+        ),
+        row("/etcdserverpb.Cluster/MemberPromote", &pb::MemberPromoteRequest { id: 1 }, root_gets(not_found)),
+        row(
+            "/etcdserverpb.Cluster/MemberAdd",
+            &pb::MemberAddRequest { peer_urls: url(), is_learner: true },
+            ROOT,
+        ),
+        row("/etcdserverpb.Maintenance/Alarm", &pb::AlarmRequest::default(), ANY_USER),
+        row("/etcdserverpb.Maintenance/Alarm", &pb::AlarmRequest { action: 1, ..Default::default() }, ROOT),
+        row("/etcdserverpb.Maintenance/Status", &pb::StatusRequest {}, ANY_USER),
+        row("/etcdserverpb.Maintenance/Defragment", &pb::DefragmentRequest {}, ROOT),
+        row("/etcdserverpb.Maintenance/Hash", &pb::HashRequest {}, ROOT),
+        row("/etcdserverpb.Maintenance/HashKV", &pb::HashKvRequest { revision: 0 }, ROOT),
+        row("/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}, ROOT),
+        row(
+            "/etcdserverpb.Maintenance/MoveLeader",
+            &pb::MoveLeaderRequest { target_id: 1 },
+            root_gets("etcdserver: bad leader transferee"),
+        ),
+        row(
+            "/etcdserverpb.Maintenance/Downgrade",
+            &pb::DowngradeRequest { action: 2, ..Default::default() },
+            ROOT,
+        ),
+        row("/etcdserverpb.Auth/AuthEnable", &pb::AuthEnableRequest {}, ROOT),
+        row("/etcdserverpb.Auth/AuthStatus", &pb::AuthStatusRequest {}, ["", BAD_TOKEN, "", "", "", ""]),
+        row(
+            "/etcdserverpb.Auth/Authenticate",
+            &pb::AuthenticateRequest { name: "root".into(), password: "root".into() },
+            ALL,
+        ),
+        row(
+            "/etcdserverpb.Auth/UserAdd",
+            &pb::AuthUserAddRequest { name: name(), password: "p".into(), ..Default::default() },
+            ROOT,
+        ),
+        row("/etcdserverpb.Auth/UserGet", &pb::AuthUserGetRequest { name: "reader".into() }, READERS),
+        row("/etcdserverpb.Auth/UserList", &pb::AuthUserListRequest {}, ROOT),
+        row(
+            "/etcdserverpb.Auth/UserChangePassword",
+            &pb::AuthUserChangePasswordRequest { name: name(), password: "q".into(), ..Default::default() },
+            ROOT,
+        ),
+        row(
+            "/etcdserverpb.Auth/UserGrantRole",
+            &pb::AuthUserGrantRoleRequest { user: name(), role: "reader".into() },
+            ROOT,
+        ),
+        row(
+            "/etcdserverpb.Auth/UserRevokeRole",
+            &pb::AuthUserRevokeRoleRequest { name: name(), role: "reader".into() },
+            ROOT,
+        ),
+        row("/etcdserverpb.Auth/UserDelete", &pb::AuthUserDeleteRequest { name: name() }, ROOT),
+        row("/etcdserverpb.Auth/RoleAdd", &pb::AuthRoleAddRequest { name: name() }, ROOT),
+        row("/etcdserverpb.Auth/RoleGet", &pb::AuthRoleGetRequest { role: "reader".into() }, READERS),
+        row("/etcdserverpb.Auth/RoleList", &pb::AuthRoleListRequest {}, ROOT),
+        row(
+            "/etcdserverpb.Auth/RoleGrantPermission",
+            &pb::AuthRoleGrantPermissionRequest { name: name(), perm: Some(perm) },
+            ROOT,
+        ),
+        row(
+            "/etcdserverpb.Auth/RoleRevokePermission",
+            &pb::AuthRoleRevokePermissionRequest { role: name(), key: bytes("a"), range_end: Bytes::new() },
+            ROOT,
+        ),
+        row("/etcdserverpb.Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role: name() }, ROOT),
+        row("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), ALL),
+        row("/grpc.health.v1.Health/Watch", &HealthCheckRequest::default(), ALL),
+        // The last one, because it ends the checks.
+        row("/etcdserverpb.Auth/AuthDisable", &pb::AuthDisableRequest {}, ROOT),
+    ]
+}
+
+/// Codec for encoded messages.
+struct Encoded;
+
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}
+
+/// Makes a call with one message, and returns its error; the empty text if a response arrives.
+async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&str>) -> String {
+    let mut client = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
+    client.ready().await.unwrap();
+    let request = match token {
+        Some(token) => by(token, message.clone()),
+        None => Request::new(message.clone()),
+    };
+    // Unary calls have the same format.
+    let first = match client.server_streaming(request, path.parse().unwrap(), Encoded).await {
+        Ok(responses) => responses.into_inner().message().await,
+        Err(status) => Err(status),
+    };
+    match first {
+        // A watch is refused by a response.
+        Ok(Some(response)) if path == "/etcdserverpb.Watch/Watch" => {
+            let reason = pb::WatchResponse::decode(response).unwrap().cancel_reason;
+            reason.rsplit("desc = ").next().unwrap_or_default().to_owned()
+        }
+        Ok(Some(_)) => String::new(),
+        Ok(None) => ENDED.to_owned(),
+        Err(status) => status.message().to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn each_call_is_open_to_the_callers_that_the_table_names() {
+    let server = TestServer::start_with(cheap_hashes);
+    let (mut auth, mut kv, mut leases) = (server.auth().await, server.kv().await, server.lease().await);
+    for (lease, key) in [(7, "k/leased"), (8, "k/revoked"), (9, "q/leased")] {
+        leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: lease }).await.unwrap();
+        kv.put(pb::PutRequest { lease, ..put_request(key, "1") }).await.unwrap();
+    }
+    add_user(&mut auth, USERS[0], &[]).await;
+    add_user(&mut auth, USERS[1], &[(Access::Read, "k/"), (Access::Read, "q/")]).await;
+    add_user(&mut auth, USERS[2], &[(Access::Write, "k/"), (Access::Readwrite, "q/")]).await;
+    enable(&mut auth).await;
+    let mut callers = vec![("no user", None), ("a wrong token", Some("wrong".to_owned()))];
+    for name in USERS {
+        let login = pb::AuthenticateRequest { name: name.into(), password: name.into() };
+        callers.push((name, Some(auth.authenticate(login).await.unwrap().into_inner().token)));
+    }
+
+    let (channel, table) = (server.channel().await, table());
+    let mut wrong = Vec::new();
+    for (path, message, outcomes) in &table {
+        for ((caller, token), expected) in callers.iter().zip(outcomes) {
+            let found = outcome(&channel, path, message, token.as_deref()).await;
+            if found != *expected {
+                wrong.push(format!("{path} by {caller}: {found:?}, expected {expected:?}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    server.assert_serves().await;
+
+    let rows: BTreeSet<&str> = table.iter().map(|(path, ..)| *path).collect();
+    let described = FileDescriptorSet::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap();
+    for file in &described.file {
+        for service in &file.service {
+            for method in &service.method {
+                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                assert!(rows.contains(path.as_str()), "{path} has no row");
+            }
+        }
+    }
+}

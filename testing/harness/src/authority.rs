@@ -1,0 +1,138 @@
+//! Certificates for tests of TLS.
+
+use std::fs;
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::{Path, PathBuf};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
+};
+
+/// An authority that signs certificates and writes them to a folder. Its functions panic if a file cannot be written.
+pub struct Authority {
+    folder: PathBuf,
+    name: String,
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    /// Serial number of its own certificate.
+    serial: u64,
+    /// Certificates that belong behind each issued one: that of this authority, unless it signed itself.
+    chain: String,
+}
+
+/// A certificate and its key, as PEM files.
+#[derive(Clone, Debug)]
+pub struct Issued {
+    /// Path of the certificate.
+    pub certificate: PathBuf,
+    /// Path of the private key.
+    pub key: PathBuf,
+    serial: u64,
+}
+
+fn serial() -> u64 {
+    // Serial numbers are positive.
+    RandomState::new().hash_one(0) >> 1 | 1 << 62
+}
+
+fn params(name: &str, hosts: &[&str], serial: u64) -> CertificateParams {
+    let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+    let mut params = CertificateParams::new(hosts).expect("hosts are names or addresses");
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.serial_number = Some(SerialNumber::from(serial));
+    params
+}
+
+fn authority_params(name: &str, serial: u64) -> CertificateParams {
+    let mut params = params(name, &[], serial);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn key() -> KeyPair {
+    KeyPair::generate().expect("a key")
+}
+
+impl Authority {
+    /// Creates an authority. Its certificate is `<name>.pem` in the folder.
+    pub fn create(folder: &Path, name: &str) -> Self {
+        let serial = serial();
+        let issuer =
+            CertifiedIssuer::self_signed(authority_params(name, serial), key()).expect("a signature");
+        let authority =
+            Self { folder: folder.to_owned(), name: name.to_owned(), issuer, serial, chain: String::new() };
+        fs::write(authority.certificate(), authority.issuer.pem()).expect("the folder can be written");
+        authority
+    }
+
+    /// Creates an authority whose certificate this one has signed.
+    pub fn subordinate(&self, name: &str) -> Self {
+        let serial = serial();
+        let issuer = CertifiedIssuer::signed_by(authority_params(name, serial), key(), &self.issuer);
+        let issuer = issuer.expect("a signature");
+        let chain = issuer.pem() + &self.chain;
+        Self { folder: self.folder.clone(), name: name.to_owned(), issuer, serial, chain }
+    }
+
+    /// Returns the path of the authority's certificate.
+    pub fn certificate(&self) -> PathBuf {
+        self.folder.join(format!("{}.pem", self.name))
+    }
+
+    /// Issues a certificate with this common name for these hosts: `<name>.pem` and `<name>.key`, which are replaced if
+    /// they exist.
+    pub fn issue(&self, name: &str, hosts: &[&str]) -> Issued {
+        let serial = serial();
+        self.write(name, &params(name, hosts, serial), serial)
+    }
+
+    /// Issues a certificate that expired long ago.
+    pub fn issue_expired(&self, name: &str, hosts: &[&str]) -> Issued {
+        let serial = serial();
+        let mut params = params(name, hosts, serial);
+        params.not_after = date_time_ymd(2001, 1, 1);
+        self.write(name, &params, serial)
+    }
+
+    fn write(&self, name: &str, params: &CertificateParams, serial: u64) -> Issued {
+        let key = key();
+        let certificate = params.signed_by(&key, &self.issuer).expect("a signature").pem() + &self.chain;
+        let path = |kind: &str| self.folder.join(format!("{name}.{kind}"));
+        let issued = Issued { certificate: path("pem"), key: path("key"), serial };
+        fs::write(&issued.key, key.serialize_pem()).expect("the folder can be written");
+        fs::write(&issued.certificate, certificate).expect("the folder can be written");
+        issued
+    }
+
+    /// Writes the list of revoked certificates, `<name of the authority>.crl`, which replaces an earlier one.
+    pub fn revoke(&self, revoked: &[&Issued]) -> PathBuf {
+        self.write_revoked(revoked.iter().map(|issued| issued.serial))
+    }
+
+    /// Like [`Self::revoke`], for the certificate of a subordinate authority.
+    pub fn revoke_authority(&self, revoked: &Authority) -> PathBuf {
+        self.write_revoked([revoked.serial])
+    }
+
+    fn write_revoked(&self, serials: impl IntoIterator<Item = u64>) -> PathBuf {
+        let revoked = |serial| RevokedCertParams {
+            serial_number: SerialNumber::from(serial),
+            revocation_time: date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(4000, 1, 1),
+            crl_number: SerialNumber::from(1),
+            issuing_distribution_point: None,
+            revoked_certs: serials.into_iter().map(revoked).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let path = self.folder.join(format!("{}.crl", self.name));
+        let list = list.signed_by(&self.issuer).and_then(|list| list.pem()).expect("a signature");
+        fs::write(&path, list).expect("the folder can be written");
+        path
+    }
+}

@@ -1,0 +1,234 @@
+//! Accepted connections.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{self, CertificateError, ServerConfig};
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
+
+use crate::error::explain;
+use crate::files::{Identity, Named, expiry};
+use crate::protocol::Protocol;
+use crate::reload::Reloaded;
+use crate::revocation::{OpenConnections, Revoked, ids};
+use crate::verify::{ClientRules, with_sent_certificate};
+use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
+
+/// Time for a client to complete the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Handshakes whose keys and signatures an acceptor computes before other tasks run again; further ones wait. Clients
+/// are never waited for with a permit, so that silent ones cannot use them up.
+const HANDSHAKES_AT_ONCE: usize = 64;
+/// First byte of every TLS connection: the type of a handshake record.
+const HANDSHAKE_RECORD: u8 = 22;
+
+/// Why a connection was not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum AcceptError {
+    /// The connection ended before the handshake was complete.
+    #[error("connection ended before the TLS handshake was complete")]
+    Closed,
+    /// The client did not complete the handshake in time.
+    #[error("client did not complete the TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
+    TimedOut,
+    /// The client sent something else than TLS.
+    #[error("client does not use TLS, connect with https")]
+    NotTls,
+    /// Either side refused the other one. The certificate is the one that the client sent.
+    #[error("{reason}{}", certificate.as_ref().map_or_else(String::new, |sent| format!("; certificate=\"{sent}\"")))]
+    Refused {
+        /// The reason.
+        reason: String,
+        /// The client's certificate, if it sent one. It may not be valid.
+        certificate: Option<Certificate>,
+    },
+}
+
+impl AcceptError {
+    /// Returns whether an operator should see the error. Port scanners and health checks cause the others.
+    pub fn is_notable(&self) -> bool {
+        matches!(self, Self::NotTls | Self::Refused { .. })
+    }
+}
+
+impl From<io::Error> for AcceptError {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
+            true => Self::Refused { reason: explain(&error), certificate: None },
+            false => Self::Closed,
+        }
+    }
+}
+
+/// Prepares accepted connections: with TLS, without, or both on the same port. Clones share their files.
+#[derive(Clone)]
+pub struct Acceptor {
+    tls: Option<Arc<Handshakes>>,
+    accepts_plain: bool,
+}
+
+impl Acceptor {
+    /// Returns an acceptor for connections without TLS.
+    pub fn plain() -> Self {
+        Self { tls: None, accepts_plain: true }
+    }
+
+    /// Returns an acceptor for connections with TLS. `alpn` lists the protocols above TLS, the preferred one first;
+    /// empty for a protocol without a name.
+    ///
+    /// # Errors
+    /// A setting is invalid, or a file cannot be used. The error names it.
+    pub fn new(options: &TlsOptions, protocol: &TlsProtocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
+        let handshakes = Handshakes::new(options, protocol.parse()?, alpn)?;
+        Ok(Self { tls: Some(Arc::new(handshakes)), accepts_plain: false })
+    }
+
+    /// Returns this acceptor for a port that also accepts connections without TLS. The first byte decides.
+    pub fn or_plain(self) -> Self {
+        Self { accepts_plain: true, ..self }
+    }
+
+    /// Returns whether connections may use TLS.
+    pub fn accepts_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Returns when the certificate in use expires, in seconds since 1970; `None` without TLS.
+    pub fn certificate_expiry(&self) -> Option<i64> {
+        self.tls.as_ref()?.settings.current().expiry
+    }
+
+    /// Performs the handshake of an accepted connection. Call it in a task of the connection, not in the accept loop.
+    ///
+    /// # Errors
+    /// The client did not complete the handshake within 5 seconds, or one side refused the other one.
+    pub async fn accept(&self, socket: impl Into<Socket>) -> Result<Stream, AcceptError> {
+        let socket = socket.into();
+        let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)?) };
+        let accepted = async {
+            match socket.first_byte().await? {
+                None => Err(AcceptError::Closed),
+                Some(HANDSHAKE_RECORD) => tls.perform(socket).await,
+                Some(_) if self.accepts_plain => Ok(Stream::plain(socket)?),
+                Some(_) => Err(AcceptError::NotTls),
+            }
+        };
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await.unwrap_or(Err(AcceptError::TimedOut))
+    }
+}
+
+struct Handshakes {
+    settings: Reloaded<Settings>,
+    permits: Semaphore,
+    connections: Arc<OpenConnections>,
+}
+
+/// Content of the files.
+struct Settings {
+    config: Arc<ServerConfig>,
+    /// When the certificate expires, in seconds since 1970.
+    expiry: Option<i64>,
+    /// `None` without a revocation list.
+    revoked: Option<Arc<Revoked>>,
+}
+
+impl Handshakes {
+    fn new(options: &TlsOptions, protocol: Protocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
+        options.check()?;
+        let identity = Identity::of_server(options);
+        let identity = identity.ok_or_else(|| TlsError("TLS requires cert-file and key-file".into()))?;
+        let optional = [&options.trusted_ca_file, &options.crl_file];
+        let files: Vec<PathBuf> =
+            identity.paths().into_iter().chain(optional.into_iter().flatten().cloned()).collect();
+        let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
+        let options = options.clone();
+        let make = move || Settings::load(&options, &protocol, &identity, &alpn);
+        let connections = Arc::new(OpenConnections::default());
+        let registered = Arc::clone(&connections);
+        let changed = move |settings: &Settings| {
+            if let Some(revoked) = &settings.revoked {
+                registered.end_revoked(revoked);
+            }
+        };
+        let settings = Reloaded::start(files, make, changed)?;
+        Ok(Self { settings, permits: Semaphore::new(HANDSHAKES_AT_ONCE), connections })
+    }
+
+    async fn perform(&self, socket: Socket) -> Result<Stream, AcceptError> {
+        socket.set_nodelay()?;
+        let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+        let handshake = {
+            let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+            // Computes the keys and the signature, which takes up to a millisecond.
+            let handshake = hello.into_stream(Arc::clone(&self.settings.current().config));
+            tokio::task::yield_now().await;
+            handshake
+        };
+        let (result, certificate) = with_sent_certificate(handshake).await;
+        let stream = match result.map_err(AcceptError::from) {
+            Ok(stream) => stream,
+            Err(AcceptError::Refused { reason, .. }) => {
+                return Err(AcceptError::Refused { reason, certificate });
+            }
+            Err(error) => return Err(error),
+        };
+        let mut open = None;
+        if let Some(chain) = stream.get_ref().1.peer_certificates()
+            && self.settings.current().revoked.is_some()
+        {
+            let ids = ids(chain);
+            open = Some(self.connections.register(ids.clone()));
+            // The list may have changed during the handshake.
+            if self.settings.current().revoked.as_ref().is_some_and(|revoked| revoked.contains_any(&ids)) {
+                let reason = explain(&io::Error::other(rustls::Error::from(CertificateError::Revoked)));
+                return Err(AcceptError::Refused { reason, certificate });
+            }
+        }
+        Ok(Stream::encrypted(TlsStream::Server(stream), certificate, open))
+    }
+}
+
+impl Settings {
+    fn load(
+        options: &TlsOptions,
+        protocol: &Protocol,
+        identity: &Identity,
+        alpn: &[Vec<u8>],
+    ) -> Result<Self, TlsError> {
+        let Protocol { provider, versions } = protocol;
+        let key = identity.load(provider)?;
+        identity.warn_unless_valid(&key);
+        let expiry = expiry(&key);
+        let revoked = options.crl_file.as_ref().map(|file| Revoked::load(&Named::new("crl-file", file)));
+        let revoked = revoked.transpose()?.map(Arc::new);
+        let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
+            .with_protocol_versions(versions)
+            .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
+        let builder = match &options.trusted_ca_file {
+            None => builder.with_no_client_auth(),
+            Some(file) => {
+                let file = Named::new("trusted-ca-file", file);
+                let authorities = Arc::new(file.authorities()?);
+                let authorities =
+                    WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(provider))
+                        .build()
+                        .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
+                let (revoked, options) = (revoked.clone().unwrap_or_default(), options.clone());
+                builder.with_client_cert_verifier(Arc::new(ClientRules { authorities, revoked, options }))
+            }
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        config.alpn_protocols = alpn.to_vec();
+        if options.trusted_ca_file.is_some() {
+            // The certificate of a resumed session would not be verified again.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        Ok(Self { config: Arc::new(config), expiry, revoked })
+    }
+}

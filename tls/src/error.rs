@@ -1,0 +1,45 @@
+//! Errors of the settings and files, and texts for errors of connections.
+
+use std::io;
+
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+/// Why the settings or files of TLS cannot be used. The text names the setting or the file, and its value.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsError(pub(crate) String);
+
+/// Returns the text of an error of a connection. For the usual errors of TLS it says what to do.
+pub fn explain(error: &io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(error) => explain_tls(error),
+        None => error.to_string(),
+    }
+}
+
+fn explain_tls(error: &Error) -> String {
+    let text = match error {
+        Error::NoCertificatesPresented => "the other side sent no certificate",
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "certificate of the other side is not signed by a trusted authority"
+        }
+        Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            "certificate of the other side has none of the allowed names"
+        }
+        Error::InvalidCertificate(CertificateError::Revoked) => "certificate of the other side was revoked",
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the other side does not use TLS, check the scheme of the URL"
+        }
+        Error::AlertReceived(AlertDescription::UnknownCA) => {
+            "the other side does not trust the authority that signed this side's certificate"
+        }
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the other side requires a certificate"
+        }
+        Error::AlertReceived(alert) => {
+            return format!("the other side refused the connection or the certificate: alert={alert:?}");
+        }
+        _ => return error.to_string(),
+    };
+    text.to_owned()
+}

@@ -1,0 +1,146 @@
+//! Reads certificates, keys and authorities from the files that the settings name.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::{TlsError, TlsOptions};
+
+/// Largest file that is read, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// A file and the setting that names it.
+#[derive(Clone, Debug)]
+pub(crate) struct Named {
+    setting: &'static str,
+    path: PathBuf,
+}
+
+impl Named {
+    pub fn new(setting: &'static str, path: &Path) -> Self {
+        Self { setting, path: path.to_owned() }
+    }
+
+    /// Returns the content.
+    pub fn read(&self) -> Result<Vec<u8>, TlsError> {
+        let read = || {
+            // Opening a pipe would block.
+            if !fs::metadata(&self.path)?.is_file() {
+                return Err(io::Error::other("not a regular file"));
+            }
+            let mut content = Vec::new();
+            File::open(&self.path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
+            if content.len() as u64 > FILE_BYTES_MAX {
+                return Err(io::Error::other("larger than 16 MiB"));
+            }
+            Ok(content)
+        };
+        read().map_err(|error| self.error(&format!("cannot read a TLS file: {error}")))
+    }
+
+    /// Returns an error about the content of the file.
+    pub fn error(&self, reason: &str) -> TlsError {
+        TlsError(format!("{reason}; {}={}", self.setting, self.path.display()))
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.read()?).collect();
+        let all = all.map_err(|error| self.error(&format!("certificate cannot be parsed: {error}")))?;
+        if all.is_empty() {
+            return Err(self.error("no certificate found, expected PEM with \"-----BEGIN CERTIFICATE-----\""));
+        }
+        Ok(all)
+    }
+
+    /// Reads the certificates of authorities.
+    pub fn authorities(&self) -> Result<RootCertStore, TlsError> {
+        let mut authorities = RootCertStore::empty();
+        // Bundles may contain outdated certificates beside valid ones.
+        let (usable, _) = authorities.add_parsable_certificates(self.certificates()?);
+        match usable {
+            0 => Err(self.error("no usable certificate of an authority found")),
+            _ => Ok(authorities),
+        }
+    }
+}
+
+/// A certificate and its private key.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    certificate: Named,
+    key: Named,
+}
+
+impl Identity {
+    /// Returns the files for accepted connections.
+    pub fn of_server(options: &TlsOptions) -> Option<Self> {
+        let (certificate, key) = (options.cert_file.as_ref()?, options.key_file.as_ref()?);
+        Some(Self { certificate: Named::new("cert-file", certificate), key: Named::new("key-file", key) })
+    }
+
+    /// Returns the files for opened connections.
+    pub fn of_client(options: &TlsOptions) -> Option<Self> {
+        let (Some(certificate), Some(key)) = (&options.client_cert_file, &options.client_key_file) else {
+            return Self::of_server(options);
+        };
+        let (certificate, key) =
+            (Named::new("client-cert-file", certificate), Named::new("client-key-file", key));
+        Some(Self { certificate, key })
+    }
+
+    pub fn paths(&self) -> [PathBuf; 2] {
+        [self.certificate.path.clone(), self.key.path.clone()]
+    }
+
+    /// Reads both files.
+    pub fn load(&self, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+        let Self { certificate, key } = self;
+        let chain = certificate.certificates()?;
+        let secret = PrivateKeyDer::from_pem_slice(&key.read()?)
+            .map_err(|error| key.error(&format!("private key cannot be parsed: {error}")))?;
+        CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
+            let (certificate, key) = (certificate.path.display(), key.path.display());
+            TlsError(format!(
+                "certificate and private key cannot be used together: {error}; certificate={certificate} key={key}"
+            ))
+        })
+    }
+
+    /// Logs a warning if the certificate has expired or is not valid yet. As in etcd this is no error: clients may
+    /// ignore it.
+    pub fn warn_unless_valid(&self, key: &CertifiedKey) {
+        if !is_valid_now(key) {
+            let path = self.certificate.path.display();
+            tracing::warn!(%path, "certificate has expired or is not valid yet, replace it or check the clock");
+        }
+    }
+}
+
+/// Returns whether the period of validity of a certificate includes the present.
+pub(crate) fn is_valid_now(key: &CertifiedKey) -> bool {
+    let certificate = key.cert.first().and_then(|certificate| X509Certificate::from_der(certificate).ok());
+    certificate.is_some_and(|(_, certificate)| certificate.validity().is_valid())
+}
+
+/// Returns when a certificate expires, in seconds since 1970; `None` if it is malformed.
+pub(crate) fn expiry(key: &CertifiedKey) -> Option<i64> {
+    let (_, certificate) = X509Certificate::from_der(key.cert.first()?).ok()?;
+    Some(certificate.validity().not_after.timestamp())
+}
+
+/// Returns the authorities that the system trusts; none if they cannot be read.
+pub(crate) fn authorities_of_the_system() -> RootCertStore {
+    let found = rustls_native_certs::load_native_certs();
+    let mut authorities = RootCertStore::empty();
+    if let (0, _) = authorities.add_parsable_certificates(found.certs) {
+        tracing::warn!(errors = ?found.errors, "no usable authority found on this system, set trusted-ca-file");
+    }
+    authorities
+}

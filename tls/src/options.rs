@@ -1,0 +1,133 @@
+//! Settings of TLS, as an operator gives them.
+
+use std::path::PathBuf;
+
+use crate::{Certificate, TlsError};
+
+/// Files and rules for one kind of connection: those of clients, or those between members.
+///
+/// TLS is on if there is a certificate, or if [`Self::auto_tls`] is set.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TlsOptions {
+    /// Certificate of this server, followed by those of its issuers (PEM).
+    pub cert_file: Option<PathBuf>,
+    /// Private key of the certificate (PEM).
+    pub key_file: Option<PathBuf>,
+    /// Certificate for connections that this server opens itself. Without it, `cert_file` is used.
+    pub client_cert_file: Option<PathBuf>,
+    /// Private key of `client_cert_file`.
+    pub client_key_file: Option<PathBuf>,
+    /// Authorities that sign the certificates of the other side (PEM). As in etcd, a server with this file requires a
+    /// certificate from every client, also without [`Self::client_cert_auth`].
+    pub trusted_ca_file: Option<PathBuf>,
+    /// Revoked certificates (PEM or DER).
+    pub crl_file: Option<PathBuf>,
+    /// Requires a certificate from every client, signed by one of the authorities.
+    pub client_cert_auth: bool,
+    /// Common names that a client's certificate may have; empty for any.
+    pub allowed_cn: Vec<String>,
+    /// Host names of which a client's certificate must cover one; empty for any.
+    pub allowed_hostname: Vec<String>,
+    /// Uses a certificate that this server makes and signs itself.
+    pub auto_tls: bool,
+    /// Between members: accepts a certificate that covers no host of the member's peer URLs.
+    pub skip_client_san_verification: bool,
+}
+
+impl TlsOptions {
+    /// Returns whether there is a certificate, given or made by the server.
+    pub fn is_on(&self) -> bool {
+        self.has_certificate() || self.auto_tls
+    }
+
+    /// Returns whether a certificate or a key is given.
+    pub fn has_certificate(&self) -> bool {
+        self.cert_file.is_some() || self.key_file.is_some()
+    }
+
+    /// Checks the name of a verified certificate against [`Self::allowed_cn`] and [`Self::allowed_hostname`].
+    ///
+    /// # Errors
+    /// The reason, with the names of the certificate and those that are allowed.
+    pub fn check_name(&self, certificate: &Certificate) -> Result<(), String> {
+        let (setting, allowed) = if !self.allowed_cn.is_empty() {
+            ("allowed-cn", &self.allowed_cn)
+        } else {
+            ("allowed-hostname", &self.allowed_hostname)
+        };
+        let is_allowed = |name: &String| match self.allowed_cn.is_empty() {
+            false => certificate.common_name() == name,
+            true => certificate.covers(name),
+        };
+        if allowed.is_empty() || allowed.iter().any(is_allowed) {
+            return Ok(());
+        }
+        let allowed = allowed.join(",");
+        Err(format!(
+            "certificate has none of the allowed names: certificate=\"{certificate}\" {setting}={allowed}"
+        ))
+    }
+
+    /// Checks the settings that exclude or require each other.
+    pub(crate) fn check(&self) -> Result<(), TlsError> {
+        let pairs = [
+            ("KeyFile and CertFile must both be present", &self.key_file, &self.cert_file),
+            (
+                "ClientKeyFile and ClientCertFile must both be present or both absent",
+                &self.client_key_file,
+                &self.client_cert_file,
+            ),
+        ];
+        for (text, key, certificate) in pairs {
+            if key.is_some() != certificate.is_some() {
+                let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+                let (key, certificate) = (path(key), path(certificate));
+                let (key, certificate) = (key.unwrap_or_default(), certificate.unwrap_or_default());
+                return Err(TlsError(format!("{text}[key: {key}, cert: {certificate}]")));
+            }
+        }
+        if !self.allowed_cn.is_empty() && !self.allowed_hostname.is_empty() {
+            return Err(TlsError(format!(
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?})",
+                self.allowed_cn, self.allowed_hostname
+            )));
+        }
+        // etcd would accept every certificate of a public authority.
+        let needs_authority = [
+            ("client-cert-auth", self.client_cert_auth),
+            ("allowed-cn", !self.allowed_cn.is_empty()),
+            ("allowed-hostname", !self.allowed_hostname.is_empty()),
+            ("crl-file", self.crl_file.is_some()),
+        ];
+        match needs_authority.into_iter().find(|(_, given)| *given && self.trusted_ca_file.is_none()) {
+            Some((setting, _)) => Err(TlsError(format!(
+                "{setting} requires trusted-ca-file, the authorities that sign the certificates of the other side"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Versions and cipher suites for all connections of a server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TlsProtocol {
+    /// Oldest version: `TLS1.2` or `TLS1.3`. Empty for TLS 1.2.
+    pub min_version: String,
+    /// Newest version: `TLS1.2` or `TLS1.3`. Empty for the newest that is supported.
+    pub max_version: String,
+    /// Cipher suites by their IANA names; empty for all that are supported.
+    pub cipher_suites: Vec<String>,
+    /// Years for which a certificate of [`TlsOptions::auto_tls`] is valid.
+    pub self_signed_cert_validity: u32,
+}
+
+impl Default for TlsProtocol {
+    fn default() -> Self {
+        Self {
+            min_version: "TLS1.2".into(),
+            max_version: String::new(),
+            cipher_suites: Vec::new(),
+            self_signed_cert_validity: 1,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Values made from files, and made again when the files change.
+//!
+//! A thread looks at the files, so that a disk that hangs delays no connection.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+
+use crate::TlsError;
+
+/// Interval at which the files are checked for changes.
+const LOOK_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
+
+/// A value that follows its files.
+pub(crate) struct Reloaded<T> {
+    current: Arc<RwLock<Arc<T>>>,
+    /// Ends the thread when it is dropped.
+    _alive: Option<mpsc::Sender<()>>,
+}
+
+/// Device, inode, size and time of the last change of each file; `None` if it cannot be found.
+type Stamps = Vec<Option<[i64; 5]>>;
+
+fn stamps(files: &[PathBuf]) -> Stamps {
+    let stamp = |file: &PathBuf| {
+        let found = fs::metadata(file).ok()?;
+        Some([found.dev() as i64, found.ino() as i64, found.size() as i64, found.mtime(), found.mtime_nsec()])
+    };
+    files.iter().map(stamp).collect()
+}
+
+impl<T: Send + Sync + 'static> Reloaded<T> {
+    /// Makes the value with `make`, again whenever one of the files has changed. `changed` is called with each new
+    /// value after the first one.
+    ///
+    /// # Errors
+    /// The first value cannot be made. Later errors are logged, and the last value stays.
+    pub fn start(
+        files: Vec<PathBuf>,
+        make: impl Fn() -> Result<T, TlsError> + Send + 'static,
+        changed: impl Fn(&T) + Send + 'static,
+    ) -> Result<Self, TlsError> {
+        // Before the files are read: a change meanwhile must be noticed.
+        let seen = stamps(&files);
+        let current = Arc::new(RwLock::new(Arc::new(make()?)));
+        if files.is_empty() {
+            return Ok(Self { current, _alive: None });
+        }
+        let mut watcher =
+            Watcher { files, seen, failure: None, make, changed, current: Arc::downgrade(&current) };
+        let (alive, ended) = mpsc::channel::<()>();
+        let work = move || {
+            while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(LOOK_EVERY) {
+                watcher.look();
+            }
+        };
+        let thread = std::thread::Builder::new().name("tls-files".into()).spawn(work);
+        thread.map_err(|error| {
+            TlsError(format!("cannot start a thread that watches the TLS files: {error}"))
+        })?;
+        Ok(Self { current, _alive: Some(alive) })
+    }
+
+    /// Returns the value made from the last valid files.
+    pub fn current(&self) -> Arc<T> {
+        Arc::clone(&self.current.read())
+    }
+}
+
+struct Watcher<T, M, C> {
+    files: Vec<PathBuf>,
+    seen: Stamps,
+    /// Why the files could not be used at the last look.
+    failure: Option<TlsError>,
+    make: M,
+    changed: C,
+    current: Weak<RwLock<Arc<T>>>,
+}
+
+impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
+    fn look(&mut self) {
+        let found = stamps(&self.files);
+        if found == self.seen {
+            return;
+        }
+        match (self.make)() {
+            Ok(value) => {
+                let Some(current) = self.current.upgrade() else { return };
+                let value = Arc::new(value);
+                *current.write() = Arc::clone(&value);
+                (self.changed)(&value);
+                (self.seen, self.failure) = (found, None);
+                tracing::info!("loaded changed TLS files");
+            }
+            // Files are replaced one after the other, so a first failure may be over at the next look.
+            Err(error) if self.failure.as_ref() != Some(&error) => self.failure = Some(error),
+            Err(error) => {
+                tracing::warn!(%error, "changed TLS files cannot be used, the last valid ones stay in use");
+                self.seen = found;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn a_value_follows_its_file_and_survives_an_unusable_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("number");
+        fs::write(&file, "1").unwrap();
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let (counted, path) = (Arc::clone(&attempts), file.clone());
+        let make = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let text = fs::read_to_string(&path).map_err(|error| TlsError(error.to_string()))?;
+            text.parse::<u32>().map_err(|error| TlsError(error.to_string()))
+        };
+        let (sender, changes) = mpsc::channel();
+        let number =
+            Reloaded::start(vec![file.clone()], make, move |new| sender.send(*new).unwrap()).unwrap();
+        assert_eq!(*number.current(), 1);
+        fs::write(&file, "20").unwrap();
+        assert_eq!(changes.recv().unwrap(), 20);
+        assert_eq!(*number.current(), 20);
+
+        let before = attempts.load(Ordering::Relaxed);
+        fs::remove_file(&file).unwrap();
+        // One failure to remember, one to report; then the file must change first.
+        while attempts.load(Ordering::Relaxed) < before + 2 {
+            std::thread::yield_now();
+        }
+        assert_eq!(*number.current(), 20);
+        fs::write(&file, "3").unwrap();
+        assert_eq!(changes.recv().unwrap(), 3);
+
+        drop(number);
+        assert!(changes.recv().is_err(), "the thread ends with the value");
+    }
+
+    #[test]
+    fn a_value_without_files_is_made_once() {
+        let number = Reloaded::start(Vec::new(), || Ok(7), |_| ()).unwrap();
+        assert_eq!(*number.current(), 7);
+        let refused = Reloaded::<()>::start(Vec::new(), || Err(TlsError("no".into())), |_| ());
+        assert_eq!(refused.err(), Some(TlsError("no".into())));
+    }
+}

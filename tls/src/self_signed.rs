@@ -1,0 +1,94 @@
+//! Certificates that a server makes and signs itself.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd};
+use tokio_rustls::rustls::crypto::ring;
+
+use crate::files::{Identity, is_valid_now};
+use crate::{Certificate, TlsError, TlsOptions, TlsProtocol};
+
+const YEARS: std::ops::RangeInclusive<u32> = 1..=1000;
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Time before the creation at which the certificate is already valid, for clients whose clocks are behind.
+const BACKDATED: Duration = Duration::from_secs(3600);
+
+impl TlsOptions {
+    /// Returns the options with a certificate for `hosts` that this server signs itself, if [`Self::auto_tls`] requires
+    /// one: `cert.pem` and `key.pem` in `dir`. Existing files are kept while they are valid for these hosts.
+    ///
+    /// # Errors
+    /// The files cannot be written, or the period of validity is out of range.
+    pub fn with_self_signed(
+        &self,
+        dir: &Path,
+        hosts: &[String],
+        protocol: &TlsProtocol,
+    ) -> Result<Self, TlsError> {
+        if !self.auto_tls {
+            return Ok(self.clone());
+        }
+        if self.has_certificate() {
+            tracing::warn!("certificate files are given, ignoring auto-tls");
+            return Ok(self.clone());
+        }
+        let years = protocol.self_signed_cert_validity;
+        if !YEARS.contains(&years) {
+            return Err(TlsError(format!(
+                "self-signed-cert-validity must be between {} and {} years: self-signed-cert-validity={years}",
+                YEARS.start(),
+                YEARS.end()
+            )));
+        }
+        let (cert_file, key_file) = (Some(dir.join("cert.pem")), Some(dir.join("key.pem")));
+        let options = Self { cert_file, key_file, ..self.clone() };
+        if !options.is_usable_for(hosts) {
+            create(dir, hosts, years * YEAR).map_err(|error| {
+                TlsError(format!("cannot make a certificate: {error}; dir={}", dir.display()))
+            })?;
+            tracing::info!(dir = %dir.display(), years, "created a self-signed certificate");
+        }
+        Ok(options)
+    }
+
+    fn is_usable_for(&self, hosts: &[String]) -> bool {
+        let key = Identity::of_server(self).and_then(|files| files.load(&ring::default_provider()).ok());
+        key.is_some_and(|key| {
+            let certificate = key.cert.first().and_then(Certificate::parse);
+            is_valid_now(&key)
+                && certificate.is_some_and(|certificate| hosts.iter().all(|host| certificate.covers(host)))
+        })
+    }
+}
+
+fn create(dir: &Path, hosts: &[String], valid: Duration) -> io::Result<()> {
+    let key = KeyPair::generate().map_err(io::Error::other)?;
+    let mut params = CertificateParams::new(hosts).map_err(io::Error::other)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, "folkmoot");
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let epoch = date_time_ymd(1970, 1, 1);
+    (params.not_before, params.not_after) = (epoch + now.saturating_sub(BACKDATED), epoch + now + valid);
+    let certificate = params.self_signed(&key).map_err(io::Error::other)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    // The key is first: a certificate without its key would be replaced at the next start.
+    write(dir, "key.pem", &key.serialize_pem(), 0o600)?;
+    write(dir, "cert.pem", &certificate.pem(), 0o644)
+}
+
+/// Replaces a file at once, so that no reader finds half of it.
+fn write(dir: &Path, name: &str, text: &str, mode: u32) -> io::Result<()> {
+    let beside = dir.join(format!("{name}.new"));
+    match fs::remove_file(&beside) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(beside, dir.join(name))
+}
