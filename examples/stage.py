@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,18 +18,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from folkmoot import Unavailable
 from folkmoot.sync import Client
 
 ROOT = Path(__file__).resolve().parent.parent
 HERE = ROOT / "examples"
+sys.path.append(str(ROOT / "sdk-python/tests"))
+
+from testd import Store as Store  # noqa: E402
+
 PATIENCE = 60.0
 """Timeout of every wait, in seconds."""
-
-
-def binary() -> str:
-    """Return the path of the Folkmoot binary."""
-    return os.environ.get("FOLKMOOT_BINARY") or str(_target() / "release/folkmoot")
 
 
 def _target() -> Path:
@@ -51,14 +48,6 @@ def python(script: str) -> list[str]:
 def node(script: str) -> list[str]:
     """Return the command of a Node program."""
     return ["node", str(HERE / script)]
-
-
-def _two_free_ports() -> tuple[int, int]:
-    # Keep both sockets open, so that the two ports differ.
-    with socket.socket() as one, socket.socket() as other:
-        one.bind(("127.0.0.1", 0))
-        other.bind(("127.0.0.1", 0))
-        return int(one.getsockname()[1]), int(other.getsockname()[1])
 
 
 class Program:
@@ -134,55 +123,6 @@ class Program:
         """Continue the paused process."""
         self._stage.say(f"SIGCONT to {self.name}")
         self.process.send_signal(signal.SIGCONT)
-
-
-class Store:
-    """A store with one member, in a separate process with its own data directory."""
-
-    def __init__(self, kind: str) -> None:
-        self.folder = tempfile.TemporaryDirectory(prefix="folkmoot-example-")
-        client, peer = _two_free_ports()
-        url, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
-        self.endpoint = f"127.0.0.1:{client}"
-        program = [shutil.which("etcd") or "etcd"] if kind == "etcd" else [binary(), "serve"]
-        self._command = [
-            *program,
-            *("--name", "one", "--data-dir", f"{self.folder.name}/data"),
-            *("--listen-client-urls", url, "--advertise-client-urls", url),
-            *("--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url),
-            *("--initial-cluster", f"one={peer_url}"),
-        ]
-        self.process: subprocess.Popen[bytes] | None = None
-        self.start()
-
-    def start(self) -> None:
-        """Start the store, and wait until it responds."""
-        log_path = Path(self.folder.name, "log")
-        with log_path.open("ab") as log:
-            self.process = subprocess.Popen(self._command, stdout=log, stderr=log)
-        until = time.monotonic() + PATIENCE
-        client = Client(self.endpoint, request_timeout=1)
-        try:
-            while True:
-                try:
-                    client.get("ready")
-                    return
-                except (Unavailable, TimeoutError) as error:
-                    if self.process.poll() is not None or time.monotonic() > until:
-                        raise AssertionError(f"store does not respond: {log_path.read_text()}") from error
-        finally:
-            client.close()
-
-    def kill(self) -> None:
-        """Kill the process, like ``kill -9``."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-
-    def close(self) -> None:
-        """Kill the store, and delete its data."""
-        self.kill()
-        self.folder.cleanup()
 
 
 class Stage:

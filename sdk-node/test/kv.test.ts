@@ -14,7 +14,7 @@ import {
 import { ETCD, FOLKMOOT, Store } from './support.js'
 
 for (const program of [FOLKMOOT, ETCD]) {
-  describe(program.endsWith('etcd') ? 'etcd' : 'folkmoot', () => {
+  describe(program === ETCD ? 'etcd' : 'folkmoot', () => {
     let store: Store
     let client: Client
     before(async () => {
@@ -126,7 +126,7 @@ for (const program of [FOLKMOOT, ETCD]) {
 
     test('members and their status are reported', async () => {
       const [member] = await client.cluster.members()
-      assert.equal(member?.name, 'one')
+      assert.equal(member?.name, 'm0')
       const status = await client.maintenance.status(store.endpoint)
       assert.equal(status.leader, member?.id)
       assert.equal(status.header.clusterId, client.clusterId)

@@ -189,7 +189,7 @@ test('a release continues after its call was cancelled', async () => {
     const { signal } = controller
     if (early) controller.abort('no patience')
     // The store must not respond before the signal is aborted.
-    store.pause()
+    await store.pause()
     const waiting = Promise.allSettled([
       guard.unlock({ signal }),
       leadership.resign({ signal }),
@@ -198,7 +198,7 @@ test('a release continues after its call was cancelled', async () => {
     ])
     controller.abort('no patience')
     const outcomes = await waiting
-    store.resume()
+    await store.resume()
     assert.deepEqual(outcomes, Array(4).fill({ status: 'rejected', reason: 'no patience' }))
     await until('the keys to be gone', async () => (await count(client, 'back/')) === 0)
     await until('the instance to be gone', async () => {
@@ -339,9 +339,9 @@ test('a paused store suspends the session and a resumed one brings it back', asy
   const session = await client.session({ ttl: 30 })
   const states: string[] = []
   session.on('state', (state) => states.push(state))
-  paused.pause()
+  await paused.pause()
   await until('the session to be suspended', () => session.state === 'suspended', 40_000)
-  paused.resume()
+  await paused.resume()
   await until('the session to be active again', () => session.state === 'active', 20_000)
   await until('the listener to receive the states', () => states.join() === 'suspended,active')
   await session.close()

@@ -1,113 +1,70 @@
-import { type ChildProcess, spawn } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync } from 'node:fs'
-import { createServer } from 'node:net'
-import { homedir, tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import type { Socket } from 'node:net'
+import { dirname, join, resolve } from 'node:path'
+import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'folkmoot'
 
-export const FOLKMOOT =
-  process.env['FOLKMOOT_BINARY'] ?? join(homedir(), '.cache/folkmoot/target/release/folkmoot')
-export const ETCD = process.env['ETCD_BINARY'] ?? '/usr/bin/etcd'
+const BINARY = process.env['FOLKMOOT_BINARY'] ?? resolve('../target/release/folkmoot')
+/** The stores for tests, as `folkmoot-testd` names them. */
+export const FOLKMOOT = `folkmoot=${BINARY}`
+export const ETCD = `etcd=${process.env['ETCD_BINARY'] ?? '/usr/bin/etcd'}`
 
-const usedPorts = new Set<number>()
+let control: Promise<string> | undefined
 
-/** Returns a new port below the range from which the system assigns ports to connections. */
-async function freePort(): Promise<number> {
-  for (;;) {
-    const port = 10_000 + Math.floor(Math.random() * 20_000)
-    const server = createServer()
-    const isFree = await new Promise<boolean>((done) => {
-      server.once('error', () => done(false))
-      server.listen(port, '127.0.0.1', () => done(true))
-    })
-    if (isFree) await new Promise((done) => server.close(done))
-    if (isFree && !usedPorts.has(port)) {
-      usedPorts.add(port)
-      return port
-    }
-  }
+/** Starts `folkmoot-testd`, which ends with this process, and returns its address. */
+async function startTestd(): Promise<string> {
+  const testd = spawn(join(dirname(BINARY), 'folkmoot-testd'), { stdio: ['pipe', 'pipe', 'ignore'] })
+  const [line] = await once(createInterface(testd.stdout), 'line')
+  for (const handle of [testd, testd.stdin as Socket, testd.stdout as Socket]) handle.unref()
+  return JSON.parse(line).control
 }
 
-/** A member in a separate process. The first one is a cluster of one member. */
+async function request<T>(method: string, path: string, args: object = {}): Promise<T> {
+  control ??= startTestd()
+  const response = await fetch(`${await control}/${path}`, { method, body: JSON.stringify(args) })
+  if (!response.ok) throw new Error(`${path}: ${await response.text()}`)
+  return (await response.json()) as T
+}
+
+/** A store with one member, in a separate process. `conformance/README.md` describes the operations. */
 export class Store {
-  #process: ChildProcess | undefined
-  #dir = mkdtempSync(join(tmpdir(), 'folkmoot-node-'))
-  endpoint = ''
-  /** URL for other members. */
-  peerUrl = ''
-  #arguments: string[] = []
+  /** Keeps this process alive, which a client that waits for an event does not. */
+  private readonly running = setInterval(() => {}, 60_000)
 
-  private constructor(readonly program: string) {}
+  private constructor(
+    readonly endpoint: string,
+    readonly path: string,
+  ) {}
 
-  static async start(program = FOLKMOOT, options: string[] = []): Promise<Store> {
-    const store = await Store.#prepare(program, 'one', '', options)
-    await store.up()
-    return store
+  /** Starts a store, and waits until it has a leader. */
+  static async start(store = FOLKMOOT, flags: string[] = []): Promise<Store> {
+    type Created = { world: string; addresses: [string] }
+    const { world, addresses } = await request<Created>('POST', 'worlds', { store, flags })
+    return new Store(addresses[0], `worlds/${world}`)
   }
 
-  /** Prepares a second member. Add it to the cluster, and then call `begin`. */
-  second(): Promise<Store> {
-    const joins = ['--initial-cluster-state', 'existing']
-    return Store.#prepare(this.program, 'two', `one=${this.peerUrl},`, joins)
+  run<T>(operation: string, args?: object): Promise<T> {
+    return request('POST', `${this.path}/${operation}`, args)
   }
 
-  static async #prepare(program: string, name: string, others: string, options: string[]): Promise<Store> {
-    if (!existsSync(program)) throw new Error(`not found, set FOLKMOOT_BINARY or ETCD_BINARY: ${program}`)
-    const store = new Store(program)
-    const [client, peer] = [await freePort(), await freePort()]
-    store.endpoint = `127.0.0.1:${client}`
-    const clients = `http://127.0.0.1:${client}`
-    const peers = `http://127.0.0.1:${peer}`
-    store.peerUrl = peers
-    store.#arguments = [
-      ...(program.endsWith('etcd') ? [] : ['serve']),
-      ...['--name', name, '--data-dir', join(store.#dir, 'data')],
-      ...['--listen-client-urls', clients, '--advertise-client-urls', clients],
-      ...['--listen-peer-urls', peers, '--initial-advertise-peer-urls', peers],
-      ...['--initial-cluster', `${others}${name}=${peers}`],
-      ...options,
-    ]
-    return store
-  }
-
-  /** Starts the process, without waiting until it responds. */
-  begin(): void {
-    this.#process = spawn(this.program, this.#arguments, { stdio: 'ignore' })
-  }
-
-  async up(): Promise<void> {
-    this.begin()
-    const deadline = Date.now() + 30_000
-    for (;;) {
-      const client = Client.create({ endpoints: this.endpoint, requestTimeoutMs: 500 })
-      try {
-        await client.get('up')
-        return
-      } catch (thrown) {
-        if (Date.now() > deadline) throw thrown
-        await sleep(50)
-      } finally {
-        await client.close()
-      }
-    }
-  }
-
+  /** Kills the process. */
   async down(): Promise<void> {
-    const running = this.#process
-    this.#process = undefined
-    if (running === undefined || running.exitCode !== null) return
-    const ended = new Promise((done) => running.once('exit', done))
-    running.kill('SIGKILL')
-    await ended
+    await this.run('stop', { member: 0 })
+  }
+
+  /** Starts the process again, and waits until there is a leader. */
+  async up(): Promise<void> {
+    await this.run('start', { member: 0 })
   }
 
   /** Pauses the process until `resume` is called. */
-  pause(): void {
-    this.#process?.kill('SIGSTOP')
+  async pause(): Promise<void> {
+    await this.run('pause')
   }
-  resume(): void {
-    this.#process?.kill('SIGCONT')
+  async resume(): Promise<void> {
+    await this.run('resume')
   }
 
   client(): Client {
@@ -115,9 +72,8 @@ export class Store {
   }
 
   async remove(): Promise<void> {
-    this.resume()
-    await this.down()
-    rmSync(this.#dir, { recursive: true, force: true })
+    clearInterval(this.running)
+    await request('DELETE', this.path)
   }
 }
 

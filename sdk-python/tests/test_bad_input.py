@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
@@ -18,6 +19,7 @@ from folkmoot import (
     Closed,
     Compare,
     DeadlineExceeded,
+    ForkedError,
     InvalidArgument,
     Keys,
     Op,
@@ -27,7 +29,7 @@ from folkmoot import (
 from folkmoot._typed import build
 from folkmoot.sync import Client as SyncClient
 
-from .conftest import Server, free_port
+from .testd import Store
 
 # Values of a wrong type, as programs without a type checker may pass them.
 ANY: Any = object()
@@ -193,7 +195,10 @@ async def test_the_store_and_the_recipes_reject_invalid_arguments(client: Client
 
 
 async def test_errors_name_an_unreachable_endpoint() -> None:
-    endpoint = f"127.0.0.1:{free_port()}"
+    # The port is reserved, but nothing listens on it.
+    reserved = socket.socket()
+    reserved.bind(("127.0.0.1", 0))
+    endpoint = f"127.0.0.1:{reserved.getsockname()[1]}"
     client = Client(endpoint, request_timeout=0.3)
     for call in (client.verify(), client.get("a"), client.session().open(), client.watch("a").open()):
         with pytest.raises((Unavailable, DeadlineExceeded)) as caught:
@@ -207,14 +212,25 @@ async def test_errors_name_an_unreachable_endpoint() -> None:
     with pytest.raises(TypeError):
         bool(await client.put("a"))  # type: ignore[call-arg]
     client.close()
+    reserved.close()
     unresolvable = Client("no-such-host.invalid:2379", request_timeout=0.5)
     with pytest.raises((Unavailable, DeadlineExceeded), match="no-such-host"):
         await unresolvable.get("a")
     unresolvable.close()
 
 
+def test_errors_are_pickled_with_all_their_attributes() -> None:
+    import pickle
+
+    error: Any = pickle.loads(
+        pickle.dumps(ForkedError("x", endpoint="e", details={"a": 1}, maybe_applied=True))
+    )
+    assert (type(error), str(error), error.details) == (ForkedError, "x endpoint=e code=FORKED", {"a": 1})
+    assert error.maybe_applied
+
+
 async def test_a_client_detects_endpoints_of_different_clusters(
-    folkmoot_server: Server, etcd_server: Server
+    folkmoot_server: Store, etcd_server: Store
 ) -> None:
     client = Client([folkmoot_server.endpoint, etcd_server.endpoint])
     with pytest.raises(folkmoot.ClusterReset):

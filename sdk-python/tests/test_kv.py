@@ -27,7 +27,8 @@ from folkmoot import (
     Unavailable,
 )
 
-from .conftest import Server, eventually
+from .conftest import eventually
+from .testd import Store
 
 
 async def test_keys_are_put_read_and_deleted(client: Client) -> None:
@@ -233,7 +234,7 @@ async def test_a_client_is_pickled_as_its_configuration(client: Client) -> None:
     assert await client.get("p") is not None
 
 
-async def test_members_and_their_status_are_reported(store: Server) -> None:
+async def test_members_and_their_status_are_reported(store: Store) -> None:
     async with Client(store.endpoint) as client:
         (member,) = await client.members()
         assert member.client_urls == (f"http://{store.endpoint}",)
@@ -248,9 +249,8 @@ async def test_members_and_their_status_are_reported(store: Server) -> None:
         assert sum(map(len, pieces)) > 1000
 
 
-async def test_users_and_roles(etcd_server: Server) -> None:
-    # Folkmoot does not support authentication yet.
-    async with Client(etcd_server.endpoint) as client:
+async def test_users_and_roles(store: Store) -> None:
+    async with Client(store.endpoint) as client:
         auth = client.auth
         await auth.role_add("reader")
         await auth.role_grant("reader", Keys.prefix("r/"), read=True)
@@ -262,16 +262,16 @@ async def test_users_and_roles(etcd_server: Server) -> None:
         await auth.user_add("root", "root")
         await auth.user_grant_role("root", "root")
         await auth.enable()
-        root = Client(etcd_server.endpoint, user="root", password="root")
+        root = Client(store.endpoint, user="root", password="root")
         try:
             await root.put("r/1", "x")
-            async with Client(etcd_server.endpoint, user="ann", password="secret") as ann:
+            async with Client(store.endpoint, user="ann", password="secret") as ann:
                 assert await ann.get("r/1") is not None
                 with pytest.raises(PermissionDenied) as denied:
                     await ann.put("r/1", "y")
                 assert isinstance(denied.value, PermissionError)
             with pytest.raises(AuthFailed) as failed:
-                await Client(etcd_server.endpoint, user="ann", password="wrong").verify()
+                await Client(store.endpoint, user="ann", password="wrong").verify()
             assert not failed.value.retryable
         finally:
             await root.auth.disable()
@@ -285,7 +285,7 @@ async def test_users_and_roles(etcd_server: Server) -> None:
         assert "reader" not in await auth.roles()
 
 
-async def test_closing_a_client_ends_its_watches_and_fails_its_calls(store: Server) -> None:
+async def test_closing_a_client_ends_its_watches_and_fails_its_calls(store: Store) -> None:
     client = Client(store.endpoint)
     watch = await client.watch("x").open()
     waiting = asyncio.ensure_future(watch.__anext__())
@@ -312,17 +312,17 @@ async def _outcome(waiting: asyncio.Future[Any]) -> None:
         raise error
 
 
-async def test_calls_fail_while_the_store_is_down_and_succeed_after_its_restart(own_server: Server) -> None:
+async def test_calls_fail_while_the_store_is_down_and_succeed_after_its_restart(own_server: Store) -> None:
     async with Client(own_server.endpoint, request_timeout=0.5) as client:
         await client.put("a", "1")
         own_server.kill()
         with pytest.raises((Unavailable, DeadlineExceeded)) as caught:
             await client.get("a")
         assert caught.value.retryable
-        assert caught.value.endpoint is None or str(own_server.port) in caught.value.endpoint
+        assert caught.value.endpoint is None or own_server.endpoint in caught.value.endpoint
         with pytest.raises((Unavailable, Ambiguous, DeadlineExceeded)):
             await client.put("a", "2")
-        own_server.restart()
+        own_server.start()
 
         async def reads() -> bool:
             try:
@@ -333,7 +333,7 @@ async def test_calls_fail_while_the_store_is_down_and_succeed_after_its_restart(
         await eventually("the store to respond", reads)
 
 
-async def test_a_call_to_a_paused_store_exceeds_its_deadline(own_server: Server) -> None:
+async def test_a_call_to_a_paused_store_exceeds_its_deadline(own_server: Store) -> None:
     async with Client(own_server.endpoint, request_timeout=0.3) as client:
         own_server.pause()
         try:
@@ -342,7 +342,7 @@ async def test_a_call_to_a_paused_store_exceeds_its_deadline(own_server: Server)
             assert isinstance(caught.value, DeadlineExceeded)
             assert caught.value.maybe_applied
         finally:
-            own_server.go_on()
+            own_server.resume()
 
 
 def test_endpoints_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -356,7 +356,7 @@ def test_endpoints_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) ->
         Client()
 
 
-async def test_a_silent_member_receives_calls_last(store: Server) -> None:
+async def test_a_silent_member_receives_calls_last(store: Store) -> None:
     # Like a paused process, this member accepts connections and never responds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}", store.endpoint]

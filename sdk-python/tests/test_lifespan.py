@@ -13,13 +13,16 @@ import pytest
 from folkmoot import Health
 from folkmoot.sync import Client
 
-from .conftest import PATIENCE, Server, eventually_sync, free_port
+from .conftest import PATIENCE, eventually_sync
+from .testd import Store
 
 SERVICE = """
-import contextlib, sys
+import contextlib, socket, sys
 import fastapi, folkmoot, uvicorn
 
-port, endpoint, loop = int(sys.argv[1]), sys.argv[2], sys.argv[3]
+endpoint, loop = sys.argv[1:]
+listener = socket.create_server(("127.0.0.1", 0))
+port = listener.getsockname()[1]
 
 @contextlib.asynccontextmanager
 async def lifespan(app):
@@ -33,16 +36,14 @@ app = fastapi.FastAPI(lifespan=lifespan)
 async def root():
     return "served"
 
-uvicorn.run(app, host="127.0.0.1", port=port, loop=loop, log_level="warning")
+uvicorn.Server(uvicorn.Config(app, loop=loop, log_level="warning")).run([listener])
 """
 
 
 @pytest.mark.slow
-def test_no_request_fails_during_ten_restarts(folkmoot_server: Server) -> None:
-    ports = [free_port(), free_port()]
-
+def test_no_request_fails_during_ten_restarts(folkmoot_server: Store) -> None:
     def start(at: int) -> subprocess.Popen[bytes]:
-        arguments = [str(ports[at]), folkmoot_server.endpoint, ("asyncio", "uvloop")[at]]
+        arguments = [folkmoot_server.endpoint, ("asyncio", "uvloop")[at]]
         return subprocess.Popen([sys.executable, "-c", SERVICE, *arguments])
 
     failures: list[str] = []

@@ -23,7 +23,8 @@ import folkmoot
 from folkmoot import Client, Keys, KeyValue
 from folkmoot.sync import Client as SyncClient
 
-from .conftest import PATIENCE, Server, eventually, eventually_sync, run_script
+from .conftest import PATIENCE, eventually, eventually_sync, run_script
+from .testd import Store
 
 
 async def count(client: Client, prefix: str) -> int:
@@ -36,7 +37,7 @@ async def none_left(client: Client, prefix: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["lock", "campaign"])
-async def test_cancel_leaks_nothing(folkmoot_server: Server, name: str, what: str) -> None:
+async def test_cancel_leaks_nothing(folkmoot_server: Store, name: str, what: str) -> None:
     chance = random.Random(11)
     async with Client(folkmoot_server.endpoint, namespace=f"{name}/") as client:
         async with client.session(ttl=60) as a, client.session(ttl=60) as b:
@@ -100,7 +101,7 @@ def busy_interpreter() -> None:
 
 
 @pytest.mark.parametrize("stall", [busy_loop, busy_interpreter])
-async def test_stall_keeps_lease(store: Server, name: str, stall: Callable[[], None]) -> None:
+async def test_stall_keeps_lease(store: Store, name: str, stall: Callable[[], None]) -> None:
     async with Client(store.endpoint, namespace=f"{name}/") as client:
         async with client.session(ttl=TTL, allow_short_ttl=True) as session:
             guard = await session.mutex("x").lock()
@@ -119,7 +120,7 @@ async def test_stall_keeps_lease(store: Server, name: str, stall: Callable[[], N
 
 @pytest.mark.fork
 @pytest.mark.parametrize("flavour", ["os.fork", "multiprocessing"])
-def test_fork_child_gets_error(store: Server, name: str, flavour: str) -> None:
+def test_fork_child_gets_error(store: Store, name: str, flavour: str) -> None:
     script = """
         import asyncio, gc, multiprocessing, os, sys, warnings
         import folkmoot
@@ -241,7 +242,7 @@ async def _no_streams(client: Client) -> bool:
     return client._native.watch_stream_count() == 0
 
 
-async def test_callback_may_call_client(client: Client, store: Server, name: str) -> None:
+async def test_callback_may_call_client(client: Client, store: Store, name: str) -> None:
     # Callbacks of the synchronous client run on threads of the native module.
     config = client.config("gw")
     await config.set("a", "1")
@@ -288,7 +289,7 @@ async def test_callback_may_call_client(client: Client, store: Server, name: str
 
 
 @pytest.mark.parametrize("way", ["end", "exit", "exception"])
-def test_process_exits(folkmoot_server: Server, name: str, way: str) -> None:
+def test_process_exits(folkmoot_server: Store, name: str, way: str) -> None:
     # A program exits normally with open objects, pending calls in threads and running callbacks.
     script = """
         import asyncio, sys, threading, time
@@ -347,7 +348,7 @@ def test_process_exits(folkmoot_server: Server, name: str, way: str) -> None:
     assert time.monotonic() - begun < 20
 
 
-def test_threads_ok(store: Server, name: str) -> None:
+def test_threads_ok(store: Store, name: str) -> None:
     # Several threads share a synchronous client, and several event loops an asyncio client, at the same time.
     failures: list[BaseException] = []
     client = SyncClient(store.endpoint, namespace=f"{name}/", request_timeout=PATIENCE)
@@ -401,7 +402,7 @@ def test_threads_ok(store: Server, name: str) -> None:
     shared.close()
 
 
-def test_no_loop_needed_to_close(store: Server, name: str) -> None:
+def test_no_loop_needed_to_close(store: Store, name: str) -> None:
     client = Client(store.endpoint, namespace=f"{name}/")
     observer = SyncClient(store.endpoint, namespace=f"{name}/")
 
@@ -460,7 +461,7 @@ def interruptible() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_ctrl_c_interrupts_a_synchronous_call(store: Server, name: str) -> None:
+def test_ctrl_c_interrupts_a_synchronous_call(store: Store, name: str) -> None:
     with SyncClient(store.endpoint, namespace=f"{name}/") as client, client.session() as session:
         with session.mutex("m").lock(), client.session() as other:
 
@@ -496,7 +497,7 @@ def uvloop_run(main: Callable[[], Awaitable[None]]) -> None:
         loop.close()
 
 
-def test_uvloop_is_supported(store: Server, name: str) -> None:
+def test_uvloop_is_supported(store: Store, name: str) -> None:
     async def main() -> None:
         async with Client(store.endpoint, namespace=f"{name}/") as client:
             async with client.watch(Keys.prefix("w/")) as watch, client.session() as session:

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from .conftest import Server, run_script
+from .conftest import run_script
+from .testd import Store
 
 README = (Path(__file__).parent.parent / "README.md").read_text()
 PROGRAMS = [
@@ -17,12 +18,12 @@ PROGRAMS = [
 ]
 
 
-def adapted(program: str, store: Server) -> str:
+def adapted(program: str, store: Store) -> str:
     assert "127.0.0.1:2379" in program
     return program.replace("127.0.0.1:2379", store.endpoint)
 
 
-def test_the_quick_start_works(store: Server) -> None:
+def test_the_quick_start_works(store: Store) -> None:
     printed = run_script(adapted(PROGRAMS[0], store))
     words = [line.split(":")[0] for line in printed.splitlines()]
     assert words[:6] == ["watched", "locked", "leader", "picked", "timeout", "changed"], printed
@@ -30,12 +31,12 @@ def test_the_quick_start_works(store: Server) -> None:
     assert printed.splitlines()[-1] == "changed: 300"
 
 
-def test_the_synchronous_quick_start_works(store: Server) -> None:
+def test_the_synchronous_quick_start_works(store: Store) -> None:
     assert run_script(adapted(PROGRAMS[1], store)).startswith("leading with token ")
 
 
 @pytest.mark.fork
-def test_a_client_created_before_a_fork_works_in_the_workers(folkmoot_server: Server) -> None:
+def test_a_client_created_before_a_fork_works_in_the_workers(folkmoot_server: Store) -> None:
     # Forks like gunicorn with --preload.
     script = """
         import os, sys

@@ -1,0 +1,212 @@
+"""Typed configuration, with asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+from pydantic import BaseModel
+
+import folkmoot
+from folkmoot import (
+    Client,
+    ConfigChange,
+    ConfigRejected,
+    Conflict,
+    InvalidConfig,
+    Rejected,
+)
+
+from .conftest import eventually
+from .testd import Store
+
+
+class Limits(BaseModel):
+    rate: int = 10
+
+
+class Settings(BaseModel):
+    timeout_ms: int = 500
+    upstreams: list[str] = []
+    limits: Limits = Limits()
+
+
+@dataclass(frozen=True)
+class Plain:
+    timeout_ms: int = 500
+    upstreams: list[str] = field(default_factory=list)
+
+
+async def test_a_rejected_configuration_is_logged(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    config = client.config("gw")
+    await config.set("timeout_ms", "1")
+    async with config.typed(Settings):
+        with caplog.at_level(logging.WARNING, "folkmoot"):
+            await config.set("timeout_ms", "much")
+
+            async def told() -> bool:
+                return "configuration rejected" in caplog.text
+
+            await eventually("the warning", told)
+
+
+async def test_a_configuration_is_typed_and_watched(client: Client) -> None:
+    config = client.config("gw")
+    assert await config.get("timeout_ms") is None
+    revision = await config.publish({"timeout_ms": "250", "upstreams.json": '["a", "b"]', "limits/rate": "7"})
+    items = await config.items()
+    assert items.items["timeout_ms"] == b"250"
+    assert items.revision >= revision
+    async with config.typed(Settings) as settings:
+        assert settings.current == Settings(timeout_ms=250, upstreams=["a", "b"], limits=Limits(rate=7))
+        assert settings.source == "live"
+        async with settings.events() as events:
+            first = await events.__anext__()
+            assert isinstance(first, ConfigChange)
+            assert first.old is None
+            assert first.new is settings.current, "one configuration is one object"
+            await config.set("timeout_ms", "300")
+            change = await asyncio.wait_for(events.__anext__(), 20)
+            assert isinstance(change, ConfigChange)
+            assert change.old is first.new
+            assert (change.new.timeout_ms, list(change.changed_paths)) == (300, ["timeout_ms"])
+            await config.set("timeout_ms", "never")
+            rejected = await asyncio.wait_for(events.__anext__(), 20)
+            assert isinstance(rejected, ConfigRejected)
+            assert isinstance(rejected.error, InvalidConfig)
+            assert "timeout_ms" in rejected.error.message
+            assert settings.current.timeout_ms == 300
+            await config.remove("timeout_ms")
+            change = await asyncio.wait_for(events.__anext__(), 20)
+            assert isinstance(change, ConfigChange)
+            assert change.new.timeout_ms == 500
+            assert settings.revision >= change.revision
+
+
+async def test_any_callable_is_a_model(client: Client) -> None:
+    config = client.config("gw")
+    await config.publish({"timeout_ms": "250", "upstreams.yaml": "[a]\n", "unknown": "x"})
+    plain = await config.typed(Plain)
+    assert plain.current == Plain(250, ["a"])
+    raw = await config.typed(dict)
+    assert raw.current["unknown"] == "x"
+    text = await config.typed(json.dumps)
+    assert json.loads(text.current)["timeout_ms"] == 250
+    async with text.watch() as changes:
+        async for change in changes:
+            assert change.new == text.current
+            break
+
+
+async def test_a_validator_can_reject_a_configuration(client: Client) -> None:
+    config = client.config("gw")
+    await config.set("timeout_ms", "250")
+    seen: list[tuple[Settings | None, Settings]] = []
+
+    async def check(old: Settings | None, new: Settings) -> None:
+        await asyncio.sleep(0)
+        # A validator may use the client.
+        assert await client.get("config/gw/items/timeout_ms") is not None
+        seen.append((old, new))
+        if new.timeout_ms > 1000:
+            raise ValueError("too slow")
+
+    settings = await config.typed(Settings, validate=check)
+    assert seen == [(None, settings.current)]
+    async with settings.events() as events:
+        await events.__anext__()
+        await config.set("timeout_ms", "5000")
+        rejected = await asyncio.wait_for(events.__anext__(), 20)
+        assert isinstance(rejected, ConfigRejected)
+        assert "ValueError: too slow" in rejected.error.message
+    assert settings.current.timeout_ms == 250
+    with pytest.raises(Rejected) as refused:
+        await config.typed(Settings, validate=lambda old, new: new.timeout_ms < 100)
+    assert isinstance(refused.value, ValueError)
+    with pytest.raises(Rejected):
+        await config.typed(Plain, validate=cast("Any", check))
+
+
+async def test_the_log_entry_of_a_rejection_names_revision_and_reason(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    config = client.config("gw")
+    await config.set("timeout_ms", "250")
+    async with config.typed(Settings) as settings, settings.events() as events:
+        await events.__anext__()
+        revision = (await client.put("config/gw/items/timeout_ms", "never")).header.revision
+        rejected = await asyncio.wait_for(events.__anext__(), 20)
+        assert isinstance(rejected, ConfigRejected)
+        where = f'namespace="gw" revision={revision}'
+        assert where in rejected.error.message
+
+        async def is_logged() -> bool:
+            return any(where in record.getMessage() for record in caplog.records)
+
+        await eventually("the log entry", is_logged)
+    told = next(record.getMessage() for record in caplog.records if where in record.getMessage())
+    assert "does not fit its type" in told
+    assert "timeout_ms" in told
+    assert "validator" not in told
+
+
+async def test_items_that_contradict_each_other_are_rejected(client: Client) -> None:
+    config = client.config("gw")
+    await config.set("limits.json", '{"rate":1}')
+    with pytest.raises(InvalidConfig) as refused:
+        await config.set("limits/rate", "2")
+    assert 'path="limits/rate"' in refused.value.message
+    assert 'other="limits.json"' in refused.value.message
+    assert (await config.typed(Settings)).current.limits.rate == 1
+    # One publication may replace one of them by the other.
+    await config.publish({"limits.json": None, "limits/rate": "2"})
+    assert (await config.typed(Settings)).current.limits.rate == 2
+
+
+async def test_a_namespace_overrides_the_ones_that_it_extends(client: Client) -> None:
+    await client.config("base").publish({"timeout_ms": "1", "limits/rate": "2"})
+    await client.config("gw").publish({"limits/rate": "3"})
+    settings = await client.config("gw").typed(Settings, extends=["base"])
+    assert settings.current == Settings(timeout_ms=1, limits=Limits(rate=3))
+
+
+async def test_without_the_store_the_disk_cache_is_used(own_server: Store, tmp_path: Path) -> None:
+    async with Client(own_server.endpoint) as client:
+        config = client.config("gw")
+        await config.set("timeout_ms", "250")
+        live = await config.typed(Settings, cache_dir=tmp_path)
+        live.stop()
+        with pytest.raises(folkmoot.Closed):
+            live.current  # noqa: B018
+        own_server.kill()
+        cached = await config.typed(Settings, cache_dir=tmp_path, initial_timeout=0.2)
+        assert (cached.current.timeout_ms, cached.source) == (250, "disk_cache")
+        own_server.start()
+        async with cached.watch() as changes:
+            async for change in changes:
+                if not change.stale:
+                    break
+        assert cached.source == "live"
+
+
+async def test_an_invalid_configuration_is_rejected_before_it_is_published(client: Client) -> None:
+    config = client.config("gw")
+    with pytest.raises(InvalidConfig):
+        await config.set("broken.json", "{")
+    with pytest.raises(ValueError, match="1048576"):
+        await config.set("large.txt", "x" * (1 << 20) + "x")
+    with pytest.raises(ValueError, match="count=0"):
+        await config.publish({})
+    revision = await config.set("a", "1")
+    await config.set("a", "2")
+    with pytest.raises(Conflict):
+        await config.publish({"a": "3"}, based_on=revision)
+    await client.put("config/gw/items/odd.json", b"{")
+    with pytest.raises(InvalidConfig) as caught:
+        await config.typed(Settings)
+    assert "odd.json" in caught.value.message

@@ -1,0 +1,239 @@
+"""Sessions, locks and elections, with asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+
+import pytest
+
+import folkmoot
+from folkmoot import (
+    Client,
+    Compare,
+    DeadlineExceeded,
+    Keys,
+    LeaderEvent,
+    NotHeld,
+    NotLeader,
+    SessionLost,
+    WouldBlock,
+)
+
+from .conftest import eventually
+
+
+async def keys_of(client: Client, prefix: str) -> int:
+    return (await client.get_range(Keys.prefix(prefix), count_only=True)).count
+
+
+async def test_a_garbage_collected_lock_is_released_with_a_warning(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.warns(ResourceWarning, match="was garbage-collected while held"):
+            await session.mutex("m").lock()
+        async with session.mutex("m").lock(timeout=20):
+            pass
+
+
+async def test_a_task_waits_for_a_lock_and_its_token_compares_like_a_number(client: Client) -> None:
+    async with client.session() as session:
+        first = await asyncio.create_task(session.mutex("a").lock())
+        async with session.mutex("b").lock() as second:
+            assert second.token > first.token
+            assert f"{first.token:d}" == str(first.token.revision)
+        waiting = asyncio.create_task(session.mutex("a").lock())
+        await asyncio.sleep(0.01)
+        waiting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting
+        assert await first.unlock()
+
+
+async def test_a_closed_watch_or_session_cannot_be_opened_again(client: Client) -> None:
+    watch, session = client.watch("x"), client.session()
+    async with watch, session:
+        pass
+    for ended in (watch, session):
+        with pytest.raises(folkmoot.Closed):
+            async with ended:
+                pass
+
+
+async def test_a_session_keeps_its_lease_and_reports_its_loss(client: Client) -> None:
+    async with client.session(ttl=10) as session:
+        assert session.ttl == 10
+        assert session.state == "active"
+        assert 5 < session.remaining <= 10
+        session.check()
+        states = session.states()
+        assert await states.__anext__() == "active"
+        await client.put("hangs", "x", lease=session.lease_id)
+        assert await client.lease_revoke(session.lease_id)
+        why = await asyncio.wait_for(session.lost(), 20)
+        assert isinstance(why, SessionLost)
+        assert [state async for state in states] == ["lease_gone"]
+        with pytest.raises(SessionLost):
+            session.check()
+        with pytest.raises(SessionLost):
+            await session.mutex("x").lock()
+    assert "lease_gone" in repr(session)
+
+
+async def test_closing_a_session_revokes_its_lease(client: Client) -> None:
+    session = client.session()
+    with pytest.raises(folkmoot.Closed):
+        session.check()
+    await session.open()
+    lease = session.lease_id
+    await session.close()
+    await session.close()
+    assert session.state == "closed"
+    assert await client.lease_ttl(lease) is None
+
+
+async def test_a_lock_has_one_holder_and_a_queue_of_waiters(client: Client) -> None:
+    async with client.session() as a, client.session() as b:
+        async with a.mutex("m", owner="ann").lock(timeout=10) as guard:
+            with pytest.raises(WouldBlock):
+                await b.mutex("m").try_lock()
+            with pytest.raises(WouldBlock):
+                await a.mutex("m").try_lock()
+            with pytest.raises(TimeoutError) as late:
+                await b.mutex("m").lock(timeout=0.05)
+            assert isinstance(late.value, DeadlineExceeded)
+            await eventually("the waiter to leave the queue", lambda: _count(client, "m/", 1))
+            waiting = asyncio.ensure_future(_lock(b))
+            await eventually("the second waiter", lambda: _count(client, "m/", 2))
+            holder, waiter = await a.mutex("m").contenders()
+            assert (holder.owner, holder.revision) == (b"ann", guard.token.revision)
+            assert waiter.lease == b.lease_id
+            await guard.txn().put("cursor", b"42").commit()
+            refused = await guard.txn().when(Compare.value("cursor", "==", "0")).put("cursor", b"1").commit()
+            assert not refused.succeeded
+        later = await asyncio.wait_for(waiting, 20)
+        assert later.token.revision > guard.token.revision
+        assert int(later.token) == later.token.revision == int(str(later.token))
+        with pytest.raises(NotHeld):
+            await guard.txn().put("cursor", b"43").commit()
+        with pytest.raises(NotHeld):
+            guard.check()
+        assert await guard.lost() is None
+        assert await later.unlock()
+        assert not await later.unlock()
+        async with await a.mutex("m").try_lock():
+            pass
+    assert await keys_of(client, "m/") == 0
+
+
+async def _lock(session: folkmoot.Session) -> folkmoot.LockGuard:
+    return await session.mutex("m").lock()
+
+
+async def _count(client: Client, prefix: str, count: int) -> bool:
+    return await keys_of(client, prefix) == count
+
+
+async def test_a_lost_lock_cancels_its_block_with_the_reason(client: Client) -> None:
+    async with client.session() as session:
+        entered = asyncio.Event()
+
+        async def work() -> None:
+            async with session.mutex("m").lock() as guard, guard.cancel_on_lost():
+                entered.set()
+                await asyncio.sleep(3600)
+
+        working = asyncio.ensure_future(work())
+        await asyncio.wait_for(entered.wait(), 20)
+        await client.lease_revoke(session.lease_id)
+        # The client may detect the end of the lease or the deletion of the key first.
+        with pytest.raises((SessionLost, NotHeld)):
+            await asyncio.wait_for(working, 20)
+
+
+async def test_a_cancelled_or_failed_block_is_not_reported_as_a_lost_lock(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.raises(ZeroDivisionError):
+            async with session.mutex("m").lock() as guard, guard.cancel_on_lost():
+                raise ZeroDivisionError
+        entered = asyncio.Event()
+
+        async def work() -> None:
+            async with session.mutex("m").lock() as guard, guard.cancel_on_lost():
+                entered.set()
+                await asyncio.sleep(3600)
+
+        working = asyncio.ensure_future(work())
+        await asyncio.wait_for(entered.wait(), 20)
+        working.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await working
+        async with session.mutex("m").lock(timeout=20) as guard, guard.cancel_on_lost():
+            await asyncio.sleep(0)
+        assert not asyncio.current_task().cancelled()  # type: ignore[union-attr]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task does not count its cancellations")
+async def test_a_cancellation_by_the_caller_takes_precedence_over_a_lost_lock(client: Client) -> None:
+    async with client.session() as session:
+        entered = asyncio.Event()
+
+        async def work() -> None:
+            async with session.mutex("m").lock() as guard, guard.cancel_on_lost():
+                entered.set()
+                try:
+                    await asyncio.sleep(3600)
+                finally:
+                    # The caller cancels the task while the loss is already cancelling it.
+                    asyncio.current_task().cancel()  # type: ignore[union-attr]
+
+        working = asyncio.ensure_future(work())
+        await asyncio.wait_for(entered.wait(), 20)
+        await client.lease_revoke(session.lease_id)
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.wait_for(asyncio.shield(working), 20)
+        assert working.cancelled()
+
+
+async def test_a_holder_is_notified_when_its_key_is_deleted(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.raises(NotHeld):
+            async with session.mutex("m").lock() as guard:
+                await client.delete(guard.key)
+                assert isinstance(await asyncio.wait_for(guard.lost(), 20), NotHeld)
+        detached = await session.mutex("d").lock()
+        detached.detach()
+        assert await keys_of(client, "d/") == 1
+
+
+async def test_leaders_are_elected_in_order_and_observed(client: Client) -> None:
+    async with client.session() as a, client.session() as b, client.observe("e") as observed:
+
+        async def event() -> LeaderEvent:
+            return await asyncio.wait_for(observed.__anext__(), 20)
+
+        assert (await event()).kind == "vacant"
+        assert await client.leader("e") is None
+        async with a.election("e").campaign("ann") as leadership:
+            elected = await event()
+            assert elected.leader is not None
+            assert (elected.kind, elected.leader.value) == ("elected", b"ann")
+            assert elected.leader.token == leadership.token.revision
+            with pytest.raises(TimeoutError):
+                await b.election("e").campaign("bob", timeout=0.05)
+            await leadership.proclaim("ann two")
+            assert (await event()).kind == "updated"
+            await leadership.txn().put("led", "1").commit()
+        assert (await event()).kind == "vacant"
+        with pytest.raises(NotLeader):
+            await leadership.txn().put("led", "2").commit()
+        with pytest.raises(NotLeader):
+            await leadership.proclaim("again")
+        following = await b.election("e").campaign("bob")
+        leader = await b.election("e").leader()
+        assert leader is not None
+        assert leader.value == b"bob"
+        async with b.election("e").observe() as second:
+            assert (await second.__anext__()).kind == "elected"
+        assert await following.resign()
+        assert not await following.resign()
+        assert await following.lost() is None

@@ -1,0 +1,139 @@
+"""Service registry, with asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import folkmoot
+from folkmoot import (
+    AlreadyRegistered,
+    Client,
+    Health,
+    NoInstances,
+    Registration,
+)
+from folkmoot._requests import outward_address
+
+from .conftest import eventually
+
+
+async def test_instances_are_registered_watched_and_picked(client: Client) -> None:
+    registry = client.registry("prod", zone="a")
+
+    async def change(changes: folkmoot.ServiceWatch) -> folkmoot.ServiceEvent:
+        # On a busy machine the subscription may report `stale` for a moment.
+        return await asyncio.wait_for(anext_of(changes), 30)
+
+    async def anext_of(changes: folkmoot.ServiceWatch) -> folkmoot.ServiceEvent:
+        while True:
+            event = await changes.__anext__()
+            if event.kind in ("snapshot", "delta"):
+                return event
+
+    async with registry.subscribe("users") as changes:
+        assert (await change(changes)).kind == "snapshot"
+        balancer = await registry.balancer("users", "p2c")
+        with pytest.raises(NoInstances):
+            balancer.pick()
+        first = registry.register(
+            "users",
+            port=8080,
+            host="10.0.0.1",
+            id="one",
+            zone="a",
+            ports={"admin": 9},
+            attrs={"k": "v"},
+            drain=0.05,
+        )
+        async with first as registration:
+            assert registration.id == "one"
+            (added,) = (await change(changes)).added
+            assert (added.addr, added.zone, dict(added.ports), dict(added.attrs)) == (
+                "10.0.0.1:8080",
+                "a",
+                {"admin": 9},
+                {"k": "v"},
+            )
+            assert (added.health, added.weight) == (Health.UP, 100)
+            with pytest.raises(AlreadyRegistered):
+                await registry.register("users", port=1, id="one")
+            other = await registry.register("users", port=8081, id="one", on_conflict="suffix", drain=0)
+            assert other.id.startswith("one-")
+            assert {instance.id for instance in await registry.resolve("users")} == {"one", other.id}
+            assert (await change(changes)).added[0].host == "127.0.0.1"
+            await other.deregister()
+            await other.deregister()
+            assert (await change(changes)).removed[0].id == other.id
+            await eventually("one instance to remain", lambda: _one(balancer))
+            with balancer.pick() as pick:
+                assert pick.addr == "10.0.0.1:8080"
+            with pytest.raises(ConnectionError), balancer.pick():
+                raise ConnectionError
+            registration.set_health(Health.DEGRADED)
+            (updated,) = (await change(changes)).updated
+            assert updated.health is Health.DEGRADED
+        assert (await change(changes)).updated[0].health is Health.DRAINING
+        assert [instance.id for instance in (await change(changes)).removed] == ["one"]
+
+
+async def _one(balancer: folkmoot.Balancer) -> bool:
+    return len(balancer.instances) == 1
+
+
+async def test_an_instance_may_be_deregistered_within_its_block(client: Client) -> None:
+    registry = client.registry("prod")
+    async with registry.register("users", port=1, id="one", drain=0.05) as registration:
+        await registration.deregister()
+        assert await registry.resolve("users") == ()
+
+
+def test_the_outward_address_is_found_for_every_kind_of_endpoint() -> None:
+    for endpoint in ("127.0.0.1:2379", "http://127.0.0.1:2379", "dns:///127.0.0.1:2379"):
+        assert outward_address([endpoint]) == "127.0.0.1"
+
+
+async def test_invalid_records_in_the_registry_are_ignored(client: Client) -> None:
+    await client.put("services/prod/users/go", '{"Op":0,"Addr":"h:1","Metadata":"blue"}')
+    await client.put("services/prod/users/junk", b"\xff\xfe")
+    await client.put("services/prod/users/number", "12")
+    instances = await client.registry("prod").resolve("users")
+    assert [(instance.id, instance.addr) for instance in instances] == [("go", "h:1")]
+
+
+async def test_an_instance_is_registered_again_when_its_lease_is_revoked(client: Client) -> None:
+    registry = client.registry("prod")
+    registration = await registry.register("users", port=1, id="one", drain=0)
+    found = (await client.get_prefix("services/prod/users/")).kvs
+    await client.lease_revoke(found[0].lease)
+    async with registration.events() as events:
+        event = await asyncio.wait_for(events.__anext__(), 30)
+        assert (event.kind, event.epoch) == ("reregistered", 2)
+    assert len(await registry.resolve("users")) == 1
+    await registration.deregister()
+
+
+async def test_health_checks_are_called(client: Client) -> None:
+    registry = client.registry("prod")
+    asked = asyncio.Event()
+
+    async def check() -> bool:
+        asked.set()
+        return True
+
+    async with registry.register("users", port=1, health=check, drain=0):
+        await asyncio.wait_for(asked.wait(), 20)
+
+    def failing() -> Health:
+        loop.call_soon_threadsafe(asked.set)
+        raise ZeroDivisionError
+
+    asked.clear()
+    loop = asyncio.get_running_loop()
+    async with registry.register("users", port=1, health=failing, drain=0):
+        await asyncio.wait_for(asked.wait(), 20)
+
+
+def test_registration_is_exported() -> None:
+    assert Registration.__module__.startswith("folkmoot")

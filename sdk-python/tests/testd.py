@@ -1,0 +1,69 @@
+"""Stores for tests, run by ``folkmoot-testd``, which ``conformance/README.md`` describes."""
+
+from __future__ import annotations
+
+import atexit
+import json
+import os
+import subprocess
+import urllib.error
+import urllib.request
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+BINARY = Path(os.environ.get("FOLKMOOT_BINARY") or Path(__file__).parents[2] / "target/release/folkmoot")
+
+
+@cache
+def _control() -> str:
+    """Start the program, which ends with this process, and return its address."""
+    program = subprocess.Popen(
+        [BINARY.with_name("folkmoot-testd")], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    )
+    atexit.register(program.communicate)
+    assert program.stdout is not None
+    return str(json.loads(program.stdout.readline())["control"])
+
+
+def _request(method: str, path: str, **arguments: object) -> Any:
+    request = urllib.request.Request(f"{_control()}/{path}", json.dumps(arguments).encode(), method=method)
+    try:
+        with urllib.request.urlopen(request) as answer:
+            return json.load(answer)
+    except urllib.error.HTTPError as error:
+        with error:
+            raise RuntimeError(f"{path}: {error.read().decode()}") from None
+
+
+class Store:
+    """A store with one member, in a separate process with its own data."""
+
+    def __init__(self, kind: str, flags: tuple[str, ...] = (), tls: bool = False) -> None:
+        """Start a store of this kind, ``folkmoot`` or ``etcd``, and wait until it has a leader."""
+        program = f"folkmoot={BINARY}" if kind == "folkmoot" else kind
+        created = _request("POST", "worlds", store=program, flags=flags, tls=tls)
+        self._path = f"worlds/{created['world']}"
+        self.endpoint: str = created["addresses"][0]
+        self.tls: dict[str, str] = created["tls"] or {}
+        """Files for clients that must use TLS: ``ca``, ``cert`` and ``key``."""
+
+    def kill(self) -> None:
+        """Kill the process, like ``kill -9``."""
+        _request("POST", f"{self._path}/stop", member=0)
+
+    def start(self) -> None:
+        """Start the killed process on the same data, and wait until it has a leader."""
+        _request("POST", f"{self._path}/start", member=0)
+
+    def pause(self) -> None:
+        """Pause the process."""
+        _request("POST", f"{self._path}/pause")
+
+    def resume(self) -> None:
+        """Continue the paused process."""
+        _request("POST", f"{self._path}/resume")
+
+    def close(self) -> None:
+        """Kill the process, and delete its data."""
+        _request("DELETE", self._path)
