@@ -20,6 +20,17 @@ import (
 // Longest time that a call of another client may take.
 const waitMax = 5 * time.Second
 
+type attack struct {
+	name string
+	// Whether it goes to the port for TLS.
+	tls bool
+	// Whether all clients must log in meanwhile.
+	users bool
+	run   func(endpoint string)
+}
+
+var attacks = slices.Concat(bounds, loads)
+
 func main() {
 	if len(os.Args) < 2 {
 		fmt.Fprintln(os.Stderr, "usage: attacks PROGRAM [ATTACK...]")
@@ -43,9 +54,19 @@ func main() {
 		if len(chosen) > 0 && !slices.Contains(chosen, a.name) {
 			continue
 		}
+		if a.users {
+			enableUsers(server.endpoint)
+		}
 		others := watchOthers(server.endpoint)
-		a.run(server.endpoint)
+		if a.tls {
+			a.run(server.tlsEndpoint)
+		} else {
+			a.run(server.endpoint)
+		}
 		slowest, wait := others.stop()
+		if a.users {
+			disableUsers(server.endpoint)
+		}
 		verdict := "ok"
 		if wait > waitMax {
 			verdict, failed = "TOO LONG", true
@@ -77,7 +98,9 @@ type server struct {
 	program  string
 	args     []string
 	endpoint string
-	dir      string
+	// Address for clients with TLS.
+	tlsEndpoint string
+	dir         string
 }
 
 // start starts the server on free ports and waits until it accepts connections.
@@ -86,18 +109,23 @@ func start(program string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	client, peer := freePort(), freePort()
-	clientURL, peerURL := "http://"+client, "http://"+peer
+	client, secure, peer := freePort(), freePort(), freePort()
+	clientURL, peerURL := "http://"+client+",https://"+secure, "http://"+peer
+	certificate, key, err := writeCertificate(dir)
+	if err != nil {
+		return nil, err
+	}
 	args := []string{
 		"--data-dir", filepath.Join(dir, "member"),
 		"--listen-client-urls", clientURL, "--advertise-client-urls", clientURL,
 		"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
 		"--initial-cluster", "default=" + peerURL,
+		"--cert-file", certificate, "--key-file", key,
 	}
 	if !strings.Contains(filepath.Base(program), "etcd") {
 		args = append([]string{"serve"}, args...)
 	}
-	s := &server{program: program, args: args, endpoint: client, dir: dir}
+	s := &server{program: program, args: args, endpoint: client, tlsEndpoint: secure, dir: dir}
 	return s, s.run()
 }
 

@@ -20,17 +20,27 @@ type others struct {
 	wait     time.Duration
 }
 
+// login is the name and the password of all clients while the server requires a login.
+var login string
+
+// connect returns a client, with a login if one is required. It tries again while the server is overloaded.
 func connect(endpoint string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints:          []string{endpoint},
-		DialTimeout:        10 * time.Second,
-		MaxCallRecvMsgSize: 1<<31 - 1,
-		Logger:             zap.NewNop(),
-	})
-	if err != nil {
-		panic(err)
+	for attempt := 1; ; attempt++ {
+		client, err := clientv3.New(clientv3.Config{
+			Username:           login,
+			Password:           login,
+			Endpoints:          []string{endpoint},
+			DialTimeout:        10 * time.Second,
+			MaxCallRecvMsgSize: 1<<31 - 1,
+			Logger:             zap.NewNop(),
+		})
+		if err == nil {
+			return client
+		}
+		if attempt == 12 {
+			panic(err)
+		}
 	}
-	return client
 }
 
 func watchOthers(endpoint string) *others {
