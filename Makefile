@@ -40,6 +40,8 @@ MEMBERS ?= 3
 PYTHON ?= python3
 PYTHON_ENV := $(abspath $(TARGET))/python
 IN_PYTHON_ENV := VIRTUAL_ENV=$(PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$$PATH
+# Builds for an explicit target, as the tool for Node always does. So both SDKs share their crates.
+MATURIN = $(IN_PYTHON_ENV) CARGO_BUILD_TARGET=$$(rustc --print host-tuple) maturin
 ENDPOINT ?= 127.0.0.1:2379
 # Stores for `make conformance`, also folkmoot=PATH. ARGS is passed to the interpreter.
 STORES ?= embedded etcd
@@ -49,7 +51,7 @@ WRITE ?=
 ARGS ?=
 
 .PHONY: help setup setup-test build tools programs run cluster check test soak dist unit sdk python python-wheel \
-	python-bench python-dev clients node node-dev node-package oracle crash compat tour sim mutants chaos quick-starts \
+	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
 	conformance examples examples-dev attacks sim-dose oracle-dose lint verify fix bench clean
 
 help:
@@ -66,6 +68,7 @@ help:
 	@echo 'make sim              simulate clusters under faults (WORLDS=1000 for a thousand)'
 	@echo 'make mutants          restore known bugs one by one, and check that the simulator detects each'
 	@echo 'make chaos            run three and five real members under faults, ROUNDS=20 rounds each'
+	@echo 'make software         run unchanged software of others, such as Patroni, against three members'
 	@echo 'make attacks          send requests of hostile clients, and measure how long other clients wait'
 	@echo 'make soak             run the random tests for hours'
 	@echo 'make bench            compare the speed of Folkmoot and etcd on this machine'
@@ -85,7 +88,7 @@ build: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot
 
 run: build
-	$(FOLKMOOT) serve $(if $(ETCD_LOG_FORMAT),,--log-format console) $(ARGS)
+	$(FOLKMOOT) serve $(if $(ETCD_LOG_FORMAT)$(FOLKMOOT_LOG_FORMAT),,--log-format console) $(ARGS)
 
 cluster: build
 	scripts/cluster $(FOLKMOOT) $(MEMBERS)
@@ -99,9 +102,9 @@ programs: tools
 
 # All tests. Each part is a target. Parts with a "!" run alone: builds, and chaos, which limits the time without a
 # successful write.
-PARTS ?= programs! clients! sdk unit conformance node python sim quick-starts examples oracle crash compat tour chaos!
+PARTS ?= programs! clients! sdk unit conformance node python sim quick-starts examples oracle crash compat software tour chaos!
 # The limits keep the whole run short on slow machines.
-test: export MINUTES = 3
+test: export MINUTES = 2
 test: export ROUNDS = 2
 test: setup-test
 	CLIENTS_READY=1 scripts/parts --logs $(TARGET)/parts $(PARTS)
@@ -130,7 +133,9 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory oracle SEEDS=10000
 	$(MAKE) --no-print-directory crash CRASHES=100
 	$(MAKE) --no-print-directory chaos ROUNDS=50
-	$(MAKE) --no-print-directory attacks
+	$(MAKE) --no-print-directory software SOFTWARE='apiserver kubernetes'
+	if command -v go >/dev/null; then $(MAKE) --no-print-directory attacks; \
+	else echo 'Go is not installed: the attacks are skipped'; fi
 
 # Names of the integration tests.
 TESTS := $(sort $(basename $(notdir $(wildcard */tests/*.rs conformance/*/tests/*.rs) \
@@ -157,7 +162,7 @@ $(PYTHON_ENV)/ready: sdk-python/requirements-dev.txt
 
 # Installs the Python SDK in place.
 python-dev: $(PYTHON_ENV)/ready
-	$(if $(CLIENTS_READY),@:,cd sdk-python && $(IN_PYTHON_ENV) maturin develop --quiet --release --locked)
+	$(if $(CLIENTS_READY),@:,cd sdk-python && $(MATURIN) develop --quiet --release --locked)
 
 # Types, lints and tests of the Python SDK, against Folkmoot and etcd.
 python: tools python-dev
@@ -168,7 +173,7 @@ python: tools python-dev
 # The wheel for users. PROFILE=release compiles faster, and the tests use it.
 PROFILE ?= client
 python-wheel: $(PYTHON_ENV)/ready
-	cd sdk-python && $(IN_PYTHON_ENV) maturin build --profile $(PROFILE) --locked --out $(abspath $(TARGET))/wheels
+	cd sdk-python && $(MATURIN) build --profile $(PROFILE) --locked --out $(abspath $(TARGET))/wheels
 
 # If the installed Node is too old for the tools, a newer one from npm is used.
 NODE_ENV_DIR := $(abspath $(TARGET))/node
@@ -205,7 +210,7 @@ quick-starts: build python-wheel node-dev
 # Compares the puts per second with aetcd, against a running server: `make python-bench ENDPOINT=host:port`.
 python-bench: $(PYTHON_ENV)/ready
 	$(IN_PYTHON_ENV) pip install --quiet aetcd
-	cd sdk-python && $(IN_PYTHON_ENV) maturin develop --quiet --profile client --locked
+	cd sdk-python && $(MATURIN) develop --quiet --profile client --locked
 	cd sdk-python && $(IN_PYTHON_ENV) python bench/puts.py $(ENDPOINT)
 
 # Runs every scenario in every language on every store. ABSENT lists the languages without an SDK. The check fails if
@@ -237,7 +242,7 @@ examples-dev: tools python-dev node-dev
 examples: examples-dev
 	cd examples && $(IN_PYTHON_ENV) ruff format --check --quiet . && $(IN_PYTHON_ENV) ruff check --quiet .
 	cd examples && for folder in . */; do ls $$folder/*.py > /dev/null 2>&1 || continue; \
-		MYPYPATH=. $(IN_PYTHON_ENV) mypy $$folder/*.py; done
+		MYPYPATH=.:../sdk-python/tests $(IN_PYTHON_ENV) mypy $$folder/*.py; done
 	cd sdk-node && $(IN_NODE) node_modules/.bin/biome ci --config-path=. ../examples/package.json ../examples/*/*.mjs
 	$(IN_EXAMPLES) python -m pytest -q
 
@@ -246,9 +251,12 @@ examples: examples-dev
 example-%: examples-dev
 	$(IN_EXAMPLES) python run $* $(ARGS)
 
-# Compares Folkmoot with the newest etcd, and with the packaged one for a third of the seeds.
+# Compares Folkmoot with the newest etcd. A third of the seeds each have users, use the JSON gateway, or run against the
+# packaged etcd.
 oracle: setup-test tools
 	$(ORACLE) diff --seeds $(SEEDS) --start $(START) --etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT)
+	$(foreach profile,auth gateway,$(ORACLE) diff --profile $(profile) --seeds $$(($(SEEDS) / 3)) --start $(START) \
+		--etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT) &&) true
 	$(ORACLE) diff --seeds $$(($(SEEDS) / 3)) --start $(START) --etcd "$$(scripts/setup which-etcd packaged)" \
 		--folkmoot $(FOLKMOOT)
 
@@ -263,6 +271,13 @@ compat: tools
 	tests/compat/with-server.sh $(FOLKMOOT)
 	tests/compat/cluster.sh $(FOLKMOOT)
 
+# Packages of the programs in tests/compat.
+export COMPAT_CACHE ?= $(abspath $(TARGET))/compat
+# The parts of Kubernetes take many minutes to compile, so only `make soak` runs them.
+SOFTWARE ?= clientv3 jetcd etcd3gw apisix patroni
+software: setup-test tools
+	tests/compat/software.py $(addprefix --only ,$(SOFTWARE)) $(FOLKMOOT) serve
+
 tour: tools
 	python3 tests/tour.py $(FOLKMOOT)
 
@@ -272,6 +287,7 @@ sim: tools
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_TIME) --profile leases
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_TIME) --profile small
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_TIME) --profile operators
+	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_TIME) --profile users
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim
@@ -304,6 +320,7 @@ verify: lint
 	$(CARGO) clippy --release --locked -p folkmoot-proto-gen -- -D warnings
 	$(CARGO) run --release --locked -p folkmoot-proto-gen -- --check
 	scripts/clauses
+	scripts/compatibility
 	scripts/wording
 	@if command -v cargo-deny >/dev/null; then $(CARGO) deny --offline check bans licenses sources; \
 	else echo 'cargo-deny is not installed: licences and sources are not checked'; fi

@@ -1,0 +1,227 @@
+#!/usr/bin/env python3
+"""Runs unchanged software of others against a cluster of three members, and prints one line for each program.
+
+usage: tests/compat/software.py [--only NAME]... COMMAND [ARGUMENT]...
+
+COMMAND starts one member and accepts etcd's flags, such as `folkmoot serve` or `etcd`. The programs are in the folders
+beside this file; README.md describes them. Their packages are installed below COMPAT_CACHE (default: .cache beside this
+file). A program whose language is not installed is skipped.
+"""
+
+import argparse
+import os
+import random
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+CACHE = Path(os.environ.get("COMPAT_CACHE", HERE / ".cache")).resolve()
+# Seconds that a program may take, without the installation of its packages.
+PATIENCE = 120
+LOG_LINES = 20
+
+
+def free_port():
+    """Returns a port below those that the system assigns to connections, so a restarted member finds it still free."""
+    while True:
+        port = random.randint(10000, 30000)
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+                return port
+            except OSError:
+                continue
+
+
+class Cluster:
+    """Three members on this machine."""
+
+    def __init__(self, command, work):
+        self.command = command
+        self.work = work
+        names = ["a", "b", "c"]
+        self.clients = {name: f"http://127.0.0.1:{free_port()}" for name in names}
+        self.peers = {name: f"http://127.0.0.1:{free_port()}" for name in names}
+        self.processes = {}
+
+    def start(self):
+        """Starts all members that do not run, and waits until each is healthy."""
+        for name, client in self.clients.items():
+            if name in self.processes and self.processes[name].poll() is None:
+                continue
+            peer = self.peers[name]
+            with (self.work / f"{name}.log").open("ab") as log:
+                self.processes[name] = subprocess.Popen(
+                    [
+                        *self.command,
+                        "--name",
+                        name,
+                        "--data-dir",
+                        self.work / name,
+                        "--listen-client-urls",
+                        client,
+                        "--advertise-client-urls",
+                        client,
+                        "--listen-peer-urls",
+                        peer,
+                        "--initial-advertise-peer-urls",
+                        peer,
+                        "--initial-cluster",
+                        ",".join(f"{name}={url}" for name, url in self.peers.items()),
+                    ],
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                )
+        deadline = time.monotonic() + 60
+        for name, client in self.clients.items():
+            while not self.is_healthy(client):
+                if self.processes[name].poll() is not None or time.monotonic() > deadline:
+                    sys.exit(f"a member does not serve; its log ends with:\n{self.log(name)}")
+                time.sleep(0.1)
+
+    @staticmethod
+    def is_healthy(client):
+        try:
+            with urllib.request.urlopen(f"{client}/health", timeout=5) as response:
+                return response.status == 200
+        except (urllib.error.URLError, OSError):
+            return False
+
+    def log(self, name):
+        lines = (self.work / f"{name}.log").read_text(errors="replace").splitlines()
+        return "\n".join(lines[-LOG_LINES:])
+
+    def stop(self):
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+
+
+class Missing(Exception):
+    """The language of a program is not installed."""
+
+
+def need(program):
+    if not shutil.which(program):
+        raise Missing(f"{program} is not installed")
+
+
+def install(*command, **options):
+    done = subprocess.run(command, capture_output=True, text=True, **options)
+    if done.returncode != 0:
+        raise subprocess.SubprocessError(f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}")
+
+
+def python(name):
+    requirements = HERE / name / "requirements.txt"
+    if not requirements.exists():
+        return [sys.executable, HERE / name / "main.py"]
+    venv = CACHE / f"software-{name}"
+    installed = venv / "requirements.txt"
+    if not installed.exists() or installed.read_text() != requirements.read_text():
+        install(sys.executable, "-m", "venv", "--clear", venv)
+        install(venv / "bin/pip", "install", "--quiet", "--disable-pip-version-check", "-r", requirements)
+        shutil.copy(requirements, installed)
+    return [venv / "bin/python", HERE / name / "main.py"]
+
+
+def go(name):
+    need("go")
+    program = CACHE / f"software-{name}"
+    # Kubernetes has a module of its own, because it replaces many others.
+    module, package = (HERE / name, ".") if (HERE / name / "go.mod").exists() else (HERE, f"./{name}")
+    install("go", "build", "-o", program, package, cwd=module, env={**os.environ, "CGO_ENABLED": "0"})
+    return [program]
+
+
+def java(name):
+    need("java")
+    need("mvn")
+    classes = CACHE / f"software-{name}.classpath"
+    pom = HERE / name / "pom.xml"
+    if not classes.exists() or classes.stat().st_mtime < pom.stat().st_mtime:
+        install(
+            "mvn",
+            "--batch-mode",
+            "--quiet",
+            "--file",
+            pom,
+            "dependency:build-classpath",
+            f"-Dmdep.outputFile={classes}",
+        )
+    return ["java", "-cp", classes.read_text(), HERE / name / "Main.java"]
+
+
+# Patroni kills the leader of the store, which is restarted before the next program.
+PROGRAMS = {
+    "clientv3": go,
+    "apiserver": go,
+    "kubernetes": go,
+    "jetcd": java,
+    "etcd3gw": python,
+    "apisix": python,
+    "patroni": python,
+}
+
+
+def run(name, cluster):
+    """Runs a program. Returns "ok", "FAILED" or "skipped", and its summary or its output."""
+    try:
+        command = PROGRAMS[name](name)
+    except Missing as missing:
+        return "skipped", str(missing)
+    except subprocess.SubprocessError as error:
+        return "FAILED", f"cannot install its packages: {error}"
+    cluster.start()
+    pids = ",".join(str(process.pid) for process in cluster.processes.values())
+    start = time.monotonic()
+    try:
+        done = subprocess.run(
+            [*command, ",".join(cluster.clients.values())],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=PATIENCE,
+            env={**os.environ, "COMPAT_PIDS": pids},
+        )
+    except subprocess.TimeoutExpired as timeout:
+        return "FAILED", f"did not end within {PATIENCE} s\n{(timeout.stdout or b'').decode(errors='replace')}"
+    if done.returncode != 0:
+        return "FAILED", f"exit status {done.returncode}\n{done.stdout}"
+    summary = (done.stdout.strip().splitlines() or ["no summary"])[-1]
+    return "ok", f"{time.monotonic() - start:.1f} s: {summary}"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", action="append", choices=PROGRAMS, metavar="NAME", help="run only this program")
+    parser.add_argument("command", nargs=argparse.REMAINDER, metavar="COMMAND")
+    options = parser.parse_args()
+    if not options.command:
+        parser.error("COMMAND is missing")
+    CACHE.mkdir(parents=True, exist_ok=True)
+    count = {"ok": 0, "FAILED": 0, "skipped": 0}
+    with tempfile.TemporaryDirectory(prefix="folkmoot-compat-") as work:
+        cluster = Cluster(options.command, Path(work))
+        try:
+            for name in options.only or PROGRAMS:
+                outcome, text = run(name, cluster)
+                count[outcome] += 1
+                print(f"{outcome:7} {name:10} {text}", flush=True)
+        finally:
+            cluster.stop()
+    print(f"{count['ok']} passed, {count['FAILED']} failed, {count['skipped']} skipped")
+    sys.exit(1 if count["FAILED"] else 0)
+
+
+if __name__ == "__main__":
+    main()
