@@ -104,8 +104,6 @@ pub const LONG_WORK_THREADS: usize = 2 * LONG_CALLS_PER_CONNECTION_MAX;
 pub const SHORT_WORK_THREADS: usize = 2;
 /// Largest number of keys that an operation may iterate over to count as short.
 pub const SHORT_WORK_KEYS_MAX: usize = 10_000;
-/// Bytes of small responses that one connection may leave unread; above this, its further key-value reads wait.
-pub const UNSENT_BYTES_PER_CONNECTION_MAX: usize = 64 << 20;
 /// Bytes of small responses that all connections together may leave unread; above this, each connection is limited to
 /// [`UNSENT_BYTES_PER_CONNECTION_MIN`].
 pub const UNSENT_BYTES_MAX: usize = 256 << 20;

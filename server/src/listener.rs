@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use folkmoot_tls::{AcceptError, Acceptor, Socket};
-use parking_lot::Mutex;
 use rustix::net::sockopt;
 
 use crate::config::{ServiceUrl, Settings};
 use crate::http::Serves;
+use crate::observe::LogThrottle;
 use crate::server::StartError;
 
 /// Shortest interval between two log lines about refused connections of a listener.
@@ -102,6 +102,8 @@ impl Listener {
             Some(ip) => {
                 let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
                 notice_vanished_clients(&listener)?;
+                // The longest queue that the system allows: a client that finds it full waits a second to try again.
+                rustix::net::listen(&listener, i32::MAX)?;
                 let port = listener.local_addr()?.port();
                 urls.iter_mut().for_each(|url| url.port = port);
                 Bound::Tcp(listener)
@@ -192,11 +194,19 @@ pub enum Accepted {
 }
 
 impl Accepted {
-    /// Registers the connection with the current runtime. Returns the client's address, too.
-    pub fn register(self) -> io::Result<(Socket, Option<SocketAddr>)> {
+    /// Returns the address of the client; `None` on a Unix socket.
+    pub fn peer(&self) -> Option<SocketAddr> {
         match self {
-            Self::Tcp(stream, peer) => Ok((tokio::net::TcpStream::from_std(stream)?.into(), Some(peer))),
-            Self::Unix(stream) => Ok((tokio::net::UnixStream::from_std(stream)?.into(), None)),
+            Self::Tcp(_, peer) => Some(*peer),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// Registers the connection with the current runtime.
+    pub fn register(self) -> io::Result<Socket> {
+        match self {
+            Self::Tcp(stream, _) => Ok(tokio::net::TcpStream::from_std(stream)?.into()),
+            Self::Unix(stream) => Ok(tokio::net::UnixStream::from_std(stream)?.into()),
         }
     }
 }
@@ -207,14 +217,13 @@ pub struct Service {
     pub acceptor: Acceptor,
     /// Requests that they may send.
     pub serves: Serves,
-    /// When a refused connection was logged last, and how many were refused since.
-    refused: Mutex<(Option<Instant>, u64)>,
+    refused: LogThrottle,
 }
 
 impl Service {
     /// Creates the properties of a listener.
     pub fn new(acceptor: Acceptor, serves: Serves) -> Self {
-        Self { acceptor, serves, refused: Mutex::default() }
+        Self { acceptor, serves, refused: LogThrottle::new(1, LOG_EVERY) }
     }
 
     /// Logs a refused connection, unless another one was logged a moment ago.
@@ -224,15 +233,7 @@ impl Service {
             tracing::debug!("remote-addr" = peer, %error, "connection ended before its handshake");
             return;
         }
-        let mut refused = self.refused.lock();
-        let (logged, suppressed) = &mut *refused;
-        if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
-            *suppressed += 1;
-            return;
-        }
-        *logged = Some(Instant::now());
-        let suppressed = std::mem::take(suppressed);
-        drop(refused);
+        let Some(suppressed) = self.refused.admit() else { return };
         tracing::warn!("remote-addr" = peer, %error, suppressed, "rejected connection on client endpoint");
     }
 }

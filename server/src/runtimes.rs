@@ -4,14 +4,13 @@
 //! task accepts connections and assigns each to the runtime with the fewest.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use folkmoot_core::limits;
-use folkmoot_storage::{RocksOptions, machine, restrain_current_thread};
+use folkmoot_storage::restrain_current_thread;
 use folkmoot_tls::{AcceptError, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -19,19 +18,17 @@ use tokio::sync::{mpsc, watch};
 use crate::http::{Connection, Router, ServeOptions};
 use crate::listener::{Accepted, Listener, Registered, Service};
 use crate::node::{NodeHandle, ReplyQueue};
-use crate::observe::metrics::{Limit, limited};
+use crate::observe::metrics::{Limit, limited_for};
 use crate::tasks::{FatalHandler, spawn_task, spawn_thread};
 use crate::watch::WakeQueue;
-use crate::work::Client;
+use crate::work::{Admitted, Client, ConnectionTable, Usage};
 
 /// Time that open calls have to finish once the server stops.
 const GRACE: Duration = Duration::from_millis(500);
-/// Pause after a failed or refused accept, mostly for lack of file descriptors.
+/// Pause after a failed accept, mostly for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Open files reserved for the log, copies of the store and everything else but the engine's tables.
-const RESERVED_FILES: usize = 150 + limits::SNAPSHOT_COPIES_MAX;
-/// Minimum of allowed connections, however low the limit of open files is.
-const CONNECTIONS_MIN: usize = 64;
+/// Time for other runtimes to close idle connections, before a new connection is rejected.
+const CLOSE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Components of one runtime.
 #[derive(Clone)]
@@ -59,8 +56,8 @@ struct Lane {
     open_count: Arc<AtomicUsize>,
 }
 
-/// An accepted connection, and the listener that it belongs to.
-type Incoming = (Accepted, Arc<Service>);
+/// An accepted connection, its entry in the connection table, and its listener.
+type Incoming = (Accepted, Admitted, Arc<Service>);
 
 /// Starts a runtime on a thread of its own.
 pub fn start(
@@ -103,6 +100,7 @@ async fn serve(
         max_concurrent_streams: config.max_concurrent_streams,
         keepalive_interval: Some(config.keepalive_interval).filter(|interval| !interval.is_zero()),
         keepalive_timeout: config.keepalive_timeout,
+        limits: config.limits,
     };
     spawn_task("replies", fatal_handler, Arc::clone(&reply_queue).deliver());
     spawn_task("timeouts", fatal_handler, Arc::clone(&reply_queue).expire(node.settings().request_timeout));
@@ -114,15 +112,24 @@ async fn serve(
             incoming = connections.recv() => incoming,
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
-        let Some((accepted, service)) = incoming else { break };
+        let Some((accepted, admitted, service)) = incoming else { break };
         let open = (OpenConnection(Arc::clone(&open_count)), node.metrics().connection());
         match accepted.register() {
-            Ok((socket, peer)) => {
-                let served =
-                    greet_and_serve(socket, peer, service, router.clone(), options, stopping.clone());
+            Ok(socket) => {
+                let served = Box::pin(greet_and_serve(
+                    socket,
+                    Arc::clone(&admitted.usage),
+                    service,
+                    router.clone(),
+                    options,
+                    stopping.clone(),
+                ));
                 tokio::spawn(async move {
-                    served.await;
-                    drop(open);
+                    tokio::select! {
+                        () = served => {}
+                        () = admitted.usage.must_close() => {}
+                    }
+                    drop((open, admitted));
                 });
             }
             Err(error) => tracing::warn!(%error, "cannot serve an accepted connection"),
@@ -144,7 +151,7 @@ async fn serve(
 /// Performs the handshake of a connection, then answers its requests.
 async fn greet_and_serve(
     socket: Socket,
-    peer: Option<SocketAddr>,
+    usage: Arc<Usage>,
     service: Arc<Service>,
     router: Router,
     options: ServeOptions,
@@ -156,14 +163,17 @@ async fn greet_and_serve(
     };
     match handshake {
         Ok(stream) => {
-            let router = router.for_client(Client::of_connection(peer, &stream), service.serves);
+            let router = router.for_client(
+                Client::of_connection(usage, options.limits.unread_bytes, &stream),
+                service.serves,
+            );
             Connection { stream, router, options, stopping }.run().await;
         }
         Err(error) => {
-            if matches!(error, AcceptError::TimedOut) {
-                limited(Limit::Handshakes);
+            if matches!(error, AcceptError::TimedOut(_)) {
+                limited_for(Limit::Handshakes, usage.peer);
             }
-            service.log_refused(peer, &error);
+            service.log_refused(usage.peer, &error);
         }
     }
 }
@@ -194,6 +204,7 @@ impl Runtimes {
         &self,
         listener: Listener,
         service: Service,
+        table: Arc<ConnectionTable>,
         stopping: watch::Receiver<bool>,
     ) -> std::io::Result<()> {
         let listener = {
@@ -202,7 +213,7 @@ impl Runtimes {
         };
         let lanes: Vec<Lane> = self.threads.iter().map(|thread| thread.lane.clone()).collect();
         let service = Arc::new(service);
-        self.spawn(async move { accept_all(&listener, &service, &lanes, stopping).await });
+        self.spawn(async move { accept_all(&listener, &service, &table, &lanes, stopping).await });
         Ok(())
     }
 
@@ -220,46 +231,60 @@ impl Runtimes {
     }
 }
 
-/// Returns how many connections may be open: the limit of open files, less those reserved for log and engine.
-fn connections_max() -> usize {
-    let tables = usize::try_from(RocksOptions::for_machine(0).open_files_max).unwrap_or(0);
-    machine::open_files_max().saturating_sub(tables + RESERVED_FILES).max(CONNECTIONS_MIN)
-}
-
 async fn accept_all(
     listener: &Registered,
     service: &Arc<Service>,
+    table: &Arc<ConnectionTable>,
     lanes: &[Lane],
     mut stopping: watch::Receiver<bool>,
 ) {
-    let connections_max = connections_max();
+    const SECOND: Duration = Duration::from_secs(1);
+    let (mut second_start, mut count) = (Instant::now(), 0);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
-        let open: usize = lanes.iter().map(|lane| lane.open_count.load(Ordering::Relaxed)).sum();
-        if open >= connections_max && accepted.is_ok() {
-            tracing::warn!(
-                connections = open,
-                "rejected a connection, too many are open; raise the limit of open files (ulimit -n)"
-            );
-            limited(Limit::Connections);
-            drop(accepted);
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
+        let accepted = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        if second_start.elapsed() < SECOND && (1..=count).contains(&table.limits().connection_rate) {
+            limited_for(Limit::ConnectionRate, accepted.peer());
+            tokio::time::sleep_until((second_start + SECOND).into()).await;
         }
-        let dealt = accepted.and_then(|accepted| deal((accepted, Arc::clone(service)), lanes));
-        if let Err(error) = dealt {
-            tracing::warn!(%error, "cannot accept a connection");
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+        if second_start.elapsed() >= SECOND {
+            (second_start, count) = (Instant::now(), 0);
+        }
+        if let Some(admitted) = admit(table, &accepted).await {
+            count += 1;
+            deal((accepted, admitted, Arc::clone(service)), lanes);
         }
     }
 }
 
-fn deal(incoming: Incoming, lanes: &[Lane]) -> std::io::Result<()> {
+/// Adds a connection to the table. If the table is full, idle connections are closed first: otherwise a client could
+/// lock all others out at no cost.
+async fn admit(table: &Arc<ConnectionTable>, accepted: &Accepted) -> Option<Admitted> {
+    let peer = accepted.peer();
+    match table.admit(peer).inspect_err(|limit| limited_for(*limit, peer)) {
+        Err(Limit::Connections) => {
+            table.close_idle(Instant::now());
+            tokio::time::sleep(CLOSE_PAUSE).await;
+            table.admit(peer).ok()
+        }
+        admitted => admitted.ok(),
+    }
+}
+
+fn deal(incoming: Incoming, lanes: &[Lane]) {
     let lane = lanes.iter().min_by_key(|lane| lane.open_count.load(Ordering::Relaxed));
     let lane = lane.expect("there is a runtime");
     lane.open_count.fetch_add(1, Ordering::Relaxed);
-    lane.connections.send(incoming).map_err(|_| std::io::Error::other("server is stopping"))
+    // Fails only while the server stops.
+    let _ = lane.connections.send(incoming);
 }

@@ -19,11 +19,6 @@ use crate::revocation::{OpenConnections, Revoked, ids};
 use crate::verify::{ClientRules, with_sent_certificate};
 use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
-/// Time for a client to complete the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Handshakes whose keys and signatures an acceptor computes before other tasks run again; further ones wait. Clients
-/// are never waited for with a permit, so that silent ones cannot use them up.
-const HANDSHAKES_AT_ONCE: usize = 64;
 /// First byte of every TLS connection: the type of a handshake record.
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -34,8 +29,8 @@ pub enum AcceptError {
     #[error("connection ended before the TLS handshake was complete")]
     Closed,
     /// The client did not complete the handshake in time.
-    #[error("client did not complete the TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
-    TimedOut,
+    #[error("client did not complete the TLS handshake within {0:?}")]
+    TimedOut(Duration),
     /// The client sent something else than TLS.
     #[error("client does not use TLS, connect with https")]
     NotTls,
@@ -84,7 +79,7 @@ impl Acceptor {
     /// # Errors
     /// A setting is invalid, or a file cannot be used. The error names it.
     pub fn new(options: &TlsOptions, protocol: &TlsProtocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
-        let handshakes = Handshakes::new(options, protocol.parse()?, alpn)?;
+        let handshakes = Handshakes::new(options, protocol, alpn)?;
         Ok(Self { tls: Some(Arc::new(handshakes)), accepts_plain: false })
     }
 
@@ -106,7 +101,7 @@ impl Acceptor {
     /// Performs the handshake of an accepted connection. Call it in a task of the connection, not in the accept loop.
     ///
     /// # Errors
-    /// The client did not complete the handshake within 5 seconds, or one side refused the other one.
+    /// The client did not complete the handshake in time, or one side refused the other one.
     pub async fn accept(&self, socket: impl Into<Socket>) -> Result<Stream, AcceptError> {
         let socket = socket.into();
         let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)?) };
@@ -118,13 +113,14 @@ impl Acceptor {
                 Some(_) => Err(AcceptError::NotTls),
             }
         };
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await.unwrap_or(Err(AcceptError::TimedOut))
+        tokio::time::timeout(tls.timeout, accepted).await.unwrap_or(Err(AcceptError::TimedOut(tls.timeout)))
     }
 }
 
 struct Handshakes {
     settings: Reloaded<Settings>,
     permits: Semaphore,
+    timeout: Duration,
     connections: Arc<OpenConnections>,
 }
 
@@ -138,7 +134,10 @@ struct Settings {
 }
 
 impl Handshakes {
-    fn new(options: &TlsOptions, protocol: Protocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
+    fn new(options: &TlsOptions, protocol: &TlsProtocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
+        let (timeout, permits) =
+            (protocol.handshake_timeout, Semaphore::new(protocol.handshakes_max.get().into()));
+        let protocol = protocol.parse()?;
         options.check()?;
         let identity = Identity::of_server(options);
         let identity = identity.ok_or_else(|| TlsError("TLS requires cert-file and key-file".into()))?;
@@ -156,7 +155,7 @@ impl Handshakes {
             }
         };
         let settings = Reloaded::start(files, make, changed)?;
-        Ok(Self { settings, permits: Semaphore::new(HANDSHAKES_AT_ONCE), connections })
+        Ok(Self { settings, permits, timeout, connections })
     }
 
     async fn perform(&self, socket: Socket) -> Result<Stream, AcceptError> {

@@ -1,6 +1,8 @@
 //! Settings of TLS, as an operator gives them.
 
+use std::num::NonZeroU16;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::{Certificate, TlsError};
 
@@ -119,6 +121,11 @@ pub struct TlsProtocol {
     pub cipher_suites: Vec<String>,
     /// Years for which a certificate of [`TlsOptions::auto_tls`] is valid.
     pub self_signed_cert_validity: u32,
+    /// Time for a client to complete the handshake.
+    pub handshake_timeout: Duration,
+    /// Handshakes that an acceptor computes at once; further ones wait. A handshake does not count while it waits for
+    /// its client, so silent clients cannot block others.
+    pub handshakes_max: NonZeroU16,
 }
 
 impl Default for TlsProtocol {
@@ -128,6 +135,8 @@ impl Default for TlsProtocol {
             max_version: String::new(),
             cipher_suites: Vec::new(),
             self_signed_cert_validity: 1,
+            handshake_timeout: Duration::from_secs(5),
+            handshakes_max: NonZeroU16::new(64).expect("not zero"),
         }
     }
 }

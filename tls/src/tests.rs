@@ -219,7 +219,7 @@ async fn a_client_has_a_limited_time_for_the_handshake() {
     let world = World::new();
     let (ours, _theirs) = UnixStream::pair().unwrap();
     let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("nothing comes");
-    assert!(matches!(error, AcceptError::TimedOut) && !error.is_notable());
+    assert!(matches!(error, AcceptError::TimedOut(_)) && !error.is_notable());
     let (ours, theirs) = UnixStream::pair().unwrap();
     drop(theirs);
     let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("nothing comes");

@@ -17,7 +17,7 @@ use super::response_stream::{ResponseStream, while_permitted};
 use super::{quota, status};
 use crate::http::Received;
 use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::Operation;
+use crate::observe::metrics::{Limit, Operation, limited};
 use crate::read::{self, RangeAnswer};
 use crate::work::{Length, in_background, read_in_background};
 
@@ -54,6 +54,10 @@ impl Kv {
     ) -> Result<RangeAnswer<pb::RangeResponse>, Status> {
         let measured = self.node.metrics().read(Operation::Range);
         let request = self.checked_range(request).await?;
+        if self.node.limits().range_bytes > 0 {
+            let success = vec![RequestOp::Range(request.clone())];
+            self.check_range_bytes(caller, &TxnRequest { success, ..TxnRequest::default() }).await?;
+        }
         let read = |request| read::range_or_pieces(&self.node, request);
         let answer = self
             .node
@@ -119,7 +123,7 @@ impl Kv {
         validate::check_delete_range(&delete).map_err(status)?;
         if delete.prev_kv {
             let success = vec![RequestOp::DeleteRange(delete)];
-            self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() })
+            self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() }, ANSWER_BYTES_MAX)
                 .await
                 .map_err(status)?;
         }
@@ -139,12 +143,13 @@ impl Kv {
     ) -> Result<pb::TxnResponse, Status> {
         let txn = codec::kv::txn_from_wire(request.message);
         quota::check(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
-        validate::check_txn(&txn, self.node.settings().config.max_txn_ops).map_err(status)?;
+        self.check_txn(&txn).map_err(status)?;
         let read_only = validate::is_read_only(&txn);
         // A single range returns the store once at most, like a range request. Several can return a multiple of it.
         if !read_only || txn.success.len().max(txn.failure.len()) > 1 {
-            self.check_reads(caller, &txn).await.map_err(status)?;
+            self.check_reads(caller, &txn, ANSWER_BYTES_MAX).await.map_err(status)?;
         }
+        self.check_range_bytes(caller, &txn).await?;
         let response = if read_only {
             let measured = self.node.metrics().read(Operation::ReadonlyTxn);
             self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
@@ -196,22 +201,51 @@ impl Kv {
         self.node.read_index().await
     }
 
-    /// Refuses a transaction that would read more than [`ANSWER_BYTES_MAX`], before it is proposed.
-    async fn check_reads(&self, caller: &Caller, request: &TxnRequest) -> Result<(), CallError> {
+    fn check_txn(&self, txn: &TxnRequest) -> Result<(), Error> {
+        if depth(txn) > self.node.limits().txn_depth {
+            limited(Limit::TxnDepth);
+            return Err(Error::TooManyOps);
+        }
+        let checked = validate::check_txn(txn, self.node.settings().config.max_txn_ops);
+        if checked == Err(Error::TooManyOps) {
+            limited(Limit::TxnOps);
+        }
+        checked
+    }
+
+    /// Refuses reads above `--max-range-bytes`, if that is set.
+    async fn check_range_bytes(&self, caller: &Caller, reads: &TxnRequest) -> Result<(), CallError> {
+        let bytes_max = self.node.limits().range_bytes;
+        if bytes_max == 0 {
+            return Ok(());
+        }
+        self.check_reads(caller, reads, bytes_max).await.map_err(|error| match error {
+            CallError::Answer(Error::AnswerTooLarge) => CallError::exceeds(Limit::RangeBytes, bytes_max),
+            other => other,
+        })
+    }
+
+    /// Refuses a transaction that would read more than `bytes_max`, before it is proposed.
+    async fn check_reads(
+        &self,
+        caller: &Caller,
+        request: &TxnRequest,
+        bytes_max: usize,
+    ) -> Result<(), CallError> {
         // The error must not reveal the size of keys that the caller may not read. Such a transaction is denied when it
         // is applied.
         if !self.node.authenticator().may_use_keys(caller, request) {
             return Ok(());
         }
-        if mvcc::reads_little(request, self.node.settings().config.max_request_bytes, ANSWER_BYTES_MAX) {
+        if mvcc::reads_little(request, self.node.settings().config.max_request_bytes, bytes_max) {
             return Ok(());
         }
         let reader = self.node.reader();
-        let result = match reader.check_txn_reads(request, ANSWER_BYTES_LIGHT) {
+        let result = match reader.check_txn_reads(request, ANSWER_BYTES_LIGHT.min(bytes_max)) {
             Err(Failure::Answer(Error::AnswerTooLarge)) => {
                 let request = request.clone();
                 read_in_background(Length::Long, reader, move |reader| {
-                    reader.check_txn_reads(&request, ANSWER_BYTES_MAX)
+                    reader.check_txn_reads(&request, bytes_max)
                 })
                 .await
             }
@@ -232,10 +266,20 @@ impl Kv {
 
     async fn propose(&self, caller: &Caller, kind: Kind, body: bytes::Bytes) -> Result<Reply, CallError> {
         if body.len() > self.node.settings().config.max_request_bytes {
+            limited(Limit::RequestBytes);
             return Err(Error::RequestTooLarge.into());
         }
         self.node.propose(caller, Command::new(kind, body)).await
     }
+}
+
+/// Returns the levels of a transaction: 1 without nested ones. The decoder has bounded the recursion.
+fn depth(txn: &TxnRequest) -> usize {
+    let nested = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        RequestOp::Txn(inner) => depth(inner),
+        _ => 0,
+    });
+    1 + nested.max().unwrap_or(0)
 }
 
 #[tonic::async_trait]

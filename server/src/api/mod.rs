@@ -21,6 +21,7 @@ mod snapshot;
 mod status;
 mod watch;
 mod watch_access;
+mod watch_limits;
 
 pub use auth::Auth;
 pub use cluster::Cluster;

@@ -10,7 +10,16 @@ pub fn status(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Answer(error) => Status::new(wire_code(error.code()), error.to_string()),
         CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
+        CallError::Limited(limit, value) => Status::resource_exhausted(format!(
+            "folkmoot: request exceeds a limit of the member, use less or raise it: {}={value}",
+            limit.flag()
+        )),
     }
+}
+
+/// Returns a status as the `cancel_reason` of a watch, in the form in which Go prints it.
+pub fn cancel_reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 impl From<CallError> for Status {
@@ -28,7 +37,7 @@ pub fn stream_status(failure: Status) -> Status {
 pub fn without_code(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Answer(error) => Status::unknown(error.to_string()),
-        CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
+        other => status(other),
     }
 }
 

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::header::header;
 use super::watch_access::WatchAccess;
+use super::watch_limits::WatchPermits;
 use super::{status, stream_status};
 use crate::node::NodeHandle;
 use crate::watch::WatchStream;
@@ -56,6 +57,7 @@ impl StreamingService<pb::WatchRequest> for Watch {
         std::future::ready(Ok(Response::new(Responses {
             stream: self.node.watch(),
             access,
+            permits: WatchPermits::new(),
             node: self.node.clone(),
             requests: Some(request.into_inner()),
             ended: false,
@@ -74,6 +76,7 @@ pub struct Framed {
 pub struct Responses {
     stream: WatchStream,
     access: WatchAccess,
+    permits: WatchPermits,
     node: NodeHandle,
     requests: Option<Streaming<pb::WatchRequest>>,
     ended: bool,
@@ -102,10 +105,14 @@ impl Responses {
     fn follow(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                let denied = self.access.request(&create.key, &create.range_end);
+                // Copies, so that a watch does not keep the whole buffer of its request in memory.
+                let [key, range_end] =
+                    [&create.key, &create.range_end].map(|key| Bytes::copy_from_slice(key));
+                let exceeded = self.permits.request(&self.node, key.len() + range_end.len());
+                let denied = self.access.request(&key, &range_end).or(exceeded);
                 let request = CreateRequest {
-                    key: create.key,
-                    range_end: create.range_end,
+                    key,
+                    range_end,
                     start_revision: create.start_revision,
                     watch_id: create.watch_id,
                     prev_kv: create.prev_kv,
@@ -127,6 +134,7 @@ impl Responses {
             let frame = self.stream.poll_frame(cx);
             self.access.follow_changes(cx, &self.stream)?;
             let Some(frame) = ready!(frame) else { return Poll::Ready(Err(status(Error::Stopped))) };
+            self.permits.follow(&frame);
             if let Some(frame) = self.access.pass(frame, &self.stream) {
                 self.node.metrics().events.add(frame.event_count() as u64);
                 let header = header(&self.node, frame.revision);

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::WatchStream as Changes;
 use tonic::{Request, Status};
 
 use super::caller::{caller_of, refusal_of};
-use super::status;
+use super::status::{cancel_reason, status};
 use crate::node::NodeHandle;
 use crate::watch::WatchStream;
 use crate::work::{Client, step_of_stream};
@@ -77,8 +77,7 @@ impl WatchAccess {
         if matches!(self.caller, Caller::User(_)) {
             self.requested.push_back(range);
         }
-        let status = status(error?);
-        Some(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
+        Some(cancel_reason(&status(error?)))
     }
 
     /// Cancels the watches whose permission was revoked. Call it after a frame was taken and before [`Self::pass`]: a

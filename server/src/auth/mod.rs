@@ -98,7 +98,7 @@ impl Authenticator {
         Ok(Self {
             auth,
             provider,
-            passwords: Passwords::new(config.bcrypt_cost),
+            passwords: Passwords::new(config.bcrypt_cost, &config.limits),
             by_certificate: config.client_tls.client_cert_auth,
             changes: watch::Sender::new(()),
             audit,

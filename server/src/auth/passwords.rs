@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use folkmoot_core::auth::PasswordHash;
@@ -17,18 +17,18 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
+use crate::config::ClientLimits;
 use crate::observe::metrics::{Limit, limited};
 
-/// Hashes that are computed at the same time, on all runtimes together.
-const AT_ONCE: usize = 2;
-/// Passwords that are hashed or wait for it. Further ones are refused.
-const WAITING_MAX: usize = 100;
+/// Longest wait for a thread. After it, the client gets an error in time to try another member.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Checked passwords that are remembered.
-const KNOWN_MAX: usize = 10_000;
-/// Wrong passwords for one user from one address until further ones are refused, within [`FAILURES_WITHIN`].
-const FAILURES_PER_USER_MAX: u32 = 10;
-/// Wrong passwords from one address, so that it cannot occupy all threads with the names of many users.
-const FAILURES_PER_ADDRESS_MAX: u32 = 100;
+const KNOWN_MAX: usize = 50_000;
+/// Multiple of `--max-login-failures` that one address may reach with all user names together.
+const ADDRESS_FACTOR: usize = 10;
+/// Multiple of `--max-login-failures` after which remembered passwords are no longer looked up. Without this bound, a
+/// client that shares its address with the real user could guess at the speed of SHA-256.
+const KNOWN_FACTOR: usize = 100;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 /// Sources whose failures are counted.
 const SOURCES_MAX: usize = 10_000;
@@ -57,23 +57,26 @@ pub struct Passwords {
     queue: Arc<Semaphore>,
     /// Random key of [`Self::known`].
     key: [u8; 32],
-    known: Mutex<HashSet<[u8; 32]>>,
+    known: Arc<Mutex<HashSet<Known>>>,
     failures: Arc<Failures>,
-    /// A hash that no password matches, to spend the same time on users without a valid one.
-    stand_in: Arc<OnceLock<String>>,
+    failures_max: usize,
 }
 
 impl Passwords {
     /// Creates a hasher with this bcrypt cost.
-    pub fn new(cost: u32) -> Self {
+    pub fn new(cost: u32, limits: &ClientLimits) -> Self {
+        let threads = match limits.password_threads {
+            0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 4),
+            count => count,
+        };
         Self {
             cost,
-            threads: Arc::new(Semaphore::new(AT_ONCE)),
-            queue: Arc::new(Semaphore::new(WAITING_MAX)),
+            threads: Arc::new(Semaphore::new(threads)),
+            queue: Arc::new(Semaphore::new(limits.pending_logins)),
             key: rand::random(),
-            known: Mutex::default(),
+            known: Arc::default(),
             failures: Arc::default(),
-            stand_in: Arc::default(),
+            failures_max: limits.login_failures,
         }
     }
 
@@ -102,49 +105,53 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
-        let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
-        if fingerprint.is_some_and(|fingerprint| self.known.lock().contains(&fingerprint)) {
-            return Ok(());
-        }
         let source = (address, Some(user.to_owned()));
-        if self.failures.are_too_many(&source) {
-            return Err(too_many());
+        let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
+        let (of_user, of_address) = (self.failures.of(&source), self.failures.of(&(address, None)));
+        if let Some(fingerprint) = fingerprint {
+            let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
+            if may_look_up && self.known.lock().contains(&(fingerprint, Some(address))) {
+                return Ok(());
+            }
+            self.failures.update(source.clone(), |counts| counts.lookups += 1);
+        }
+        if of_user.wrong >= self.failures_max || of_address.wrong >= self.failures_max * ADDRESS_FACTOR {
+            return Err(too_many(Limit::LoginFailures));
         }
         // As in etcd, a hash that cannot be read matches no password.
         let hash = hash.map(|hash| String::from_utf8_lossy(&hash.0).into_owned());
         let hash = hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
-        let (password, cost, stand_in) = (password.clone(), self.cost, Arc::clone(&self.stand_in));
-        let failures = Arc::clone(&self.failures);
+        let (password, cost) = (password.clone(), self.cost);
+        let (failures, known) = (Arc::clone(&self.failures), Arc::clone(&self.known));
         let check = move || {
+            let is_known = fingerprint.is_some_and(|fingerprint| known.lock().contains(&(fingerprint, None)));
             let is_right = match hash {
-                Some(hash) => bcrypt::verify(password.0.as_bytes(), &hash).unwrap_or(false),
+                Some(hash) => is_known || bcrypt::verify(password.0.as_bytes(), &hash).unwrap_or(false),
                 None => {
-                    let stand_in = stand_in.get_or_init(|| bcrypt::hash("", cost).unwrap_or_default());
-                    let _ = bcrypt::verify(password.0.as_bytes(), stand_in);
+                    // Takes the same time as the check for a user that exists.
+                    let _ = std::hint::black_box(bcrypt::hash(password.0.as_bytes(), cost));
                     false
                 }
             };
             // Counted here: a client that cancels its call has used up the time, too.
             failures.add(source, is_right);
-            is_right
-        };
-        match (self.run(check).await?, fingerprint) {
-            (true, Some(fingerprint)) => {
-                let mut known = self.known.lock();
-                if known.len() >= KNOWN_MAX {
-                    known.clear();
-                }
-                known.insert(fingerprint);
-                Ok(())
+            let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
+            let mut known = known.lock();
+            if known.len() >= KNOWN_MAX {
+                known.clear();
             }
-            _ => Err(Error::AuthFailed),
-        }
+            known.extend([(fingerprint, None), (fingerprint, Some(address))]);
+            Ok(())
+        };
+        self.run(check).await?
     }
 
     /// Runs work on a blocking thread once it is its turn.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let place = Arc::clone(&self.queue).try_acquire_owned().map_err(|_| too_many())?;
-        let thread = Arc::clone(&self.threads).acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let place =
+            Arc::clone(&self.queue).try_acquire_owned().map_err(|_| too_many(Limit::PendingLogins))?;
+        let thread = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.threads).acquire_owned()).await;
+        let thread = thread.map_err(|_| too_many(Limit::PendingLogins))?.map_err(|_| Error::Stopped)?;
         let work = tokio::task::spawn_blocking(move || {
             // Held until the end, even if the call was cancelled.
             let _held = (place, thread);
@@ -168,50 +175,61 @@ impl Passwords {
 /// Source of wrong passwords: an address, and a user; `None` for all users together.
 type Source = (Option<IpAddr>, Option<String>);
 
-/// Recent wrong passwords: their number by source, and the time of the first one.
+/// Fingerprint of a correct password, and the address that has sent it; `None` stands for any address.
+type Known = ([u8; 32], Option<Option<IpAddr>>);
+
+/// Failed attempts of one source within [`FAILURES_WITHIN`].
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    /// Passwords that were hashed and found wrong.
+    wrong: usize,
+    /// Passwords that were not among the remembered ones.
+    lookups: usize,
+}
+
+/// Recent failed attempts by source, with the time of the first one.
 #[derive(Default)]
-struct Failures(Mutex<HashMap<Source, (u32, Instant)>>);
+struct Failures(Mutex<HashMap<Source, (Counts, Instant)>>);
 
 impl Failures {
-    /// Returns whether further passwords for this user from this address are refused.
-    fn are_too_many(&self, source: &Source) -> bool {
-        let failures = self.0.lock();
-        let reached = |source: &Source, max: u32| {
-            failures
-                .get(source)
-                .is_some_and(|(count, since)| *count >= max && since.elapsed() < FAILURES_WITHIN)
-        };
-        reached(source, FAILURES_PER_USER_MAX) || reached(&(source.0, None), FAILURES_PER_ADDRESS_MAX)
+    fn of(&self, source: &Source) -> Counts {
+        let recent =
+            self.0.lock().get(source).copied().filter(|(_, since)| since.elapsed() < FAILURES_WITHIN);
+        recent.map(|(counts, _)| counts).unwrap_or_default()
     }
 
-    /// Counts a wrong password. A right one ends the count for its user.
+    /// Counts a wrong password. A correct one resets the counts of its user.
     fn add(&self, source: Source, is_right: bool) {
-        let mut failures = self.0.lock();
         if is_right {
-            failures.remove(&source);
+            self.0.lock().remove(&source);
             return;
         }
+        for source in [(source.0, None), source] {
+            self.update(source, |counts| counts.wrong += 1);
+        }
+    }
+
+    fn update(&self, source: Source, change: impl FnOnce(&mut Counts)) {
+        let mut failures = self.0.lock();
         if failures.len() >= SOURCES_MAX {
-            failures.retain(|_, (_, since)| since.elapsed() < FAILURES_WITHIN);
-            if failures.len() >= SOURCES_MAX {
+            failures.retain(|_, (counts, since)| counts.wrong > 0 && since.elapsed() < FAILURES_WITHIN);
+            if failures.len() >= SOURCES_MAX / 2 {
                 // The queue for hashes still limits the attempts.
                 failures.clear();
             }
         }
-        for source in [(source.0, None), source] {
-            let now = Instant::now();
-            let (count, since) = failures.entry(source).or_insert((0, now));
-            if since.elapsed() >= FAILURES_WITHIN {
-                (*count, *since) = (0, now);
-            }
-            *count += 1;
+        let fresh = (Counts::default(), Instant::now());
+        let entry = failures.entry(source).or_insert(fresh);
+        if entry.1.elapsed() >= FAILURES_WITHIN {
+            *entry = fresh;
         }
+        change(&mut entry.0);
     }
 }
 
 /// Counts a refused password, and returns the error for it.
-fn too_many() -> Error {
-    limited(Limit::Logins);
+fn too_many(limit: Limit) -> Error {
+    limited(limit);
     Error::TooManyRequests
 }
 
@@ -221,13 +239,16 @@ mod tests {
 
     use super::*;
 
+    const FAILURES_PER_USER_MAX: u32 = 10;
+    const FAILURES_PER_ADDRESS_MAX: u32 = 100;
+
     fn secret(text: &str) -> Secret {
         Secret::new(text.into())
     }
 
     #[tokio::test]
     async fn a_password_matches_its_own_hash_only() {
-        let passwords = Passwords::new(4);
+        let passwords = Passwords::new(4, &ClientLimits::default());
         let hash = PasswordHash(passwords.hash(secret("right")).await.unwrap().into());
         let check = async |password, hash| passwords.check("ann", &secret(password), hash, None).await;
         assert_eq!(check("right", Some(&hash)).await, Ok(()));
@@ -241,7 +262,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_many_failures_only_a_known_password_logs_in() {
-        let passwords = Passwords::new(4);
+        let passwords = Passwords::new(4, &ClientLimits::default());
         let hash = PasswordHash(passwords.hash(secret("right")).await.unwrap().into());
         let check = async |password, address: u8| {
             let address = Some(IpAddr::from([10, 0, 0, address]));
@@ -253,12 +274,27 @@ mod tests {
         }
         assert_eq!(check("wrong", 1).await, Err(Error::TooManyRequests));
         assert_eq!(check("right", 1).await, Ok(()), "a program that logged in before");
-        assert_eq!(check("wrong", 2).await, Err(Error::AuthFailed), "another address");
+        for _ in 0..FAILURES_PER_USER_MAX {
+            assert_eq!(check("wrong", 2).await, Err(Error::AuthFailed), "another address");
+        }
+        assert_eq!(
+            check("right", 2).await,
+            Err(Error::TooManyRequests),
+            "a throttled guess is not confirmed"
+        );
+        for _ in 0..FAILURES_PER_USER_MAX as usize * KNOWN_FACTOR {
+            assert_eq!(check("wrong", 1).await, Err(Error::TooManyRequests));
+        }
+        assert_eq!(
+            check("right", 1).await,
+            Err(Error::TooManyRequests),
+            "guesses from the same address end, too"
+        );
     }
 
     #[tokio::test]
     async fn an_address_cannot_try_many_names() {
-        let passwords = Passwords::new(4);
+        let passwords = Passwords::new(4, &ClientLimits::default());
         let check = async |user: u32, address: u8| {
             let address = Some(IpAddr::from([10, 0, 0, address]));
             passwords.check(&user.to_string(), &secret("x"), None, address).await
@@ -272,7 +308,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_password_counts_although_its_call_was_cancelled() {
-        let passwords = Passwords::new(4);
+        let passwords = Passwords::new(4, &ClientLimits::default());
         assert!(passwords.check("ann", &secret("x"), None, None).now_or_never().is_none());
         while passwords.failures.0.lock().is_empty() {
             tokio::task::yield_now().await;
@@ -281,8 +317,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_at_once() {
-        let passwords = Passwords::new(4);
-        let _full = passwords.queue.try_acquire_many(WAITING_MAX as u32).unwrap();
+        let passwords = Passwords::new(4, &ClientLimits::default());
+        let _full = passwords.queue.try_acquire_many(100).unwrap();
         assert_eq!(passwords.hash(secret("x")).await, Err(Error::TooManyRequests));
     }
 

@@ -4,6 +4,7 @@
 //! environment and files. [`Config::validate`] converts it to [`Settings`], which the rest of the server reads.
 //! Neither accesses disk or network.
 
+mod client_limits;
 mod discovery;
 mod duration;
 mod gates;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use folkmoot_core::limits;
 use folkmoot_tls::{TlsOptions, TlsProtocol};
 
+pub use client_limits::ClientLimits;
 pub use discovery::Discovery;
 pub use duration::parse_duration;
 pub use gates::{FeatureGates, Gate, parse_bool};
@@ -116,6 +118,8 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// `--max-concurrent-streams`: concurrent HTTP/2 streams per connection.
     pub max_concurrent_streams: u32,
+    /// Further limits for clients.
+    pub limits: ClientLimits,
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`: time that a client has to answer a ping.
@@ -214,6 +218,7 @@ impl Default for Config {
             max_txn_ops: limits::TXN_OPS_MAX_DEFAULT,
             max_request_bytes: limits::REQUEST_BYTES_MAX_DEFAULT,
             max_concurrent_streams: 65_536,
+            limits: ClientLimits::default(),
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),
             auto_compaction_mode: "periodic".into(),

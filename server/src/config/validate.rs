@@ -50,6 +50,7 @@ impl Config {
         self.check_gates()?;
         self.tls_protocol.check().map_err(|error| ConfigError(error.to_string()))?;
         self.check_bounds()?;
+        self.limits.check()?;
         let settings = Settings {
             listen_client,
             listen_client_http,

@@ -26,6 +26,8 @@ mod schema;
 mod tests;
 mod websocket;
 
+use std::time::Duration;
+
 use http::{Method, Request, Response};
 use tokio::time::Instant;
 use tonic::Status;
@@ -55,6 +57,7 @@ pub struct Call {
 pub fn open(
     request: Request<JsonBody>,
     limit: usize,
+    idle_timeout: Duration,
 ) -> Result<(Call, Request<RequestBody>), Box<Response<ResponseBody>>> {
     let (head, body) = request.into_parts();
     let path = routes::gateway_path(head.uri.path()).unwrap_or("");
@@ -70,7 +73,7 @@ pub fn open(
         metadata::set_timeout(&mut metadata, timeout);
         deadline = Instant::now().checked_add(timeout).filter(|_| method.server_streams);
     }
-    let mut request = Request::new(RequestBody::Json(Box::new(JsonRequest::new(body, method, limit))));
+    let mut request = Request::new(RequestBody::of_json(JsonRequest::new(body, method, limit), idle_timeout));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = method.uri.clone();
     *request.headers_mut() = metadata;

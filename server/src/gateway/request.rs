@@ -34,20 +34,36 @@ pub struct JsonRequest {
     /// Message of a call that sends one, or its error, kept until the body ends.
     only: Option<Result<Bytes, Status>>,
     ended: bool,
+    read_bytes: usize,
 }
 
 impl JsonRequest {
     /// Wraps the body of a call whose gRPC messages may have up to `limit` bytes.
     pub fn new(body: JsonBody, method: &'static Method, limit: usize) -> Self {
         let values = Values { limit: limit.saturating_mul(TEXT_PER_BYTE), ..Values::default() };
-        Self { body, method, values, only: None, ended: false }
+        Self { body, method, values, only: None, ended: false, read_bytes: 0 }
+    }
+
+    /// Returns the bytes read so far, and the bytes that are kept in memory.
+    pub fn progress(&self) -> (usize, usize) {
+        let converted = self.only.iter().flatten().map(Bytes::len).sum::<usize>();
+        (self.read_bytes, self.values.begun.len() + converted)
+    }
+
+    /// Returns whether the client may pause for any time: it may send several messages, or uses a WebSocket.
+    pub fn is_stream(&self) -> bool {
+        self.method.client_streams || matches!(self.body, JsonBody::Messages(_))
+    }
+
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BoxError>> {
+        self.body.poll_data(cx).map_ok(|data| data.inspect(|data| self.read_bytes += data.len()))
     }
 
     /// Reads one message from the first value. The rest of the body is read and ignored, as in etcd. Otherwise the
     /// connection would close, and the client might not receive the response.
     fn poll_only(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         while !self.ended {
-            let data = ready!(self.body.poll_data(cx))?;
+            let data = ready!(self.poll_data(cx))?;
             self.ended = data.is_none();
             if self.only.is_some() {
                 continue;
@@ -70,7 +86,7 @@ impl JsonRequest {
         while !self.ended {
             match self.values.next().and_then(|text| text.map(|text| self.convert(&text)).transpose()) {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
-                Ok(None) => match ready!(self.body.poll_data(cx))? {
+                Ok(None) => match ready!(self.poll_data(cx))? {
                     Some(data) => self.values.input = data,
                     None => self.ended = true,
                 },

@@ -26,13 +26,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::hpack::{find_authority, put_string};
 
 /// The connection preface of an HTTP/2 client (RFC 9113, section 3.4).
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes of a frame header: length (3), type, flags, stream id (4).
-const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 /// Largest payload that a client may send: HTTP/2's initial value, which the server does not change.
 const FRAME_PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// Type of a HEADERS frame. The flags below shift its field block.
-const HEADERS: u8 = 1;
+pub(super) const HEADERS: u8 = 1;
 const FLAG_PADDED: u8 = 0x8;
 const FLAG_PRIORITY: u8 = 0x20;
 /// Bytes of the priority fields in a HEADERS frame: stream dependency and weight.
@@ -240,7 +240,7 @@ impl Incoming {
 }
 
 /// Returns the payload length of a frame. Its whole header must be there.
-fn payload_length(frame: &[u8]) -> usize {
+pub(super) fn payload_length(frame: &[u8]) -> usize {
     usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2])
 }
 

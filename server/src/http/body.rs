@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
+use super::sent_body::SentBody;
 use crate::gateway::JsonResponse;
 use crate::observe::metrics::CountedResponse;
 use crate::read::Pieces;
@@ -139,7 +140,7 @@ fn trailers_of(status: &Status) -> Result<Frame<Bytes>, Status> {
 }
 
 /// Result of a service that never fails at the HTTP level.
-pub type Answer = Result<http::Response<CountedResponse<ResponseBody>>, Infallible>;
+pub type Answer = Result<http::Response<CountedResponse<SentBody>>, Infallible>;
 
 #[cfg(test)]
 mod tests {

@@ -22,32 +22,19 @@ pub struct Fair<S> {
     turn: Turn,
 }
 
-/// Bytes read from a connection.
+/// Bytes read from a connection during the current poll of its task.
 #[derive(Clone, Debug, Default)]
-pub struct Turn(Arc<Counts>);
-
-#[derive(Debug, Default)]
-struct Counts {
-    /// During the current poll of the task.
-    turn: AtomicUsize,
-    /// Since the connection was accepted.
-    all: AtomicUsize,
-}
+pub struct Turn(Arc<AtomicUsize>);
 
 impl Turn {
     /// Runs the connection's task and resets the count each time it is polled.
     pub async fn each_poll<F: Future>(&self, task: F) -> F::Output {
         tokio::pin!(task);
         poll_fn(|cx| {
-            self.0.turn.store(0, Ordering::Relaxed);
+            self.0.store(0, Ordering::Relaxed);
             task.as_mut().poll(cx)
         })
         .await
-    }
-
-    /// Returns the number of bytes that were read so far.
-    pub fn received(&self) -> usize {
-        self.0.all.load(Ordering::Relaxed)
     }
 }
 
@@ -64,15 +51,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Fair<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.turn.0.turn.load(Ordering::Relaxed) >= TURN_BYTES {
+        if self.turn.0.load(Ordering::Relaxed) >= TURN_BYTES {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         let bytes = buf.filled().len() - before;
-        self.turn.0.turn.fetch_add(bytes, Ordering::Relaxed);
-        self.turn.0.all.fetch_add(bytes, Ordering::Relaxed);
+        self.turn.0.fetch_add(bytes, Ordering::Relaxed);
         read
     }
 }

@@ -5,23 +5,39 @@ use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use flate2::read::GzDecoder;
 use http::{Request, header::HeaderName};
 use hyper::body::{Body, Frame, Incoming};
+use tokio::time::Sleep;
 use tonic::Status;
 
 use super::unary::{PREFIX_BYTES, too_large};
 use crate::gateway::JsonRequest;
-use crate::observe::metrics::{CountedRequest, RuntimeMetrics};
+use crate::observe::metrics::{CountedRequest, Limit, RuntimeMetrics, limited_for};
+use crate::work::{Charge, charge_call, current_usage};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// Messages below this size are covered by the estimate for an open call.
+const CHARGED_BYTES_MIN: usize = 4 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Request body as services read it.
-pub enum RequestBody {
+/// Its largest message counts as memory of the connection.
+pub struct RequestBody {
+    source: Source,
+    charge: Charge,
+    /// Longest pause of the client; `None` for a stream of requests.
+    idle_timeout: Option<Duration>,
+    /// End of the current pause.
+    idle_until: Option<Pin<Box<Sleep>>>,
+}
+
+enum Source {
     /// Passed on unchanged.
     Plain(CountedRequest<Incoming>),
     /// Body of a call whose messages may be compressed.
@@ -33,17 +49,63 @@ pub enum RequestBody {
 impl RequestBody {
     /// Wraps the body of a request. Its messages may not exceed `limit` bytes, neither compressed nor decompressed.
     /// Counts them in `metrics`.
-    pub fn of(request: Request<Incoming>, limit: usize, metrics: &Arc<RuntimeMetrics>) -> Request<Self> {
+    pub fn of(
+        request: Request<Incoming>,
+        limit: usize,
+        idle_timeout: Duration,
+        metrics: &Arc<RuntimeMetrics>,
+    ) -> Request<Self> {
         let (mut head, body) = request.into_parts();
         let body = CountedRequest::new(body, metrics, head.uri.path());
-        let body = match head.headers.get(&GRPC_ENCODING) {
+        let idle_timeout = (!body.is_stream()).then_some(idle_timeout);
+        let source = match head.headers.get(&GRPC_ENCODING) {
             Some(encoding) if encoding == "gzip" => {
                 head.headers.remove(&GRPC_ENCODING);
-                Self::Gzip(Box::new(Unpacked { body, limit, buffer: BytesMut::new() }))
+                Source::Gzip(Box::new(Unpacked { body, limit, buffer: BytesMut::new() }))
             }
-            _ => Self::Plain(body),
+            _ => Source::Plain(body),
         };
-        Request::from_parts(head, body)
+        Request::from_parts(head, Self::new(source, idle_timeout))
+    }
+
+    /// Wraps the body of a gateway call.
+    pub fn of_json(body: JsonRequest, idle_timeout: Duration) -> Self {
+        let idle_timeout = (!body.is_stream()).then_some(idle_timeout);
+        Self::new(Source::Json(Box::new(body)), idle_timeout)
+    }
+
+    fn new(source: Source, idle_timeout: Option<Duration>) -> Self {
+        Self { source, charge: current_usage().charge(0), idle_timeout, idle_until: None }
+    }
+
+    /// Returns the bytes read so far, and the bytes of the current message that are in memory.
+    fn progress(&self) -> (usize, usize) {
+        match &self.source {
+            Source::Plain(body) => body.progress(),
+            Source::Gzip(body) => body.body.progress(),
+            Source::Json(body) => body.progress(),
+        }
+    }
+
+    /// Returns an error when the client has paused for too long.
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        let Some(timeout) = self.idle_timeout else { return Poll::Pending };
+        ready!(
+            self.idle_until.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout))).as_mut().poll(cx)
+        );
+        limited_for(Limit::SlowBodies, self.charge.usage().peer);
+        Poll::Ready(Status::deadline_exceeded(format!(
+            "folkmoot: request is incomplete, send it without a pause: request-idle-timeout={timeout:?}"
+        )))
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        // The decoded message outlives the body, for example while the call waits for a lock.
+        if self.charge.bytes() > 0 {
+            charge_call(self.charge.bytes());
+        }
     }
 }
 
@@ -55,18 +117,34 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match &mut *self {
-            Self::Plain(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
-            Self::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
-            Self::Json(body) => Pin::new(&mut **body).poll_frame(cx),
+        let (read_before, _) = self.progress();
+        let frame = match &mut self.source {
+            Source::Plain(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+            Source::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
+            Source::Json(body) => Pin::new(&mut **body).poll_frame(cx),
+        };
+        let (read, mut message_bytes) = self.progress();
+        if read > read_before {
+            self.charge.usage().body_read(read - read_before);
+            self.idle_until = None;
         }
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            message_bytes = message_bytes.max(frame.data_ref().map_or(0, Bytes::len));
+        }
+        if message_bytes >= CHARGED_BYTES_MIN {
+            self.charge.raise_to(message_bytes);
+        }
+        if frame.is_pending() {
+            return self.poll_timeout(cx).map(|status| Some(Err(status.into())));
+        }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
-        match self {
-            Self::Plain(body) => body.is_end_stream(),
-            Self::Gzip(body) => body.buffer.is_empty() && body.body.is_end_stream(),
-            Self::Json(body) => body.is_end_stream(),
+        match &self.source {
+            Source::Plain(body) => body.is_end_stream(),
+            Source::Gzip(body) => body.buffer.is_empty() && body.body.is_end_stream(),
+            Source::Json(body) => body.is_end_stream(),
         }
     }
 }

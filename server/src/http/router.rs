@@ -26,16 +26,17 @@ use tower::Service as _;
 
 use super::body::{Answer, ResponseBody};
 use super::request_body::RequestBody;
+use super::sent_body::SentBody;
 use super::serves::Serves;
 use super::unary::{self, Received, failed, receive};
 use super::{deadline, plain, reworded};
 use crate::api;
 use crate::gateway::{self, AccessRules, FromGateway, JsonBody, Security, WebSocket};
 use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::{Call, CountedResponse};
+use crate::observe::metrics::{Call, CountedResponse, Limit, limited_for};
 use crate::observe::slow;
 use crate::read::RangeAnswer;
-use crate::work::{self, Client, Length, OngoingCall, in_background};
+use crate::work::{self, Client, Length, OngoingCall, Usage, in_background};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses from this size on are encoded on a blocking thread.
@@ -106,9 +107,16 @@ impl Router {
         Self { services: Arc::clone(&self.services), client, serves, websocket: Arc::default() }
     }
 
+    /// Returns the counters of the connection.
+    pub fn usage(&self) -> &Arc<Usage> {
+        self.client.usage()
+    }
+
     /// Serves the WebSocket that the connection has become, if any.
     pub async fn serve_websocket(&self) {
         let Some(websocket) = self.websocket.lock().take() else { return };
+        // The library for WebSockets buffers a whole message, and does not report its size.
+        let _counted = (self.usage().begin_call(), self.usage().charge(self.services.receive_bytes_max));
         let answer = |request| self.services.answer_json(request);
         let serve = websocket.serve(self.services.receive_bytes_max, answer);
         work::call(Arc::clone(&self.client), serve).await;
@@ -116,7 +124,7 @@ impl Router {
 }
 
 impl hyper::service::Service<Request<Incoming>> for Router {
-    type Response = Response<CountedResponse<ResponseBody>>;
+    type Response = Response<CountedResponse<SentBody>>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
@@ -126,20 +134,24 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         let websocket = Arc::clone(&self.websocket);
         let (serves, is_grpc) = (self.serves, is_grpc(&request));
         let counted = Call::begin(services.node.metrics(), request.uri().path());
+        let open = client.usage().begin_call();
+        if client.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
+            limited_for(Limit::Streams, client.peer());
+        }
         if let Some(refusal) = serves.refuse(is_grpc) {
-            return Box::pin(std::future::ready(Ok(counted.respond(refusal))));
+            return Box::pin(std::future::ready(Ok(counted.respond(SentBody::wrap(refusal, open)))));
         }
         Box::pin(work::call(client, async move {
             let response = if is_grpc {
-                let limit = services.receive_bytes_max;
-                services.answer(RequestBody::of(request, limit, services.node.metrics())).await
+                let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
+                services.answer(RequestBody::of(request, limit, idle_timeout, services.node.metrics())).await
             } else if serves == Serves::Metrics {
                 // As in etcd, without the rules for browsers: Prometheus uses any name of the machine.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
             } else {
                 Box::pin(services.answer_plain(request, &websocket)).await
             };
-            Ok(counted.respond(response))
+            Ok(counted.respond(SentBody::wrap(response, open)))
         }))
     }
 }
@@ -184,7 +196,7 @@ impl Services {
 
     /// Answers a request with a path of the gateway.
     async fn answer_json(&self, request: Request<JsonBody>) -> Response<ResponseBody> {
-        match gateway::open(request, self.receive_bytes_max) {
+        match gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout) {
             Ok((call, request)) => call.close(self.answer(request).await).await,
             Err(response) => *response,
         }
@@ -250,6 +262,9 @@ impl Services {
         let caller = authenticator.caller(&self.node, request.headers(), is_gateway).await;
         if caller == Err(CallError::Answer(Error::InvalidAuthToken)) {
             authenticator.record_invalid_token(path.rsplit('/').next().unwrap_or(path));
+        }
+        if let Ok(Caller::User(identity)) = &caller {
+            work::current_usage().user.get_or_init(|| Arc::clone(&identity.name));
         }
         caller
     }

@@ -1,5 +1,7 @@
 //! Serves one connection, from accept to close.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use folkmoot_tls::Stream;
@@ -9,20 +11,19 @@ use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
 use super::fair::{Fair, Turn};
+use super::frames::FrameLimits;
 use super::router::Router;
-use crate::observe::metrics::{Limit, limited};
+use crate::config::ClientLimits;
+use crate::observe::metrics::{Limit, limited_for};
+use crate::work::Usage;
 
 /// Bytes that a client may send on one stream before the server reads them.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that a client may send on one connection before the server reads them.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 /// Bytes with which every HTTP/2 connection begins. An HTTP/1 request is longer, too.
-const FIRST_BYTES: usize = 24;
-/// Time for the first bytes. A connection that sends none costs nothing else.
-const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the headers of an HTTP/1 request, including the pause before it.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const FIRST_BYTES: u64 = 24;
 
 /// HTTP/2 settings for all connections.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +34,8 @@ pub struct ServeOptions {
     pub keepalive_interval: Option<Duration>,
     /// Time that the client has to answer a ping.
     pub keepalive_timeout: Duration,
+    /// Limits of headers, pings and resets.
+    pub limits: ClientLimits,
 }
 
 /// An accepted connection.
@@ -51,6 +54,7 @@ impl Connection {
     /// Serves until the client disconnects, an error occurs, or the server stops and the last call is answered.
     /// Errors are caused by the client and logged at debug level.
     pub async fn run(mut self) {
+        let (limits, usage) = (self.options.limits, self.router.usage());
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -61,21 +65,28 @@ impl Connection {
             // Limits calls that a client opens and resets before they are accepted (rapid reset, CVE-2023-44487). As
             // many as it may have open, because after a pause of this process all of them may have been cancelled.
             .max_pending_accept_reset_streams(self.options.max_concurrent_streams as usize)
+            .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
             .keep_alive_interval(self.options.keepalive_interval)
             .keep_alive_timeout(self.options.keepalive_timeout)
             .auto_date_header(false);
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+        // hyper's timeout includes the pause before a request.
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits.idle_timeout)
+            .max_buf_size(limits.header_bytes);
+        let stream = FrameLimits::new(self.stream, limits, Arc::clone(usage));
         let turn = Turn::default();
         let connection = builder.serve_connection_with_upgrades(
-            TokioIo::new(AnyAuthority::new(Fair::new(self.stream, turn.clone()))),
+            TokioIo::new(AnyAuthority::new(Fair::new(stream, turn.clone()))),
             self.router.clone(),
         );
         tokio::pin!(connection);
         let served = async {
             let ended = tokio::select! {
                 ended = connection.as_mut() => ended,
-                () = silence(&turn) => {
-                    limited(Limit::SlowClients);
+                () = silence(usage, limits.header_timeout) => {
+                    limited_for(Limit::SlowHeaders, usage.peer);
                     Err("client sent no request".into())
                 }
                 () = stopped(&mut self.stopping) => {
@@ -88,6 +99,9 @@ impl Connection {
         };
         let ended = turn.each_poll(served).await;
         if let Err(error) = ended {
+            if error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large) {
+                limited_for(Limit::HeaderBytes, usage.peer);
+            }
             let cause = std::error::Error::source(&*error).map(ToString::to_string);
             tracing::debug!(error, cause, "connection ended");
         }
@@ -95,9 +109,9 @@ impl Connection {
 }
 
 /// Returns if the first bytes do not arrive in time.
-async fn silence(turn: &Turn) {
-    tokio::time::sleep(FIRST_BYTES_TIMEOUT).await;
-    if turn.received() >= FIRST_BYTES {
+async fn silence(usage: &Usage, timeout: Duration) {
+    tokio::time::sleep(timeout).await;
+    if usage.received_bytes.load(Relaxed) >= FIRST_BYTES {
         std::future::pending::<()>().await;
     }
 }

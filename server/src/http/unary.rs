@@ -15,6 +15,7 @@ use tonic::Status;
 use super::body::ResponseBody;
 use super::request_body::RequestBody;
 use crate::api::ResponseStream;
+use crate::observe::metrics::{Limit, limited};
 use crate::read::Pieces;
 use crate::work::{OngoingCall, part_until_sent, remember_request};
 
@@ -38,6 +39,7 @@ impl<M: Message> Received<M> {
 
 /// Returns etcd's error for a message above the receive limit, in grpc-go's words.
 pub fn too_large(length: usize, limit: usize) -> Status {
+    limited(Limit::RequestBytes);
     Status::resource_exhausted(format!("grpc: received message larger than max ({length} vs. {limit})"))
 }
 

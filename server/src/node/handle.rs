@@ -7,7 +7,6 @@ use bytes::Bytes;
 use folkmoot_core::auth::Caller;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
-use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
@@ -22,19 +21,15 @@ use super::reply_queue::{ReplyQueue, WaitEnd};
 use super::storage_thread::StorageHandle;
 use super::timeout::Wait;
 use crate::auth::{Authenticator, Decision, revision_of};
-use crate::config::Settings;
+use crate::config::{ClientLimits, Settings};
 use crate::observe::metrics::{Limit, Metrics, RuntimeMetrics, limited};
 use crate::peer::Peers;
 use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
-use crate::work::Copies;
+use crate::work::{ConnectionTable, Copies};
 
 /// Commands up to this size take no permits of [`Shared::room`] while the watch hub keeps up.
 const SMALL_COMMAND_BYTES: usize = 4096;
-/// Bytes per permit of [`Shared::room`].
-const ROOM_UNIT_BYTES: usize = 1024;
-/// Permits for large commands: half of the core's limit, so that small commands always find room.
-pub const ROOM_UNITS: usize = limits::PENDING_BYTES_MAX / 2 / ROOM_UNIT_BYTES;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
 
@@ -62,8 +57,12 @@ pub struct Shared {
     pub storage: StorageHandle,
     /// Handle of the watch hub's thread.
     pub hub: HubHandle,
-    /// Permits for large commands that are not applied yet, [`ROOM_UNITS`] in total.
+    /// One permit for each byte of large commands that are not applied yet.
     pub room: Semaphore,
+    /// One permit for each command of a client that is not applied yet.
+    pub proposals: Semaphore,
+    /// Connections of clients.
+    pub connections: Arc<ConnectionTable>,
     /// Copies of the store for `Maintenance.Snapshot`.
     pub copies: Copies,
     /// Held while a call reads or rewrites the whole store.
@@ -97,6 +96,16 @@ pub enum CallError {
     Answer(Error),
     /// The request timed out while there was no leader. etcd reports this as a plain `DeadlineExceeded`.
     DeadlineExceeded,
+    /// The request exceeds a limit that etcd does not have, with this value. Nothing was done.
+    Limited(Limit, usize),
+}
+
+impl CallError {
+    /// Counts that the running call exceeds a limit with this value, and returns the error for it.
+    pub fn exceeds(limit: Limit, value: usize) -> Self {
+        limited(limit);
+        Self::Limited(limit, value)
+    }
 }
 
 impl From<Error> for CallError {
@@ -145,6 +154,11 @@ impl NodeHandle {
     /// Returns the settings of the server.
     pub fn settings(&self) -> &Settings {
         &self.shared.settings
+    }
+
+    /// Returns the limits for clients.
+    pub fn limits(&self) -> &ClientLimits {
+        self.shared.connections.limits()
     }
 
     /// Returns the published status of the member.
@@ -246,6 +260,12 @@ impl NodeHandle {
             true => command.by(caller.clone()),
             false => command,
         };
+        self.check_count(command.kind)?;
+        let pending = self.shared.proposals.try_acquire();
+        if pending.is_err() && *caller != Caller::Member {
+            limited(Limit::PendingRequests);
+            return Err(Error::TooManyRequests.into());
+        }
         let _room = self.room_for(command.body.len()).await?;
         let since = Instant::now();
         let counted = self.metrics.proposal(command.kind, since);
@@ -259,6 +279,18 @@ impl NodeHandle {
             Err(WaitEnd::Expired) if self.status().leader().is_none() => Err(CallError::DeadlineExceeded),
             Err(WaitEnd::Expired) => Err(CallError::Answer(self.timeout_of(since))),
         }
+    }
+
+    /// Rejects a new lease, user or role if the store has too many. Members may have different limits, so the check
+    /// cannot be part of apply, and concurrent requests may exceed the limit by their number.
+    fn check_count(&self, kind: Kind) -> Result<(), CallError> {
+        let (limit, count, max) = match kind {
+            Kind::LeaseGrant => (Limit::Leases, self.status().counts().leases, self.limits().leases),
+            Kind::UserAdd => (Limit::Users, self.authenticator().load().users().count(), self.limits().users),
+            Kind::RoleAdd => (Limit::Roles, self.authenticator().load().roles().count(), self.limits().roles),
+            _ => return Ok(()),
+        };
+        if count < max { Ok(()) } else { Err(CallError::exceeds(limit, max)) }
     }
 
     /// Returns the timeout error for a write that has waited since `since`.
@@ -282,7 +314,7 @@ impl NodeHandle {
         if bytes <= SMALL_COMMAND_BYTES && !self.shared.hub.is_behind() {
             return Ok(None);
         }
-        let units = u32::try_from(bytes.div_ceil(ROOM_UNIT_BYTES).min(ROOM_UNITS)).unwrap_or(u32::MAX);
+        let units = u32::try_from(bytes.min(self.limits().pending_bytes)).unwrap_or(u32::MAX);
         let room = async {
             while self.shared.hub.is_behind() {
                 tokio::time::sleep(HUB_PAUSE).await;

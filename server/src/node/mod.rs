@@ -16,7 +16,7 @@ mod timeout;
 mod wal_thread;
 
 pub use core_thread::CoreThread;
-pub use handle::{CallError, LeaseInfo, NodeHandle, ROOM_UNITS, Shared};
+pub use handle::{CallError, LeaseInfo, NodeHandle, Shared};
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;

@@ -6,3 +6,6 @@ pub mod metrics;
 pub mod slow;
 
 pub use log_file::RotatedFile;
+mod throttle;
+
+pub use throttle::LogThrottle;

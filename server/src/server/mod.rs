@@ -222,7 +222,10 @@ impl Server {
                 self.metrics_addresses.extend(listener.address());
             }
             let service = Service::new(acceptor_for(&urls, tls), serves);
-            runtimes.accept(listener, service, self.stopping.subscribe()).map_err(StartError::Thread)?;
+            let table = Arc::clone(&self.node.shared().connections);
+            runtimes
+                .accept(listener, service, table, self.stopping.subscribe())
+                .map_err(StartError::Thread)?;
             log_serving(&urls, serves, &place);
         }
         Ok(())

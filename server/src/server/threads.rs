@@ -26,7 +26,7 @@ use crate::runtimes::{self, RuntimeParts, Runtimes};
 use crate::tasks::{FatalHandler, spawn_thread};
 use crate::upkeep;
 use crate::watch::{HubHandle, WakeQueue, hub_thread};
-use crate::work::Copies;
+use crate::work::{ConnectionTable, Copies};
 
 /// Limit for sending a snapshot: ten gigabytes take less than two minutes, and disk and network have capacity
 /// left for the leader's other work.
@@ -146,6 +146,9 @@ pub fn start(
     let shared = Arc::new(Shared {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
+        connections: ConnectionTable::new(settings.config.limits),
+        room: tokio::sync::Semaphore::new(settings.config.limits.pending_bytes),
+        proposals: tokio::sync::Semaphore::new(settings.config.limits.pending_proposals),
         settings,
         published: Arc::clone(&published),
         reader,
@@ -156,7 +159,6 @@ pub fn start(
         storage: storage.clone(),
         hub: hub.clone(),
         peers: peers.clone(),
-        room: tokio::sync::Semaphore::new(crate::node::ROOM_UNITS),
         copies: Copies::default(),
         whole_store: Arc::default(),
         inbox: Arc::clone(&inbox),
@@ -242,6 +244,7 @@ pub fn start(
     runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
     runtimes.spawn(upkeep::watch_the_quota(node.clone()));
     runtimes.spawn(upkeep::watch_the_disk(node.clone()));
+    runtimes.spawn(upkeep::watch_the_memory(node.clone()));
     Ok(Server {
         addresses: Vec::new(),
         metrics_addresses: Vec::new(),
@@ -262,6 +265,8 @@ fn new_hub(settings: &Settings, reader: &Reader) -> Hub {
             Duration::ZERO => Duration::from_secs(600),
             interval => interval,
         },
+        outbox_bytes: config.limits.watch_buffer_bytes,
+        outboxes_bytes: config.limits.watch_buffers_bytes,
         hash_seed: rand::random(),
         ..HubConfig::default()
     };

@@ -3,9 +3,11 @@
 mod compactor;
 mod disk;
 mod leader_monitor;
+mod memory;
 mod quota;
 
 pub use compactor::compact_from_time_to_time;
 pub use disk::watch_the_disk;
 pub use leader_monitor::watch_for_a_leader;
+pub use memory::watch_the_memory;
 pub use quota::{raise_space_alarm, watch_the_quota};

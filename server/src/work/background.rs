@@ -40,7 +40,7 @@ pub async fn in_background<T: Send + 'static>(
     length: Length,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let turn = client::turn().await;
+    let turn = client::turn(length).await;
     let permit = match length {
         Length::Short => None,
         Length::Long => {

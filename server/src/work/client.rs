@@ -5,18 +5,19 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_core::limits;
 use folkmoot_tls::{Certificate, Stream};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use super::Length;
+use super::usage::{Charge, Usage};
 use crate::observe::metrics::{Limit, limited};
 
-/// Shortest time between two log lines about one connection over its limits.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+/// Estimated memory of a long-running call, mostly for the list of its keys.
+const LONG_CALL_BYTES: usize = 4 << 20;
 /// Interval at which a connection over its limit checks for room that other connections have freed.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Responses below this size are not counted: the connection's number of streams bounds them.
@@ -34,7 +35,9 @@ tokio::task_local! {
 
 /// Account of one connection.
 pub struct Client {
-    peer: Option<SocketAddr>,
+    usage: Arc<Usage>,
+    /// `--max-unread-bytes`.
+    all_unsent_bytes_max: usize,
     certificate: Option<Certificate>,
     is_encrypted: bool,
     turns: Arc<Semaphore>,
@@ -46,21 +49,21 @@ pub struct Client {
     part_bytes: AtomicUsize,
     sent: Notify,
     first_in_queue: tokio::sync::Mutex<()>,
-    logged_at: Mutex<Option<Instant>>,
 }
 
 /// Permit for one long-running call of a connection.
-pub type Turn = Arc<OwnedSemaphorePermit>;
+pub type Turn = Arc<(OwnedSemaphorePermit, Charge)>;
 
 struct Call {
     client: Arc<Client>,
     turn: RefCell<Option<Turn>>,
     request: RefCell<RememberedRequest>,
+    charge: RefCell<Option<Charge>>,
 }
 
 impl Call {
     fn new(client: Arc<Client>, turn: Option<Turn>) -> Self {
-        Self { client, turn: RefCell::new(turn), request: RefCell::default() }
+        Self { client, turn: RefCell::new(turn), request: RefCell::default(), charge: RefCell::default() }
     }
 }
 
@@ -76,21 +79,23 @@ pub struct RememberedRequest {
 impl Client {
     /// Creates the account of a connection without TLS from `peer`, which log lines name.
     pub fn new(peer: Option<SocketAddr>) -> Arc<Self> {
-        Self::with_identity(peer, None, false)
+        Self::with_identity(Usage::new(peer), limits::UNSENT_BYTES_MAX, None, false)
     }
 
-    /// Creates the account of a connection from `peer`.
-    pub fn of_connection(peer: Option<SocketAddr>, stream: &Stream) -> Arc<Self> {
-        Self::with_identity(peer, stream.certificate().cloned(), stream.is_encrypted())
+    /// Creates the account of a connection. `unread_bytes_max` is the limit for all connections together.
+    pub fn of_connection(usage: Arc<Usage>, unread_bytes_max: usize, stream: &Stream) -> Arc<Self> {
+        Self::with_identity(usage, unread_bytes_max, stream.certificate().cloned(), stream.is_encrypted())
     }
 
     fn with_identity(
-        peer: Option<SocketAddr>,
+        usage: Arc<Usage>,
+        all_unsent_bytes_max: usize,
         certificate: Option<Certificate>,
         is_encrypted: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
-            peer,
+            usage,
+            all_unsent_bytes_max,
             certificate,
             is_encrypted,
             turns: Arc::new(Semaphore::new(limits::LONG_CALLS_PER_CONNECTION_MAX)),
@@ -99,13 +104,17 @@ impl Client {
             part_bytes: AtomicUsize::new(0),
             sent: Notify::new(),
             first_in_queue: tokio::sync::Mutex::default(),
-            logged_at: Mutex::default(),
         })
     }
 
     /// Returns the address of the client.
     pub fn peer(&self) -> Option<SocketAddr> {
-        self.peer
+        self.usage.peer
+    }
+
+    /// Returns the counters of the connection.
+    pub fn usage(&self) -> &Arc<Usage> {
+        &self.usage
     }
 
     /// Returns the client's certificate, verified in the handshake; `None` if the listener requires none.
@@ -120,30 +129,30 @@ impl Client {
 
     /// Takes a permit for a stream that holds its list in memory.
     pub async fn list_turn(&self) -> Turn {
-        Arc::new(Arc::clone(&self.list_turns).acquire_owned().await.expect("the semaphore is never closed"))
+        let turn = Arc::clone(&self.list_turns).acquire_owned().await.expect("the semaphore is never closed");
+        Arc::new((turn, self.usage.charge(LONG_CALL_BYTES)))
     }
 
-    async fn turn(&self) -> Turn {
+    async fn turn(&self, length: Length) -> Turn {
         let turn = match Arc::clone(&self.turns).try_acquire_owned() {
             Ok(turn) => turn,
             Err(_) => {
                 limited(Limit::LongCalls);
-                self.log_over("long-running calls", limits::LONG_CALLS_PER_CONNECTION_MAX);
                 Arc::clone(&self.turns).acquire_owned().await.expect("the semaphore is never closed")
             }
         };
-        Arc::new(turn)
+        Arc::new((turn, self.usage.charge(if length == Length::Long { LONG_CALL_BYTES } else { 0 })))
     }
 
     /// Returns whether the client has few enough unread small responses for another one.
     pub fn has_room_for_answer(&self) -> bool {
-        self.unsent_bytes.load(Ordering::Acquire) < unsent_bytes_max()
+        self.unsent_bytes.load(Ordering::Acquire) < self.unsent_bytes_max()
     }
 
     /// Returns whether the next part of a stream may have its full size, given all unread responses of the client.
     pub fn has_room_for_part(&self) -> bool {
         let bytes = self.unsent_bytes.load(Ordering::Acquire) + self.part_bytes.load(Ordering::Acquire);
-        bytes < unsent_bytes_max()
+        bytes < self.unsent_bytes_max()
     }
 
     /// Waits until [`Self::has_room_for_answer`] returns true.
@@ -152,7 +161,6 @@ impl Client {
             return;
         }
         limited(Limit::UnreadBytes);
-        self.log_over("unread response bytes", self.unsent_bytes.load(Ordering::Relaxed));
         // Only one call at a time waits for the notification, so that a sent response does not wake them all.
         let _first = self.first_in_queue.lock().await;
         loop {
@@ -165,13 +173,12 @@ impl Client {
         }
     }
 
-    /// Logs that the connection is over a limit.
-    fn log_over(&self, what: &str, amount: usize) {
-        let mut logged_at = self.logged_at.lock();
-        if logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            *logged_at = Some(Instant::now());
-            let peer = self.peer.map(|peer| peer.to_string());
-            tracing::warn!(peer, amount, "connection has too many {what}, its other calls wait");
+    /// Returns the unread bytes that this connection may have. The limit is low while all connections together have
+    /// many.
+    fn unsent_bytes_max(&self) -> usize {
+        match UNSENT_BYTES.load(Ordering::Acquire) < self.all_unsent_bytes_max {
+            true => self.all_unsent_bytes_max / 4,
+            false => limits::UNSENT_BYTES_PER_CONNECTION_MIN,
         }
     }
 
@@ -179,14 +186,6 @@ impl Client {
         self.unsent_bytes.fetch_sub(bytes, Ordering::AcqRel);
         UNSENT_BYTES.fetch_sub(bytes, Ordering::AcqRel);
         self.sent.notify_waiters();
-    }
-}
-
-/// Returns the unread bytes that one connection may have. The limit is low while all connections together have many.
-fn unsent_bytes_max() -> usize {
-    match UNSENT_BYTES.load(Ordering::Acquire) < limits::UNSENT_BYTES_MAX {
-        true => limits::UNSENT_BYTES_PER_CONNECTION_MAX,
-        false => limits::UNSENT_BYTES_PER_CONNECTION_MIN,
     }
 }
 
@@ -245,6 +244,17 @@ pub fn remember_request(encoded: &Bytes) {
     let _ = CALL.try_with(|call| call.request.replace(request));
 }
 
+/// Returns the counters of the running call's connection. For the member's own work, they belong to no connection.
+pub fn current_usage() -> Arc<Usage> {
+    CALL.try_with(|call| Arc::clone(&call.client.usage)).unwrap_or_default()
+}
+
+/// Counts `bytes` as memory of the connection until the running call has produced its response.
+pub fn charge_call(bytes: usize) {
+    // Fails if the response has begun already.
+    let _ = CALL.try_with(|call| call.charge.replace(Some(call.client.usage.charge(bytes))));
+}
+
 /// Returns the request of the running call, if it was remembered.
 pub fn current_request() -> RememberedRequest {
     CALL.try_with(|call| call.request.borrow().clone()).unwrap_or_default()
@@ -259,12 +269,12 @@ impl Client {
 
 /// Returns the running call's permit, and waits for one if the connection has none left; `None` for the
 /// member's own work.
-pub(super) async fn turn() -> Option<Turn> {
+pub(super) async fn turn(length: Length) -> Option<Turn> {
     let (client, turn) = CALL.try_with(|call| (Arc::clone(&call.client), call.turn.borrow().clone())).ok()?;
     if turn.is_some() {
         return turn;
     }
-    let turn = client.turn().await;
+    let turn = client.turn(length).await;
     CALL.with(|call| call.turn.replace(Some(Arc::clone(&turn))));
     Some(turn)
 }
@@ -272,7 +282,7 @@ pub(super) async fn turn() -> Option<Turn> {
 /// Takes the running call's permit before it waits for a resource shared with other connections. Otherwise a call
 /// could hold the resource while it waits for a permit.
 pub async fn take_turn() {
-    turn().await;
+    turn(Length::Short).await;
 }
 
 /// Counts the bytes of a response for the running call's connection until they are sent or dropped.
@@ -341,7 +351,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::work::{Length, in_background};
+    use crate::work::in_background;
 
     #[tokio::test]
     async fn a_connection_has_a_few_turns_and_gets_each_back_when_its_answer_has_left() {
@@ -358,7 +368,6 @@ mod tests {
         }
         let mut next = Box::pin(answer());
         assert!(next.as_mut().now_or_never().is_none(), "all turns are taken");
-        assert!(client.logged_at.lock().is_some(), "a log line names the connection");
         // Other connections and the member itself are not affected.
         call(Client::new(None), in_background(Length::Short, || ())).await;
         in_background(Length::Short, || ()).await;
@@ -369,7 +378,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_reads_no_answers_gets_no_more() {
         let client = Client::new(None);
-        let half = vec![0; limits::UNSENT_BYTES_PER_CONNECTION_MAX / 2];
+        let half = vec![0; client.unsent_bytes_max() / 2];
         let answer = || call(Arc::clone(&client), async { held_until_sent(half.clone().into()) });
         let one = answer().await;
         client.room_for_answer().await;

@@ -3,14 +3,22 @@
 //! Each connection has a [`Client`]: a few permits for long-running calls, and a limit on the bytes of responses that
 //! the client has not read. A call takes its permit with its first long piece of work and returns it once its
 //! response is sent or its client is gone. No connection can thus occupy all threads of a runtime, or its memory.
+//!
+//! Many connections together still can. The [`ConnectionTable`] has the [`Usage`] of each of them, and closes the
+//! largest when the process exceeds its memory limit.
 
 mod background;
 mod client;
+mod connections;
 mod copies;
+mod usage;
 
 pub use background::{Apart, Length, in_background, read_in_background};
 pub use client::{
-    Client, OngoingCall, RememberedRequest, Turn, call, call_of_stream, current_request, held_until_sent,
-    part_until_sent, remember_request, step_of_stream, take_turn, unread_bytes,
+    Client, OngoingCall, RememberedRequest, Turn, call, call_of_stream, charge_call, current_request,
+    current_usage, held_until_sent, part_until_sent, remember_request, step_of_stream, take_turn,
+    unread_bytes,
 };
+pub use connections::{Admitted, ConnectionTable, WatchPermit};
 pub use copies::{Copies, CopyPermit, StoreCopy};
+pub use usage::{Charge, OpenCall, Usage};

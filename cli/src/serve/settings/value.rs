@@ -32,6 +32,11 @@ pub fn duration_into(target: &mut Duration, text: &str) -> Outcome {
     Ok(())
 }
 
+pub fn time_above_zero_into(target: &mut Duration, text: &str) -> Outcome {
+    duration_into(target, text)?;
+    if target.is_zero() { Err("must be >0".into()) } else { Ok(()) }
+}
+
 /// Sets a duration given as a number of seconds.
 pub fn seconds_into(target: &mut Duration, text: &str) -> Outcome {
     let mut seconds = 0u32;

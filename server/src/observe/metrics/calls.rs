@@ -14,7 +14,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tonic::Code;
 
 use super::instruments::{Counter, Histogram};
-use super::methods::{CODE_COUNT, METHOD_COUNT, METHODS, find};
+use super::methods::{CODE_COUNT, CallType, METHOD_COUNT, METHODS, find};
 use super::runtime::RuntimeMetrics;
 use crate::http::PREFIX_BYTES;
 
@@ -176,12 +176,29 @@ pub struct CountedRequest<B> {
     metrics: Arc<RuntimeMetrics>,
     method: Option<usize>,
     messages: Messages,
+    read_bytes: usize,
 }
 
 impl<B> CountedRequest<B> {
     /// Wraps the body of a request to this path.
     pub fn new(body: B, metrics: &Arc<RuntimeMetrics>, path: &str) -> Self {
-        Self { body, metrics: Arc::clone(metrics), method: find(path), messages: Messages::default() }
+        Self {
+            body,
+            metrics: Arc::clone(metrics),
+            method: find(path),
+            messages: Messages::default(),
+            read_bytes: 0,
+        }
+    }
+
+    /// Returns the bytes read so far, and how many of them belong to the latest message.
+    pub fn progress(&self) -> (usize, usize) {
+        (self.read_bytes, self.messages.length - self.messages.missing)
+    }
+
+    /// Returns whether the client may send several messages, with any pause between them.
+    pub fn is_stream(&self) -> bool {
+        self.method.is_some_and(|method| METHODS[method].call_type == CallType::BidiStream)
     }
 }
 
@@ -199,6 +216,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
             && let Some(data) = frame.data_ref()
         {
             let (count, bytes) = this.messages.read(data);
+            this.read_bytes += data.len();
             this.metrics.calls.methods[method].received.add(count);
             this.metrics.calls.received_bytes.add(bytes);
         }
@@ -222,6 +240,8 @@ struct Messages {
     prefix_bytes: usize,
     /// Bytes of the current message that are in the next frames.
     missing: usize,
+    /// Size of the current message.
+    length: usize,
 }
 
 impl Messages {
@@ -242,7 +262,8 @@ impl Messages {
             data = &data[part..];
             if self.prefix_bytes == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
-                self.missing = u32::from_be_bytes(length) as usize;
+                self.length = u32::from_be_bytes(length) as usize;
+                self.missing = self.length;
                 self.prefix_bytes = 0;
                 count += 1;
             }

@@ -1,10 +1,15 @@
 //! Refused and delayed work. It is counted for the process, not for a member, so that any place can count it without a
 //! handle. Only tests run several members in one process.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::observe::LogThrottle;
+use crate::work::Client;
 
 macro_rules! limits {
-    ($($(#[$doc:meta])* $variant:ident = $label:literal,)*) => {
+    ($($(#[$doc:meta])* $variant:ident = $label:literal $flag:literal,)*) => {
         /// A limit that protects other clients.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Limit { $($(#[$doc])* $variant,)* }
@@ -17,36 +22,93 @@ macro_rules! limits {
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $label,)* }
             }
+
+            /// Returns the flag that sets the limit; empty if there is none.
+            pub fn flag(self) -> &'static str {
+                match self { $(Self::$variant => $flag,)* }
+            }
         }
     };
 }
 
 limits! {
+    /// Resident memory of the process.
+    Memory = "memory" "--max-memory-bytes",
     /// Open connections.
-    Connections = "connections",
+    Connections = "connections" "--max-connections",
+    /// Open connections of one address.
+    ConnectionsPerAddress = "connections_per_address" "--max-connections-per-address",
+    /// New connections per second.
+    ConnectionRate = "connection_rate" "--max-connection-rate",
     /// Time for a TLS handshake.
-    Handshakes = "handshakes",
-    /// Time until a new connection sends its first request.
-    SlowClients = "slow_clients",
-    /// Logins of one user and address, and logins in progress.
-    Logins = "logins",
+    Handshakes = "handshakes" "--tls-handshake-timeout",
+    /// Time for the first bytes of a connection, or for the headers of a request.
+    SlowHeaders = "slow_headers" "--request-header-timeout",
+    /// Pause in the body of a request.
+    SlowBodies = "slow_bodies" "--request-idle-timeout",
+    /// Size of the headers of a request.
+    HeaderBytes = "header_bytes" "--max-header-bytes",
+    /// Open calls of one connection.
+    Streams = "streams" "--max-concurrent-streams",
+    /// Cancelled calls of one connection.
+    StreamResets = "stream_resets" "--max-stream-resets",
+    /// Pings on an idle connection.
+    Pings = "pings" "--grpc-keepalive-min-time",
+    /// Size of a request.
+    RequestBytes = "request_bytes" "--max-request-bytes",
+    /// Operations of a transaction.
+    TxnOps = "txn_ops" "--max-txn-ops",
+    /// Levels of nested transactions.
+    TxnDepth = "txn_depth" "--max-txn-depth",
+    /// Size of the response to a range.
+    RangeBytes = "range_bytes" "--max-range-bytes",
     /// Long-running calls of one connection.
-    LongCalls = "long_calls",
+    LongCalls = "long_calls" "",
     /// Bytes of responses that a client has not read.
-    UnreadBytes = "unread_bytes",
+    UnreadBytes = "unread_bytes" "--max-unread-bytes",
     /// Copies of the store for `Snapshot` calls.
-    StoreCopies = "store_copies",
-    /// Requests that wait for the core thread.
-    PendingRequests = "pending_requests",
+    StoreCopies = "store_copies" "",
+    /// Watches of all clients.
+    Watches = "watches" "--max-watches",
+    /// Watches of one connection.
+    WatchesPerConnection = "watches_per_connection" "--max-watches-per-connection",
+    /// Leases in the store.
+    Leases = "leases" "--max-leases",
+    /// Users in the store.
+    Users = "users" "--max-users",
+    /// Roles in the store.
+    Roles = "roles" "--max-roles",
+    /// Wrong passwords from one address.
+    LoginFailures = "login_failures" "--max-login-failures",
+    /// Passwords that wait to be hashed.
+    PendingLogins = "pending_logins" "--max-pending-logins",
+    /// Requests that wait for the core thread, or to be applied.
+    PendingRequests = "pending_requests" "--max-pending-proposals",
     /// Bytes of commands that are not applied yet.
-    PendingBytes = "pending_bytes",
+    PendingBytes = "pending_bytes" "--max-pending-bytes",
 }
 
 static LIMITED: [AtomicU64; Limit::ALL.len()] = [const { AtomicU64::new(0) }; Limit::ALL.len()];
+static LOGGED: [LogThrottle; Limit::ALL.len()] =
+    [const { LogThrottle::new(1, Duration::from_secs(10)) }; Limit::ALL.len()];
 
-/// Counts work that was refused or had to wait because of a limit.
+/// Counts and logs that the running call was refused or had to wait because of a limit.
 pub fn limited(limit: Limit) {
+    limited_for(limit, Client::current().and_then(|client| client.peer()));
+}
+
+/// Like [`limited`], for the client at `peer`.
+pub fn limited_for(limit: Limit, peer: Option<SocketAddr>) {
     LIMITED[limit as usize].fetch_add(1, Ordering::Relaxed);
+    if let Some(suppressed) = LOGGED[limit as usize].admit() {
+        tracing::warn!(
+            limit = limit.name(),
+            flag = Some(limit.flag()).filter(|flag| !flag.is_empty()),
+            remote = peer.map(|peer| peer.to_string()),
+            suppressed,
+            "limit reached, delaying or rejecting work of a client"
+        );
+    }
 }
 
 /// Returns how often a limit was reached.
@@ -60,9 +122,9 @@ mod tests {
 
     #[test]
     fn a_limit_is_counted_under_its_name() {
-        let before = limited_count(Limit::Logins);
-        limited(Limit::Logins);
-        assert_eq!(limited_count(Limit::Logins), before + 1);
-        assert_eq!(Limit::Logins.name(), "logins");
+        let before = limited_count(Limit::Roles);
+        limited(Limit::Roles);
+        assert_eq!(limited_count(Limit::Roles), before + 1);
+        assert_eq!(Limit::Roles.name(), "roles");
     }
 }

@@ -36,9 +36,10 @@ use parking_lot::Mutex;
 
 pub use calls::{Call, CountedRequest, CountedResponse};
 pub use endpoint::respond;
-pub use limits::{Limit, limited};
+pub use limits::{Limit, limited, limited_for};
 pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
 pub use operations::Operation;
+pub use process::resident_bytes;
 pub use runtime::RuntimeMetrics;
 pub use table::{METRICS, Metric};
 

@@ -62,6 +62,11 @@ impl ProcessUsage {
     }
 }
 
+/// Returns the resident memory of this process in bytes; 0 if the kernel does not report it.
+pub fn resident_bytes() -> u64 {
+    memory_bytes(&fs::read_to_string("/proc/self/status").unwrap_or_default(), "VmRSS:")
+}
+
 /// Returns a number of `/proc/self/status`, which is in kilobytes.
 fn memory_bytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));

@@ -280,7 +280,7 @@ metrics! {
         };
     "folkmoot_log_size_bytes" Gauge [] "Size of the log files." =>
         |view, out| out.value(view.metrics.log.size_bytes.get());
-    "folkmoot_memory_bytes" Gauge ["part"] "Memory by part of the server. The index is estimated; buffers of connections are not included." =>
+    "folkmoot_memory_bytes" Gauge ["part"] "Memory by part of the server. Index and calls are estimated; buffers of connections are not included." =>
         |view, out| for (part, bytes) in [
             ("log", view.counts.log_bytes as u64),
             ("index", view.store.index_bytes as u64),
@@ -288,9 +288,12 @@ metrics! {
             ("engine", view.engine.memory_bytes),
             ("watches", (view.watches.ring_bytes + view.watches.outbox_bytes + view.watch_backlog_bytes) as u64),
             ("answers", unread_bytes() as u64),
+            ("calls", view.node.shared().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
         ] {
             out.labelled(&[part], bytes);
         };
+    "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
+        |view, out| out.value(view.node.shared().connections.limits().memory_bytes);
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "grpc_server_handled_total" Counter ["grpc_code" "grpc_method" "grpc_service" "grpc_type"] "Calls that ended, by status." =>

@@ -1,0 +1,159 @@
+//! Limits that keep one client from using up the resources of a member. `docs/limits.md` describes their effects.
+
+use std::time::Duration;
+
+use folkmoot_core::limits;
+
+use super::validate::{ConfigError, refuse};
+
+/// Largest value of `--max-pending-bytes`: half of the core's limit, so that small commands are always accepted.
+const PENDING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX / 2;
+
+/// Limits for clients that etcd does not have. Each member applies its own, before a request enters the log.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLimits {
+    /// `--max-memory-bytes`: resident memory above which connections are closed. 0 means 80 % of the memory of the
+    /// machine or cgroup.
+    pub memory_bytes: u64,
+    /// `--max-connections`. 0 derives it from the limits of open files and memory.
+    pub connections: usize,
+    /// `--max-connections-per-address`. 0 means no limit.
+    pub connections_per_address: usize,
+    /// `--max-connection-rate`: connections that one listener accepts per second. 0 means no limit.
+    pub connection_rate: usize,
+    /// `--request-header-timeout`: time for the first bytes of a connection, and for HTTP/2 headers that have begun.
+    pub header_timeout: Duration,
+    /// `--request-idle-timeout`: longest pause in the body of a request, and time for the next HTTP/1 headers.
+    pub idle_timeout: Duration,
+    /// `--max-header-bytes`: size of the headers of a request.
+    pub header_bytes: usize,
+    /// `--max-stream-resets`: unanswered calls that a connection may cancel within ten seconds.
+    pub stream_resets: usize,
+    /// `--grpc-keepalive-min-time`: shortest interval of pings on an idle connection. Zero allows any interval.
+    pub ping_interval: Duration,
+    /// `--max-txn-depth`: levels of nested transactions.
+    pub txn_depth: usize,
+    /// `--max-range-bytes`: estimated size of the response to a range. 0 means no limit.
+    pub range_bytes: usize,
+    /// `--max-unread-bytes`: responses that all clients together may leave unread. One connection gets a quarter.
+    pub unread_bytes: usize,
+    /// `--max-watches`.
+    pub watches: usize,
+    /// `--max-watches-per-connection`.
+    pub watches_per_connection: usize,
+    /// `--watch-buffer-bytes`: unsent events of one watch stream.
+    pub watch_buffer_bytes: usize,
+    /// `--max-watch-buffer-bytes`: unsent events of all watch streams.
+    pub watch_buffers_bytes: usize,
+    /// `--max-leases`.
+    pub leases: usize,
+    /// `--max-users`.
+    pub users: usize,
+    /// `--max-roles`.
+    pub roles: usize,
+    /// `--max-login-failures`: wrong passwords per minute, for one user from one address.
+    pub login_failures: usize,
+    /// `--max-pending-logins`: passwords that are being hashed or wait for a thread.
+    pub pending_logins: usize,
+    /// `--password-hash-threads`. 0 means one per two processors, at most four.
+    pub password_threads: usize,
+    /// `--max-pending-proposals`: writes of clients that wait to be applied.
+    pub pending_proposals: usize,
+    /// `--max-pending-bytes`: size of the writes above 4 KiB that wait to be applied.
+    pub pending_bytes: usize,
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self {
+            memory_bytes: 0,
+            connections: 0,
+            connections_per_address: 0,
+            connection_rate: 0,
+            header_timeout: Duration::from_secs(5),
+            idle_timeout: Duration::from_secs(30),
+            header_bytes: 16 << 10,
+            stream_resets: 100_000,
+            ping_interval: Duration::from_secs(5),
+            txn_depth: limits::TXN_DEPTH_MAX,
+            range_bytes: 0,
+            unread_bytes: limits::UNSENT_BYTES_MAX,
+            watches: 1_000_000,
+            watches_per_connection: 100_000,
+            watch_buffer_bytes: limits::WATCH_OUTBOX_BYTES,
+            watch_buffers_bytes: 256 << 20,
+            leases: 2_000_000,
+            users: 10_000,
+            roles: 10_000,
+            login_failures: 10,
+            pending_logins: 100,
+            password_threads: 0,
+            pending_proposals: limits::PENDING_COMMANDS_MAX,
+            pending_bytes: PENDING_BYTES_MAX,
+        }
+    }
+}
+
+impl ClientLimits {
+    /// Checks that each limit is in the range in which a member can work.
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        const ANY: usize = usize::MAX;
+        for (flag, value, min, max) in [
+            ("max-header-bytes", self.header_bytes, 8 << 10, 16 << 20),
+            ("max-stream-resets", self.stream_resets, 1, ANY),
+            ("max-txn-depth", self.txn_depth, 1, limits::TXN_DEPTH_MAX),
+            ("max-unread-bytes", self.unread_bytes, 4 * limits::UNSENT_BYTES_PER_CONNECTION_MIN, ANY),
+            ("max-watches", self.watches, 1, ANY),
+            ("max-watches-per-connection", self.watches_per_connection, 1, ANY),
+            ("watch-buffer-bytes", self.watch_buffer_bytes, 64 << 10, 1 << 30),
+            ("max-watch-buffer-bytes", self.watch_buffers_bytes, self.watch_buffer_bytes, ANY),
+            ("max-leases", self.leases, 1, ANY),
+            ("max-users", self.users, 1, ANY),
+            ("max-roles", self.roles, 1, ANY),
+            ("max-login-failures", self.login_failures, 1, 1_000_000),
+            ("max-pending-logins", self.pending_logins, 1, 1_000_000),
+            ("password-hash-threads", self.password_threads, 0, 64),
+            ("max-pending-proposals", self.pending_proposals, 1, limits::PENDING_COMMANDS_MAX),
+            ("max-pending-bytes", self.pending_bytes, 1 << 20, PENDING_BYTES_MAX),
+        ] {
+            if !(min..=max).contains(&value) {
+                let allowed =
+                    if max == ANY { format!("at least {min}") } else { format!("between {min} and {max}") };
+                return refuse(format!("--{flag} must be {allowed} (set to {value})"));
+            }
+        }
+        if (1..64 << 20).contains(&self.memory_bytes) {
+            let (min, bytes) = (64 << 20, self.memory_bytes);
+            return refuse(format!("--max-memory-bytes must be 0 or at least {min} (set to {bytes})"));
+        }
+        for (flag, time) in
+            [("request-header-timeout", self.header_timeout), ("request-idle-timeout", self.idle_timeout)]
+        {
+            if time.is_zero() || time > Duration::from_secs(24 * 3600) {
+                return refuse(format!("--{flag} must be above 0 and at most 24h (set to {time:?})"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unusable_limit_is_rejected_with_its_flag_and_range() {
+        let usual = ClientLimits::default();
+        assert_eq!(usual.check(), Ok(()));
+        for (limits, error) in [
+            (ClientLimits { txn_depth: 17, ..usual }, "--max-txn-depth must be between 1 and 16 (set to 17)"),
+            (ClientLimits { watches: 0, ..usual }, "--max-watches must be at least 1 (set to 0)"),
+            (
+                ClientLimits { memory_bytes: 512, ..usual },
+                "--max-memory-bytes must be 0 or at least 67108864 (set to 512)",
+            ),
+        ] {
+            assert_eq!(limits.check(), refuse(error));
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Limits on HTTP/2 frames that the h2 crate does not have: floods of pings, settings and resets, and headers that
+//! never end.
+//!
+//! [`FrameLimits`] reads the header of each frame on its way to h2, and changes nothing. A connection over a limit
+//! fails with an I/O error. On HTTP/1 connections, it only counts bytes.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
+use super::serve::CONNECTION_WINDOW_BYTES;
+use crate::config::ClientLimits;
+use crate::observe::metrics::{Limit, limited_for};
+use crate::work::Usage;
+
+// Frame types and flags of RFC 9113, section 6.
+const DATA: u8 = 0;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const CONTINUATION: u8 = 9;
+const FLAG_ACK: u8 = 0x1;
+const FLAG_END_HEADERS: u8 = 0x4;
+
+/// Size of the reply to a ping. The reply to a SETTINGS frame is smaller.
+const PING_REPLY_BYTES: u64 = 17;
+/// Early pings in a row that are tolerated. etcd tolerates two.
+const EARLY_PINGS_MAX: u64 = 100;
+/// Period in which the resets of a connection are counted.
+const RESETS_WITHIN: Duration = Duration::from_secs(10);
+
+/// A connection whose frames are counted.
+pub struct FrameLimits<S> {
+    stream: S,
+    frames: Frames,
+}
+
+struct Frames {
+    limits: ClientLimits,
+    usage: Arc<Usage>,
+    /// The part of the preface that is still to come; `None` if the connection is not HTTP/2.
+    preface: Option<&'static [u8]>,
+    /// Header of the current frame, of which `header_bytes` have arrived.
+    header: [u8; FRAME_HEADER_BYTES],
+    header_bytes: usize,
+    /// Bytes of the current frame's payload that are still to come.
+    payload_bytes: usize,
+    /// Whether the headers of a request have begun and are not complete.
+    in_headers: bool,
+    /// Deadline of those headers, set when the server first has to wait for them.
+    headers_due: Option<Pin<Box<Sleep>>>,
+    pings: Streak,
+    resets: Streak,
+}
+
+/// Frames of one kind since `since`, and the value that a counter of [`Usage`] had at the first of them.
+#[derive(Clone, Copy)]
+struct Streak {
+    count: u64,
+    since: Instant,
+    counter: u64,
+}
+
+impl<S> FrameLimits<S> {
+    /// Wraps a connection from which nothing has been read yet.
+    pub fn new(stream: S, limits: ClientLimits, usage: Arc<Usage>) -> Self {
+        let none = Streak { count: 0, since: Instant::now(), counter: 0 };
+        let frames = Frames {
+            limits,
+            usage,
+            preface: Some(PREFACE),
+            header: [0; FRAME_HEADER_BYTES],
+            header_bytes: 0,
+            payload_bytes: 0,
+            in_headers: false,
+            headers_due: None,
+            pings: none,
+            resets: none,
+        };
+        Self { stream, frames }
+    }
+
+    fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.frames.usage.sent_bytes.fetch_add(bytes as u64, Relaxed);
+        }
+        written
+    }
+}
+
+impl Frames {
+    /// Follows the next bytes from the client.
+    fn read(&mut self, mut bytes: &[u8]) -> Result<(), Limit> {
+        self.usage.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        if let Some(expected @ [_, ..]) = self.preface {
+            let (start, rest) = bytes.split_at(expected.len().min(bytes.len()));
+            (self.preface, bytes) = (expected.strip_prefix(start), rest);
+        }
+        while self.preface.is_some() && !bytes.is_empty() {
+            if self.header_bytes < FRAME_HEADER_BYTES {
+                let (part, rest) = bytes.split_at(bytes.len().min(FRAME_HEADER_BYTES - self.header_bytes));
+                self.header[self.header_bytes..][..part.len()].copy_from_slice(part);
+                self.header_bytes += part.len();
+                bytes = rest;
+                if self.header_bytes < FRAME_HEADER_BYTES {
+                    break;
+                }
+                self.frame_begins()?;
+            }
+            let skipped = self.payload_bytes.min(bytes.len());
+            self.payload_bytes -= skipped;
+            bytes = &bytes[skipped..];
+            if self.payload_bytes == 0 {
+                self.header_bytes = 0;
+                if matches!(self.header[3], HEADERS | CONTINUATION) && self.header[4] & FLAG_END_HEADERS != 0
+                {
+                    (self.in_headers, self.headers_due) = (false, None);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn frame_begins(&mut self) -> Result<(), Limit> {
+        self.payload_bytes = payload_length(&self.header);
+        match self.header[3] {
+            DATA => self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize),
+            HEADERS => self.in_headers = true,
+            RST_STREAM => return self.count_reset(),
+            PING | SETTINGS if self.header[4] & FLAG_ACK == 0 => return self.count_ping(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// gRPC clients measure the bandwidth with a ping after each response. So a ping is early only if the server has
+    /// sent nothing but replies to pings since the last one.
+    fn count_ping(&mut self) -> Result<(), Limit> {
+        let (now, sent) = (Instant::now(), self.usage.sent_bytes.load(Relaxed));
+        let Streak { count, since, counter } = self.pings;
+        let is_early = now - since < self.limits.ping_interval && sent - counter <= count * PING_REPLY_BYTES;
+        self.pings = match is_early {
+            true => Streak { count: count + 1, since: now, counter },
+            false => Streak { count: 1, since: now, counter: sent },
+        };
+        if self.pings.count > EARLY_PINGS_MAX { Err(Limit::Pings) } else { Ok(()) }
+    }
+
+    /// Some clients reset each stream after its response, so every answered call allows one more reset.
+    fn count_reset(&mut self) -> Result<(), Limit> {
+        let (now, answered) = (Instant::now(), self.usage.answered.load(Relaxed));
+        if now - self.resets.since >= RESETS_WITHIN {
+            self.resets = Streak { count: 0, since: now, counter: answered };
+        }
+        self.resets.count += 1;
+        let unanswered = self.resets.count.saturating_sub(answered - self.resets.counter);
+        if unanswered > self.limits.stream_resets as u64 { Err(Limit::StreamResets) } else { Ok(()) }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, frames } = self.get_mut();
+        let before = buf.filled().len();
+        let checked = match Pin::new(stream).poll_read(cx, buf)? {
+            Poll::Ready(()) => frames.read(&buf.filled()[before..]),
+            Poll::Pending if frames.in_headers => {
+                let timer = || Box::pin(tokio::time::sleep(frames.limits.header_timeout));
+                ready!(frames.headers_due.get_or_insert_with(timer).as_mut().poll(cx));
+                Err(Limit::SlowHeaders)
+            }
+            Poll::Pending => return Poll::Pending,
+        };
+        Poll::Ready(checked.map_err(|limit| {
+            limited_for(limit, frames.usage.peer);
+            buf.set_filled(before);
+            io::Error::other(format!("connection exceeds a limit: limit={}", limit.name()))
+        }))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for FrameLimits<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.count_sent(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.count_sent(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(kind: u8, flags: u8, length: u8) -> Vec<u8> {
+        [vec![0, 0, length, kind, flags, 0, 0, 0, 1], vec![PING; length.into()]].concat()
+    }
+
+    fn frames() -> Frames {
+        let limits =
+            ClientLimits { stream_resets: 2, ping_interval: Duration::MAX, ..ClientLimits::default() };
+        FrameLimits::new((), limits, Usage::new(None)).frames
+    }
+
+    #[test]
+    fn frames_are_found_however_the_bytes_arrive() {
+        let begun = [PREFACE, &frame(DATA, 0, 40), &frame(DATA, 0, 0), &frame(HEADERS, 0, 3)].concat();
+        for size in 1..begun.len() {
+            let mut frames = frames();
+            begun.chunks(size).try_for_each(|part| frames.read(part)).unwrap();
+            assert_eq!((frames.usage.memory_bytes(), frames.in_headers), (40, true));
+            frame(CONTINUATION, FLAG_END_HEADERS, 0)
+                .chunks(size)
+                .try_for_each(|part| frames.read(part))
+                .unwrap();
+            assert!(!frames.in_headers);
+        }
+    }
+
+    #[test]
+    fn pings_and_resets_count_only_without_responses() {
+        let mut frames = frames();
+        frames.read(PREFACE).unwrap();
+        for _ in 0..1000 {
+            frames.usage.sent_bytes.fetch_add(PING_REPLY_BYTES + 20, Relaxed);
+            frames.usage.answered.fetch_add(1, Relaxed);
+            frames.read(&[frame(PING, 0, 8), frame(RST_STREAM, 0, 4)].concat()).unwrap();
+        }
+        assert_eq!(frames.read(&frame(RST_STREAM, 0, 4).repeat(2)), Ok(()));
+        assert_eq!(frames.count_reset(), Err(Limit::StreamResets));
+        let ping = |_| {
+            frames.usage.sent_bytes.fetch_add(PING_REPLY_BYTES, Relaxed);
+            frames.read(&frame(PING, 0, 8))
+        };
+        assert_eq!((0..EARLY_PINGS_MAX).try_for_each(ping), Err(Limit::Pings));
+    }
+
+    #[test]
+    fn the_body_of_an_http_1_request_is_not_parsed() {
+        let mut frames = frames();
+        frames.read(b"POST /v3/kv/put HTTP/1.1").unwrap();
+        assert_eq!(frames.read(&frame(PING, 0, 8).repeat(1000)), Ok(()));
+    }
+}

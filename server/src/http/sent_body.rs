@@ -1,0 +1,72 @@
+//! The body of a response on its way to the client: counts its unsent bytes as memory of the connection.
+
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::Response;
+use hyper::body::{Body, Frame, SizeHint};
+use tonic::Status;
+
+use super::body::ResponseBody;
+use crate::work::{Charge, OpenCall};
+
+/// A response that begins with fewer bytes than this is covered by the estimate for an open call.
+const FREE_BYTES: usize = 4 << 10;
+
+/// A response body that keeps its call open.
+pub struct SentBody {
+    body: ResponseBody,
+    call: OpenCall,
+    /// Bytes passed to the transport so far.
+    sent_bytes: usize,
+}
+
+impl SentBody {
+    /// Wraps the body of the response to `call`.
+    pub fn wrap(response: Response<ResponseBody>, call: OpenCall) -> Response<Self> {
+        call.usage().answered.fetch_add(1, Relaxed);
+        response.map(|body| Self { body, call, sent_bytes: 0 })
+    }
+
+    fn track(&mut self, bytes: Bytes) -> Bytes {
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes.len());
+        if self.sent_bytes < FREE_BYTES {
+            return bytes;
+        }
+        Bytes::from_owner(Unsent { _charge: self.call.usage().charge(bytes.len()), bytes })
+    }
+}
+
+/// Bytes that the transport drops when it has written them.
+struct Unsent {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Body for SentBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx).map_ok(|frame| frame.map_data(|bytes| self.track(bytes)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
