@@ -176,7 +176,7 @@ class Stage:
 
     @contextmanager
     def store_away(self) -> Iterator[None]:
-        """Kill the store, and start it again at the end."""
+        """Kill the store, and start it again at the end of the ``with`` block."""
         assert self._store is not None, "a store from --endpoints must not be killed"
         self.say("kill -9 the store")
         self._store.kill()

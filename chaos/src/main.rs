@@ -17,7 +17,7 @@ use folkmoot_chaos::say;
 use folkmoot_check::Counts;
 use folkmoot_harness::{Kind, Program};
 
-/// One in this many seeds only pauses members, and limits the time without an acknowledged write.
+/// One in this many seeds only pauses members, and fails if no write is acknowledged for too long.
 const PAUSES_ONE_IN: u64 = 5;
 
 #[derive(Parser)]
@@ -126,7 +126,7 @@ enum Choice {
     Off,
 }
 
-/// Selects the carrier of the network traffic. Must run before the program starts a second thread.
+/// Selects network namespaces or loopback proxies for the traffic. Must run before the program starts a second thread.
 fn carrier(links: LinksArg) -> Result<Carrier, String> {
     if links == LinksArg::Loopback {
         return Ok(Carrier::Loopback);

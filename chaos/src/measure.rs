@@ -1,8 +1,8 @@
 //! Measures how long writes are interrupted by a change of leader.
 //!
-//! Writes go to every member at a steady rate, whether earlier ones were answered or not. Two times are measured:
-//! from the event to the first acknowledgement by a new leader (by the term in its answer) of a write sent after the
-//! event, and the longest time between two acknowledged writes around the event.
+//! Writes go to every member at a steady rate, whether earlier ones were answered or not. Two durations are measured.
+//! The first runs from the event until a new leader (recognized by the term in its response) acknowledges a write that
+//! was sent after the event. The second is the longest gap between two acknowledged writes around the event.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::wire;
 pub const PROBE_EVERY: Duration = Duration::from_millis(5);
 /// Timeout of a write.
 const PROBE_PATIENCE: Duration = Duration::from_secs(20);
-/// Time with writes before the event, so that the measured gap begins with an acknowledged write.
+/// How long writes run before the event, so that the measured gap begins with an acknowledged write.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// Time within which a cluster must serve again.
 const EVENT_PATIENCE: Duration = Duration::from_secs(30);
-/// Measurements on one cluster before the next program has its turn.
+/// Number of measurements on one cluster before switching to the next program.
 const RUNS_PER_CLUSTER: usize = 10;
 
 /// The event that hits the leader.

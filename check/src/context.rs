@@ -63,7 +63,7 @@ impl<'a> Context<'a> {
 
     /// Returns the last revision. With ground truth, this is the last committed one. Otherwise it is the largest
     /// revision observed, limited to the number that all possible writes and lease ends could have created: a corrupt
-    /// header must not create revisions.
+    /// response header must not make the checkers assume further revisions.
     fn last_revision(&self) -> Revision {
         if let Some(truth) = &self.history.truth {
             let bound = i64::try_from(truth.len()).unwrap_or(i64::MAX).saturating_mul(2).saturating_add(1000);

@@ -1,8 +1,8 @@
 //! Checks leases: none ends early or much too late, and none is renewed or used after its end.
 //!
 //! Clients do not observe the exact time at which a lease ends or is renewed. The checks therefore use the bound that
-//! favours the store. An acknowledged renewal happened after its request was sent, so the lease must live at least
-//! from then on for its time to live. The end of a lease happened before it was first observed.
+//! favours the store. An acknowledged renewal happened after its request was sent, so the lease must live for at least
+//! its time to live, counted from the sending. The end of a lease happened before it was first observed.
 //!
 //! A lease id that was granted twice is not checked: replies do not show which of the two leases they refer to.
 
@@ -65,7 +65,7 @@ struct Leases<'a> {
     context: &'a Context<'a>,
     timeline: &'a Timeline,
     lives: BTreeMap<LeaseId, Life>,
-    /// Whether the store chose the id in a grant of unknown outcome.
+    /// Whether a grant of unknown outcome let the store choose the id, so that a lease with an unknown id may exist.
     unnamed_grants: bool,
 }
 
@@ -194,7 +194,8 @@ impl Leases<'_> {
         }
     }
 
-    /// Records a reply that the lease does not exist. This shows its end only if it was granted before the request.
+    /// Records a reply that the lease does not exist. This proves that the lease has ended only if it was granted
+    /// before the request.
     fn gone(&mut self, lease: LeaseId, operation: &Operation, by: Nanos, known: Known) {
         let operations = &self.context.history.operations;
         let life = self.lives.entry(lease).or_default();

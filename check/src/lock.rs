@@ -105,7 +105,7 @@ fn check_hold(hold: &LockHold, keys: &[&Bytes], timeline: &Timeline, context: &C
     }
 }
 
-/// Whether an unknown change may have affected a key since its last known one.
+/// Whether an unknown change may have affected a key since the key's last known change.
 fn doubtful(key: &Bytes, until: Revision, timeline: &Timeline) -> bool {
     let Some((changed, _)) = timeline.key_at(key, until) else { return true };
     timeline.has_unknown()

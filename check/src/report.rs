@@ -62,7 +62,7 @@ pub enum Rule {
     LeaseAfterEnd,
     /// A protected resource accepted an older fencing token after a newer one.
     FenceOrder,
-    /// A client acquired a lock that it did not hold.
+    /// A client considered a lock acquired, although according to the store it was not the holder.
     LockExclusion,
     /// Linearizable replies of one member to one client went back in revision.
     SessionOrder,

@@ -1,4 +1,4 @@
-//! Checks without a replay: the revisions that a client gets from a member never go back, and each revision of a key
+//! Checks that need no replay: the revisions that a client gets from a member never go back, and each revision of a key
 //! has one content.
 
 use std::collections::HashMap;

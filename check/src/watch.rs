@@ -1,5 +1,5 @@
-//! Checks watches: each delivers all events in its range once, in order and in whole revisions. Skipped events must
-//! be reported to the client.
+//! Checks watches: each delivers all events in its range once, in order and in whole revisions. If the store skips
+//! events, it must report that to the client.
 //!
 //! A session starts with the first request, and again each time the client resumes the watch. Each session is checked
 //! separately: its events must be exactly those of the [`Timeline`] that match the request, from its start to the
@@ -223,8 +223,8 @@ impl Judge<'_> {
         session.open = Some((revision, vec![event.clone()]));
     }
 
-    /// Whether `event` starts a repetition of its revision, instead of continuing a torn one. It then equals the
-    /// first event of the revision that the watch must deliver.
+    /// Whether `event` starts a repetition of its revision, instead of continuing a torn one. A repetition starts with
+    /// the revision's first event that matches the watch.
     fn repeats(&self, event: &Event) -> bool {
         let Some(resolved) = self.timeline.get(event.revision()) else { return true };
         let first = resolved.events.iter().find(|other| self.watch.request.wants(other));

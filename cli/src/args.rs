@@ -16,7 +16,7 @@ use crate::output::{Format, Printer};
 use crate::password;
 use crate::serve::ServeArgs;
 
-/// Endpoint without `--endpoints` and without its variable.
+/// Default endpoint, used if neither `--endpoints` nor its environment variable is set.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
@@ -158,7 +158,7 @@ impl Globals {
         Ok(Context { connect: self.connect(from_environment, password::of_user)?, printer: self.printer()? })
     }
 
-    /// Returns the connection options. `ask` returns the password of a user without one.
+    /// Returns the connection options. `ask` is called for the password if a user is given without one.
     fn connect(
         &self,
         variable: impl Fn(&str) -> Option<String>,
@@ -247,7 +247,7 @@ pub fn tls_options(
 /// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. `ask` returns a missing password.
 ///
 /// # Errors
-/// Fails if there is only a password, and with the error of `ask`.
+/// Fails if a password is given without a user, or if `ask` fails.
 pub fn credentials(
     user: Option<String>,
     password: Option<String>,

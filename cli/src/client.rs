@@ -23,8 +23,8 @@ pub struct ConnectOptions {
     pub dial_timeout: Duration,
     /// Timeout of one call, unless the call waits by design, as for a lock.
     pub command_timeout: Duration,
-    /// TLS settings. With `None` only connections to `https://` endpoints are encrypted, with the authorities of the
-    /// system.
+    /// TLS settings. With `None` only connections to `https://` endpoints are encrypted, and verified with the system's
+    /// root certificates.
     pub tls: Option<TlsOptions>,
     /// User name and password.
     pub credentials: Option<(String, String)>,
@@ -98,7 +98,7 @@ impl ConnectOptions {
         }
     }
 
-    /// Returns a client of one member alone, after it has responded.
+    /// Returns a client that connects only to `endpoint`, once that member has responded.
     pub async fn member(&self, endpoint: &str) -> Result<Client> {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }.store().await
     }

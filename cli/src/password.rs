@@ -70,7 +70,7 @@ fn read_line(prompt: &str) -> Result<Option<String>> {
     let mut line = String::new();
     let length = io::stdin().read_line(&mut line)?;
     if hidden.is_none() && !prompt.is_empty() {
-        // A terminal has shown the line feed of the input.
+        // Without a terminal, the input's line feed is not echoed, so end the prompt line here.
         io::stderr().write_all(b"\n")?;
     }
     let text = line.strip_suffix('\n').unwrap_or(&line);
@@ -99,7 +99,7 @@ impl Hidden {
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // A terminal that is gone needs no echo.
+        // An error means that the terminal is gone, so there is nothing to restore.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
     }
 }

@@ -13,9 +13,9 @@ const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "version", "completion", "help"
 /// Program that a command line runs.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Program {
-    /// A member, with these words after the name of the program or after `serve`.
+    /// Runs a member. Holds the arguments after the program name or after `serve`.
     Server(Vec<OsString>),
-    /// A command; the words include the name of the program.
+    /// Runs any other command. The arguments include the program name.
     Command(Vec<OsString>),
 }
 

@@ -186,7 +186,7 @@ pub struct EntryBuilder {
 }
 
 impl EntryBuilder {
-    /// Creates an entry without commands for member `origin` in its process start number `boot`.
+    /// Creates an entry without commands for member `origin` in its generation `boot`.
     pub fn new(origin: MemberId, boot: u64) -> Self {
         let mut buf = BytesMut::with_capacity(1024);
         buf.put_u8(ENTRY_VERSION);
@@ -203,7 +203,7 @@ impl EntryBuilder {
             Caller::Member => self.buf.put_slice(&[kind | HAS_CALLER, 0]),
             Caller::User(identity) => {
                 self.buf.put_u8(kind | HAS_CALLER);
-                // 0 stands for the member, which may do everything.
+                // Never write revision 0: it encodes `Caller::Member`, which has all permissions.
                 put_uv(&mut self.buf, identity.revision.max(1));
                 put_bytes(&mut self.buf, identity.name.as_bytes());
             }
@@ -235,7 +235,7 @@ impl EntryBuilder {
 pub struct Entry {
     /// Member that accepted the requests.
     pub origin: MemberId,
-    /// Process start number of that member.
+    /// Generation of that member: the number of its process start.
     pub boot: u64,
     /// Commands in order, each with the origin's request number.
     pub commands: Vec<(u64, Command)>,

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 /// Column families of the engine. The modules that own the rows define their format: `mvcc::rows`, `lease::rows`,
-/// `cluster::rows` and `apply::meta`.
+/// `cluster::rows`, `auth::rows` and `apply::meta`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Family {
     /// All key changes in revision order; append-only until compaction.
@@ -18,7 +18,7 @@ pub enum Family {
     Idx,
     /// Leases.
     Lease,
-    /// Small cluster state: members, alarms, cluster version.
+    /// Small cluster state: members, alarms, cluster version, users and roles.
     Sys,
     /// The applied position and related data.
     Meta,

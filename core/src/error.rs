@@ -1,7 +1,7 @@
 //! Errors returned to clients, one variant for each message of etcd's catalogue that this server can return, plus a
 //! few that etcd does not have.
 //!
-//! Clients recognise an error by its text, so the texts match etcd's byte for byte; the status codes only decide
+//! Clients recognise an error by its message, so the messages match etcd's byte for byte; the status codes only decide
 //! about retries. A failure that is not a response to a client (a failed disk, a broken invariant) is a [`Fatal`] and
 //! stops the member.
 
@@ -48,7 +48,7 @@ macro_rules! errors {
         }
 
         impl Error {
-            /// Returns the gRPC status code sent with the text.
+            /// Returns the gRPC status code sent with the error message.
             pub fn code(self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
@@ -157,7 +157,7 @@ errors! {
     AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
     /// The user has no password, or the given hash of a password is not base64.
     NoPasswordUser = Unknown, "auth: authentication failed, password was given for no password user";
-    /// The new password is too long for its hash.
+    /// The new password is longer than the 72 bytes that bcrypt can hash.
     PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
     /// The member can verify tokens, but not sign them.
     SigningKeyMissing = Unknown, "auth: token signing attempted with verify-only key";

@@ -11,7 +11,7 @@ pub const TXN_OPS_MAX_DEFAULT: usize = 128;
 /// Maximum nesting depth of transactions; deeper ones fail with "too many operations". etcd has no explicit limit:
 /// there, `--max-txn-ops` and the decoder's recursion limit bound the depth.
 pub const TXN_DEPTH_MAX: usize = 16;
-/// Largest length of a user name in bytes. Each command of a user contains the name. etcd has no limit.
+/// Largest length of a user name in bytes. The name is logged with each command of the user. etcd has no limit.
 pub const USER_NAME_BYTES_MAX: usize = 1024;
 /// Largest time to live of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -38,12 +38,12 @@ pub const UNSTORED_BYTES_MAX: usize = 64 << 20;
 pub const TAIL_ENTRIES_KEPT: usize = 5_000;
 /// Bytes of applied log entries that are always kept in memory.
 pub const TAIL_BYTES_KEPT: usize = 16 << 20;
-/// Returns how many applied entries are kept while another member may lack them, if `kept` are kept in any case.
+/// Returns how many applied entries are kept for a lagging member. `kept` is the number that is always kept.
 pub const fn tail_entries_for_lagging(kept: usize) -> usize {
     kept.saturating_mul(16)
 }
-/// Returns how many bytes of applied entries are kept while another member may lack them, if `kept` are kept in any
-/// case.
+/// Returns how many bytes of applied entries are kept for a lagging member. `kept` is the number of bytes that is
+/// always kept.
 pub const fn tail_bytes_for_lagging(kept: usize) -> usize {
     kept.saturating_mul(4)
 }
@@ -53,9 +53,9 @@ pub const TAIL_BYTES_FOR_SNAPSHOT: usize = 256 << 20;
 pub const STATE_HASHES_KEPT: usize = 16_384;
 /// Bytes of entries in one append message to a follower; a larger entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 512 * 1024;
-/// Unacknowledged append messages in flight to one follower. All of them together, each with an entry of maximum
-/// size, must fit into the transport's queue for the follower (64 MiB); otherwise the entries after a snapshot would
-/// be sent and dropped repeatedly.
+/// Largest number of unacknowledged append messages in flight to one follower. All of them together, each with an entry
+/// of maximum size, must fit into the transport's queue for the follower (64 MiB); otherwise the entries after a
+/// snapshot would be sent and dropped repeatedly.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 40;
 /// Size of a write-ahead log segment in bytes.
 pub const WAL_SEGMENT_BYTES: usize = 64 << 20;
@@ -69,7 +69,7 @@ pub const LEASE_REVOKE_IDS_MAX: usize = 4_096;
 /// Bytes that a transaction, or a deletion that returns the deleted records, may read; larger ones are rejected
 /// before they enter the log. A single range has no such limit.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Bytes charged per key in addition to the sizes of the key and its value.
+/// Bytes charged against [`ANSWER_BYTES_MAX`] per key, in addition to the sizes of the key and its value.
 pub const ANSWER_KEY_BYTES: usize = 128;
 /// Bytes charged per key that a compare iterates over.
 pub const CONDITION_KEY_BYTES: usize = 16;
@@ -92,11 +92,11 @@ pub const GC_ROWS_PER_STEP: usize = 1_000;
 /// Free disk space in bytes that is reserved for the log and the engine. With less, the member rejects requests that
 /// take space.
 pub const DISK_RESERVED_BYTES_MAX: u64 = 512 << 20;
-/// Divisor for small disks: at most one part in this many of the disk is reserved.
+/// On a small disk, the reserved space is at most the size of the disk divided by this number.
 pub const DISK_RESERVED_SHARE: u64 = 8;
 
-/// Long-running operations (reads, hashes, encodings) that one connection may have at a time, including those whose
-/// large responses the client has not read yet; further calls wait.
+/// Largest number of long-running operations (reads, hashes, encodings) that one connection may have at a time,
+/// including those whose large responses the client has not read yet; further calls wait.
 pub const LONG_CALLS_PER_CONNECTION_MAX: usize = 4;
 /// Threads per runtime for long-running operations.
 pub const LONG_WORK_THREADS: usize = 2 * LONG_CALLS_PER_CONNECTION_MAX;
@@ -112,7 +112,7 @@ pub const UNSENT_BYTES_PER_CONNECTION_MIN: usize = 1 << 20;
 
 /// Largest number of store copies on disk for `Maintenance.Snapshot` calls; further calls wait.
 pub const SNAPSHOT_COPIES_MAX: usize = 4;
-/// Time after which a copy that its client does not read is dropped, if another call waits for its slot.
+/// Time after which a store copy is dropped if its client has stopped reading and another call waits to make a copy.
 pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 
 const _: () = assert!(ENTRY_BYTES_TARGET < REQUEST_BYTES_MAX_DEFAULT);
@@ -121,5 +121,5 @@ const _: () = assert!((REQUEST_BYTES_MAX_DEFAULT + USER_NAME_BYTES_MAX) * APPEND
 const _: () = assert!(REQUEST_BYTES_MAX_DEFAULT * 2 < WAL_SEGMENT_BYTES);
 const _: () = assert!(APPLY_BYTES_BUDGET >= ENTRY_BYTES_TARGET);
 const _: () = assert!(TAIL_BYTES_KEPT < PENDING_BYTES_MAX);
-// The texts of two errors contain this number.
+// Two error messages contain this number.
 const _: () = assert!(ANSWER_BYTES_MAX == 64 << 20);

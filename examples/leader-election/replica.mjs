@@ -1,7 +1,8 @@
 // A replica of the job, in Node: `node replica.mjs ENDPOINTS NAME`.
 //
-// One of all replicas is the leader and does the job: it numbers a report at regular intervals. Each write is
-// a transaction of the leadership, so the store rejects it if there is another leader.
+// One replica is the leader and does the job: it writes the next report number at regular intervals. Each
+// write is a transaction guarded by the leadership, so the store rejects it if another replica has become
+// leader.
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client, NotLeaderError, SessionLostError } from 'folkmoot'
@@ -11,7 +12,7 @@ const LAST = 'example/report/last'
 const [endpoints = '127.0.0.1:2379', name = 'node'] = process.argv.slice(2)
 const client = await Client.connect({ endpoints })
 
-/** Numbers reports until the leadership is lost. */
+/** Writes consecutive report numbers until the leadership is lost. */
 async function job(leadership) {
   for (;;) {
     const { kv } = await client.get(LAST)

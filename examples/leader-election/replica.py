@@ -1,7 +1,7 @@
 """A replica of the job, in Python: ``replica.py ENDPOINTS NAME``.
 
-One of all replicas is the leader and does the job: it numbers a report at regular intervals. Each write is
-a transaction of the leadership, so the store rejects it if there is another leader.
+One replica is the leader and does the job: it writes the next report number at regular intervals. Each write
+is a transaction guarded by the leadership, so the store rejects it if another replica has become leader.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ LAST = "example/report/last"
 
 
 async def job(client: folkmoot.Client, name: str, leadership: folkmoot.Leadership) -> None:
-    """Number reports until the leadership is lost."""
+    """Write consecutive report numbers until the leadership is lost."""
     while True:
         last = await client.get(LAST)
         number = int(last.value.split()[0]) + 1 if last else 1

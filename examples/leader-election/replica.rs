@@ -1,7 +1,8 @@
 //! A replica of the job, in Rust: `example-replica ENDPOINTS NAME`.
 //!
-//! One of all replicas is the leader and does the job: it numbers a report at regular intervals. Each write is a
-//! transaction of the leadership, so the store rejects it if there is another leader.
+//! One replica is the leader and does the job: it writes the next report number at regular intervals. Each
+//! write is a transaction guarded by the leadership, so the store rejects it if another replica has become
+//! leader.
 
 #![allow(clippy::print_stdout)]
 
@@ -12,7 +13,7 @@ use folkmoot_client::{Client, ErrorKind, Leadership, Result};
 const ELECTION: &str = "example/report/leader";
 const LAST: &str = "example/report/last";
 
-/// Numbers reports until the leadership is lost.
+/// Writes consecutive report numbers until the leadership is lost.
 async fn job(client: &Client, name: &str, leadership: &Leadership) -> Result<()> {
     let token = leadership.token().revision;
     loop {

@@ -48,7 +48,7 @@ pub enum Answer {
     Proclaim(election::ProclaimResponse),
     /// Answer of `Election.Resign`.
     Resign(election::ResignResponse),
-    /// Response of a call for users, roles, members or the state of a member.
+    /// Response of the Auth, Cluster or Maintenance service.
     Admin(Box<AdminAnswer>),
     /// First message of `Maintenance.Snapshot`. Its content is not compared.
     Snapshot,

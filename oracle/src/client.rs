@@ -156,8 +156,8 @@ impl Client {
         self.transport.unary(rpc, request, token.as_deref()).await.map_or_else(Answer::from, wrap)
     }
 
-    /// Merges the parts of a streamed range. Only the last part has a header and a count; adding up all counts
-    /// makes a superfluous one visible.
+    /// Merges the parts of a streamed range. Only the last part has a header and a count; the counts of all parts are
+    /// added up, so that a count in an earlier part shows as a difference.
     async fn range_stream(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
         let (call, token) = (rpc(KV, "RangeStream", ""), self.token());
         let mut parts = self.transport.stream(call, request, token.as_deref()).await?;
@@ -226,7 +226,7 @@ impl Client {
         first.map_or(Answer::Silence, |message| message.map_or_else(Answer::from, |_| Answer::Snapshot))
     }
 
-    /// Opens a watch stream, for which the server uses the present token until its end.
+    /// Opens a watch stream. The server uses the current auth token for the whole life of the stream.
     async fn open(&mut self, first: RequestUnion) -> Result<WatchStream, Failure> {
         let token = self.token();
         WatchStream::open(&mut self.transport, first, token.as_deref()).await

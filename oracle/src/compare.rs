@@ -88,8 +88,8 @@ fn anonymise(header: &mut pb::ResponseHeader) {
     header.raft_term = header.raft_term.min(1);
 }
 
-/// Normalises the headers inside a transaction. They contain at most a revision, so an id that is set stays visible
-/// as 1.
+/// Normalises the headers inside a transaction. They should contain only a revision, so an id that is set anyway is
+/// replaced by 1 and can still cause a difference.
 fn anonymise_inner(txn: &mut pb::TxnResponse) {
     for response in &mut txn.responses {
         let header = match &mut response.response {

@@ -32,7 +32,7 @@ pub struct DiffConfig {
     pub left: Target,
     /// The server under test.
     pub right: Target,
-    /// The kind of scripts, and the way to the servers.
+    /// The kind of scripts, and whether they are sent by gRPC or through the JSON gateway.
     pub profile: Profile,
     /// First seed.
     pub start: u64,
@@ -46,7 +46,7 @@ pub struct DiffConfig {
     pub seeds_per_start: u64,
     /// Number of findings after which the test stops.
     pub findings_max: usize,
-    /// Maximum of runs that are spent on shortening a script.
+    /// Maximum number of runs spent on shortening a script.
     pub tries_max: usize,
     /// Corrupts the right server's answers, to prove that the comparison detects it.
     pub mutation: Option<Mutation>,
@@ -145,7 +145,7 @@ impl Report {
 struct Lane<'a> {
     config: &'a DiffConfig,
     pair: Pair,
-    /// Must be dropped before the directory.
+    /// The servers, which must be dropped before their directory.
     servers: Vec<Member>,
     directory: Option<TempDir>,
 }

@@ -229,8 +229,9 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Waits until compacted revisions are deleted, because without live keys etcd's hash depends on them. A
-    /// physical compaction waits for the running ones, even if it is rejected itself.
+    /// Waits until compacted revisions are deleted, because they affect etcd's hash if there are no live keys. A
+    /// compaction request with `physical` set waits for all running compactions, even if the request itself is
+    /// rejected.
     async fn swept(&mut self) -> Result<(), Differs> {
         if std::mem::take(&mut self.sweeping) {
             let caller = self.become_root().await?;

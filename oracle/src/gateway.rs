@@ -96,7 +96,7 @@ impl Gateway {
     async fn dial(&self) -> Result<SendRequest<Full<Bytes>>, Failure> {
         let stream = TcpStream::connect(&self.address).await.map_err(unavailable)?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unavailable)?;
-        // It ends with the server, or when neither the sender nor a response is left.
+        // The task ends when the server closes the connection, or when the sender and all responses are dropped.
         tokio::spawn(connection);
         Ok(sender)
     }
@@ -170,7 +170,8 @@ fn to_json(message: &DynamicMessage) -> Result<Value, Failure> {
 fn encode(descriptor: MessageDescriptor, message: &impl Message) -> Result<String, Failure> {
     let bytes = message.encode_to_vec();
     let message = DynamicMessage::decode(descriptor, bytes.as_slice()).map_err(Failure::malformed)?;
-    // A server must accept both spellings of a field. The length gives each request always the same one.
+    // A server must accept field names in both camelCase and snake_case. Choosing by the encoded length gives a request
+    // the same spelling on every run.
     if bytes.len().is_multiple_of(2) {
         return serde_json::to_string(&message).map_err(Failure::malformed);
     }
@@ -189,7 +190,7 @@ fn decode<A: Message + Default>(descriptor: MessageDescriptor, value: &Value) ->
 }
 
 /// Decodes one message of a stream: `{"result": …}` or `{"error": …}`. An error before the first message of a stream
-/// can also have the form of other errors.
+/// can also have the form of a unary call's error.
 fn item<A: Message + Default>(
     descriptor: MessageDescriptor,
     value: &Value,

@@ -38,7 +38,7 @@ impl Profile {
 
     /// Returns further flags for both servers.
     pub fn flags(self) -> Vec<String> {
-        // The lowest cost, because the scripts log in often.
+        // The lowest bcrypt cost, because the scripts log in often.
         if self.has_users() { vec!["--bcrypt-cost=4".into()] } else { Vec::new() }
     }
 }

@@ -16,7 +16,7 @@ use crate::admin::AdminRequest;
 /// Number of a watch stream within one script. Watcher ids are unique only within a stream.
 pub type StreamIndex = u32;
 
-/// Peer URL in a script that stands for the one of the server itself.
+/// Placeholder in a script for the peer URL of the server that receives the request.
 pub const OWN_URL: &str = "own";
 
 /// Identity with which a client sends requests.
@@ -88,7 +88,7 @@ pub enum Request {
         /// Number of the stream.
         stream: StreamIndex,
     },
-    /// A call for users, roles, members or the state of a member.
+    /// A call of the Auth, Cluster or Maintenance service.
     Admin(AdminRequest),
     /// The first message of `Maintenance.Snapshot`.
     Snapshot,
@@ -196,7 +196,8 @@ impl Request {
             Request::HashKv(hash) => hash.revision = context.number(hash.revision, &[]),
             Request::Watch { create, .. } => {
                 let number = context.number(create.start_revision, &[]);
-                // On a young store the offset could give a negative start revision, which etcd treats differently.
+                // On a store with few revisions, the offset could give a negative start revision, which etcd treats
+                // differently.
                 create.start_revision = if number == create.start_revision { number } else { number.max(1) };
             }
             Request::Proclaim(proclaim) => context.leader(&mut proclaim.leader),

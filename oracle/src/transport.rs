@@ -167,7 +167,7 @@ impl Transport {
         };
         let (requests, inbound) = mpsc::channel(64);
         requests.try_send(first).map_err(|_| Failure::malformed("a new queue is full"))?;
-        // A server may read the end of the requests before it responds.
+        // Close the request stream unless more requests follow: a server may wait for its end before it responds.
         let requests = more.then_some(requests);
         let request = with_token(Request::new(ReceiverStream::new(inbound)), token);
         let mut grpc = client(channel).await?;

@@ -179,8 +179,8 @@ impl WatchStream {
         self.log.progress.get(count).cloned()
     }
 
-    /// Waits until each watcher has received the given revision or was cancelled. Adds a [`WatchItem::Broken`] to
-    /// the log of every other watcher after a timeout.
+    /// Waits until each watcher has received the given revision or was cancelled. After a timeout, adds a
+    /// [`WatchItem::Broken`] to the log of each watcher that is still behind.
     pub async fn reach(&mut self, targets: &[(i64, i64)]) {
         let arrived = |log: &WatchLog, (id, revision): &(i64, i64)| {
             let seen = log.seen(*id);

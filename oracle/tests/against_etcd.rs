@@ -28,7 +28,7 @@ fn two_etcds_do_not_differ() {
     assert!(text.contains(": 0 differences, 0 flaky"), "{text}");
 }
 
-/// Returns the newest etcd that is installed. Older ones have other errors and another gateway.
+/// Returns the newest etcd that is installed. Older versions differ in their errors and their JSON gateway.
 fn newest_etcd() -> String {
     let setup = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/setup");
     let output = Command::new(setup).arg("which-etcd").output().expect("the script runs");

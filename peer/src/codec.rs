@@ -1,4 +1,4 @@
-//! Encoding of handshakes and control frames: numbers are little-endian; texts, byte strings and lists have a `u32`
+//! Encoding of handshakes and control frames: numbers are little-endian; strings, byte strings and lists have a `u32`
 //! length before them.
 //!
 //! Any bytes give a value or [`Malformed`]. No memory is reserved for a length or a count that the received bytes
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         Ok(first)
     }
 
-    /// Reads a UTF-8 text of at most `bytes_max` bytes.
+    /// Reads a UTF-8 string of at most `bytes_max` bytes.
     pub fn text(&mut self, bytes_max: usize, field: &'static str) -> Result<String, Malformed> {
         let bytes = self.bytes(bytes_max, field)?;
         std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| Malformed(field))
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
 ///
 /// # Panics
 ///
-/// If it is 4 GiB or longer; everything that is encoded is bounded far below.
+/// If it is 4 GiB or longer; everything that is encoded is limited to far less.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32_le(u32::try_from(bytes.len()).expect("bounded far below 4 GiB"));
     out.put_slice(bytes);
@@ -109,7 +109,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 ///
 /// # Panics
 ///
-/// If there are 4 G or more; everything that is encoded is bounded far below.
+/// If the count does not fit into a `u32`; everything that is encoded is limited to far less.
 pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     out.put_u32_le(u32::try_from(count).expect("bounded far below 4 G"));
 }

@@ -48,7 +48,7 @@ pub struct PeerConfig {
     pub backoff_min: Duration,
     /// Longest delay between attempts. A connection that lasted this long resets the delay to `backoff_min`.
     pub backoff_max: Duration,
-    /// Accepted connections that have not finished their handshake; further ones are refused as busy.
+    /// Largest number of accepted connections that have not finished their handshake; further ones are refused as busy.
     pub handshakes_max: usize,
     /// Shortest interval between two reports that the same peer is unreachable.
     pub unreachable_interval: Duration,
@@ -62,9 +62,9 @@ pub struct PeerConfig {
     pub snapshot_bytes_max: u64,
     /// Largest number of files in a snapshot that is accepted.
     pub snapshot_files_max: usize,
-    /// Attempts without progress after which a snapshot is given up.
+    /// Number of attempts without progress after which a snapshot transfer fails.
     pub snapshot_attempts_max: u32,
-    /// Snapshots that are sent concurrently; further ones wait.
+    /// Largest number of snapshots that are sent concurrently; further ones wait.
     pub snapshots_sent_at_once: usize,
 }
 

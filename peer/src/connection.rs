@@ -24,7 +24,7 @@ const READ_BYTES_MIN: usize = 64 * 1024;
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Payloads up to this size are copied into one buffer with their headers; larger ones are written directly.
 const GATHER_BYTES_MAX: usize = 32 * 1024;
-/// Time to send the last frame, and time for the peer to close its side after it.
+/// Timeout for sending the last frame, and then for the peer to close its side.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Content of a ping that measures the round trip: the peer sends it back.
@@ -119,7 +119,7 @@ impl FrameReader {
         Self { half, buffer, decoder, read_timeout, pings: watch::Sender::default() }
     }
 
-    /// Returns the content of the last ping that had one, and later ones.
+    /// Returns a channel that holds the payload of the latest ping received. Pings without a payload do not update it.
     pub fn pings(&self) -> watch::Receiver<PingContent> {
         self.pings.subscribe()
     }
@@ -202,8 +202,8 @@ impl FrameWriter {
         self.send(Kind::Ping, &[]).await
     }
 
-    /// Sends pings and never returns. After a failed write it only waits: the reading side ends the connection, once
-    /// it has read what the peer had still sent.
+    /// Sends pings and never returns. After a failed write it only waits: the reading side ends the connection, once it
+    /// has read the peer's remaining frames.
     pub async fn keep_alive(&mut self) -> Infallible {
         loop {
             sleep(self.ping_interval).await;
@@ -234,7 +234,8 @@ impl FrameWriter {
     /// Waits for `work` and sends pings meanwhile.
     pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
-            // Polled first: work that is always ready would use up the task's cooperative budget.
+            // The ping timer is polled first: `work` that is always ready would otherwise use up the task's cooperative
+            // budget.
             biased;
             never = self.keep_alive() => match never {},
             done = work => done,

@@ -32,7 +32,7 @@ pub enum DialError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The handshake of TLS failed: one side refused the certificate of the other one.
+    /// The TLS handshake failed: one side refused the certificate of the other one.
     #[error("TLS handshake failed: {reason}: url={url}")]
     Tls {
         /// The URL.
@@ -64,7 +64,7 @@ pub enum DialError {
         /// The violation of the protocol.
         source: BlockError,
     },
-    /// The member refused, or another member than the wanted one answered.
+    /// The member refused the connection, or a different member answered at its URL.
     #[error("{refusal}: url={url}")]
     Refused {
         /// The URL.
@@ -178,7 +178,8 @@ async fn greet(
     answer_bytes_max: usize,
 ) -> Result<Answered, DialError> {
     let broken = |reason: String| DialError::Broken { url: url.clone(), reason };
-    // A busy member answers and closes without reading: its answer counts, not the failed write.
+    // A busy member sends its refusal and closes without reading, so this write may fail. Report the refusal rather
+    // than the write error.
     let written = write_block(&mut write, Versions::OURS, question, body).await;
     let mut buffer = BytesMut::new();
     let answer = match read_block(&mut read, &mut buffer, answer_bytes_max).await {

@@ -51,7 +51,7 @@ pub enum Event {
     Connected {
         /// The peer.
         peer: MemberId,
-        /// Number of the peer's start.
+        /// Generation of the peer: the number of its process start.
         boot: u64,
         /// Id of the peer's disk.
         disk_id: u64,
@@ -83,7 +83,7 @@ pub enum Event {
     },
     /// A snapshot arrived, complete and durable. The callback takes ownership of the directory: the transport never
     /// removes it, not even at a restart. The callback runs on a thread that may block, and the sender waits for its
-    /// result, so that it can check the files first.
+    /// result, so that the callback can check the files first.
     SnapshotArrived {
         /// The sender.
         from: MemberId,

@@ -29,7 +29,7 @@ const COPY_BYTES_MAX: usize = 4 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// Keep-alive. Without a payload, or with 8 bytes that the acceptor of a connection for messages sends back.
+    /// Keep-alive. Its payload is empty or 8 bytes. On a connection for messages, the acceptor echoes these bytes.
     Ping = 0,
     /// Opaque message of the transport's user.
     Message = 1,
@@ -292,7 +292,7 @@ mod tests {
             }
         }
 
-        /// Arbitrary header fields with a valid checksum, to reach the checks behind it.
+        /// Arbitrary header fields with a valid checksum, to reach the checks that follow the checksum.
         #[test]
         fn any_header_with_a_valid_checksum_is_a_frame_a_wait_or_an_error(
             mut header in proptest::array::uniform20(any::<u8>()),

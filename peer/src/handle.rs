@@ -59,9 +59,9 @@ impl PeerHandle {
         Ok(Self { shared })
     }
 
-    /// Replaces the membership: connects to new members, and closes the connections that are no longer allowed, with
-    /// the reason. Messages already queued for a member that has left are still sent. `members` may include this
-    /// member.
+    /// Replaces the membership: connects to new members, and closes the connections that are no longer allowed, sending
+    /// each peer the reason. Messages already queued for a member that has left are still sent. `members` may include
+    /// this member.
     pub fn set_members(&self, members: Vec<PeerMember>, removed: &[MemberId]) {
         let shared = &self.shared;
         if shared.tasks.stopped() {
@@ -134,8 +134,8 @@ impl PeerHandle {
         self.shared.peer(peer)?.connected()
     }
 
-    /// Returns the round trips to a peer that were measured since the last call, about one in a second: the time until
-    /// the peer returned a ping. The oldest are dropped if there are more than 128.
+    /// Returns the round-trip times of pings to `peer` since the last call. About one is measured per second, and only
+    /// the newest 128 are kept.
     pub fn take_round_trips(&self, peer: MemberId) -> Vec<Duration> {
         self.shared.peer(peer).map(|peer| peer.take_round_trips().into()).unwrap_or_default()
     }

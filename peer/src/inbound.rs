@@ -19,7 +19,7 @@ pub(crate) async fn run(shared: Arc<Shared>, accepted: Accepted) {
     let (current, pings) = (registered.current(), reader.pings());
     let ended = tokio::select! {
         biased;
-        // The sender cannot be dropped while the connection is registered.
+        // The sending half of the `close` channel cannot be dropped while the connection is registered.
         refusal = &mut registered.close => Ok(refusal.ok().flatten()),
         // Polled before delivery, which uses up the task's cooperative budget while messages keep arriving.
         never = writer.keep_alive_and_return(pings) => match never {},

@@ -10,8 +10,8 @@
 //! Invariants:
 //! - Messages of one connection arrive in order, each at most once and unchanged. A message may be lost with its
 //!   connection; it is never repeated.
-//! - Messages are exchanged only with current members that still have their own disk, and with TLS their own
-//!   certificate.
+//! - Messages are exchanged only with current members whose disk id matches the recorded one and, with TLS, that
+//!   present their own certificate.
 //! - No input causes a panic. Memory grows only with bytes that arrived, up to a bound.
 //! - Sending never blocks. A message that does not fit into the queue is dropped and reported.
 

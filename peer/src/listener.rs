@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, acceptor: Ac
 fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAddr) {
     let Ok(permit) = Arc::clone(&shared.handshakes).try_acquire_owned() else {
         warn_refused(shared, from, None, &Refusal::Busy);
-        // A dialler that uses TLS cannot read it.
+        // The refusal is sent in plain text, which a dialler that uses TLS could not read.
         if !acceptor.accepts_tls() {
             let refusal = Refusal::Busy.encode();
             stream::turn_away(&tcp, &Block::encode(Versions::OURS, BlockKind::Refused, &refusal).0);

@@ -22,7 +22,7 @@ use crate::warnings::About;
 const BATCH_BYTES: usize = 256 * 1024;
 /// Interval between measurements of the round trip.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time to send the remaining messages to a peer that has left the membership.
+/// Timeout for sending the remaining messages to a peer that has left the membership.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Keeps a connection to a peer until the peer has left the membership and its queued messages are sent: the last one
@@ -131,7 +131,8 @@ async fn listen(reader: &mut FrameReader) -> ConnectionError {
     }
 }
 
-/// Records the time until the peer returns a ping. Its content is the time since `start` at which it was sent.
+/// Records the round-trip time of each ping that the peer echoes. A ping's payload is its send time, relative to
+/// `start`.
 async fn measure(peer: &Peer, start: Instant, mut pings: watch::Receiver<PingContent>) -> Infallible {
     while pings.changed().await.is_ok() {
         let sent = Duration::from_nanos(u64::from_le_bytes(*pings.borrow_and_update()));
@@ -152,7 +153,7 @@ async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter, start: In
                 return error.into();
             }
         }
-        // Read before the queue: a peer is marked as left only after its last message was queued.
+        // Read this flag before the queue: a peer is marked as left only after its last message was queued.
         let has_left = peer.has_left();
         let batch = peer.outbox.lock().take(BATCH_BYTES);
         let written = if !batch.is_empty() {
@@ -170,7 +171,8 @@ async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter, start: In
     }
 }
 
-/// Returns once the membership lists another disk for the peer than the one at the end of this connection.
+/// Returns once the membership lists a disk id for `peer` that differs from `disk_id`, the one from this connection's
+/// handshake.
 async fn wrong_disk(peer: &Peer, disk_id: u64) -> Refusal {
     loop {
         let expected = peer.target.lock().disk_id;

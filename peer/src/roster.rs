@@ -1,7 +1,7 @@
 //! Checks connecting members against the current membership.
 //!
-//! No I/O. Invariants: a removed id is always refused, and as removed, not as unknown. Once a process of a member has
-//! connected, earlier processes on the same disk are refused.
+//! No I/O. Invariants: a removed id is always refused with `Removed`, never with `UnknownMember`. Once a process of a
+//! member has connected, earlier processes on the same disk are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

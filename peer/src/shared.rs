@@ -23,7 +23,7 @@ use crate::snapshot::{Outgoing, Slot};
 use crate::tasks::Tasks;
 use crate::warnings::Warnings;
 
-/// Round trips that are kept for each peer. There is about one in a second.
+/// Number of round-trip times kept for each peer. About one is measured per second.
 const ROUND_TRIPS_MAX: usize = 128;
 
 /// Purpose of a connection between members. Each pair has one connection per purpose and direction.
@@ -77,7 +77,7 @@ impl Peer {
         }
     }
 
-    /// Adds a measured round trip. The oldest one makes room for it.
+    /// Adds a measured round-trip time. Drops the oldest one if the list is full.
     pub fn add_round_trip(&self, round_trip: Duration) {
         let mut round_trips = self.round_trips.lock();
         if round_trips.len() == ROUND_TRIPS_MAX {
@@ -268,7 +268,7 @@ impl Shared {
         }
     }
 
-    /// Checks the certificate that another member has sent. A server that is no member is refused by
+    /// Checks the certificate that another member has sent. A server that is not a member is refused by
     /// [`Self::register`].
     pub fn check_certificate(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
         let Some(peer) = self.peer(hello.from) else { return Ok(()) };
@@ -320,8 +320,8 @@ impl Shared {
         }
     }
 
-    /// Reports a refusal by a peer, or of the member that answered in its place, unless it equals the last one
-    /// reported.
+    /// Reports that `peer` refused this member, or that this member refused the server at the peer's URL. Does nothing
+    /// if the refusal equals the last one reported.
     pub fn note_refusal(&self, peer: &Peer, refusal: &Refusal) {
         let event = {
             let mut problem = peer.problem.lock();

@@ -37,13 +37,13 @@ impl PeerTls {
         Ok(Self { options: options.clone(), connector: Connector::new(options, protocol)? })
     }
 
-    /// Returns the acceptor for the connections of other members. `options` may name a certificate that this member has
-    /// made meanwhile.
+    /// Returns the acceptor for the connections of other members. `options` may name a self-signed certificate that
+    /// this member created after [`Self::new`].
     ///
     /// # Errors
     /// Like [`Self::new`].
     pub fn acceptor(options: &TlsOptions, protocol: &TlsProtocol) -> Result<Acceptor, TlsError> {
-        // The names are checked later, so that the other member receives the reason.
+        // The allowed names are checked after the TLS handshake, so that a refused member receives the reason.
         let (allowed_cn, allowed_hostname) = (Vec::new(), Vec::new());
         Acceptor::new(&TlsOptions { allowed_cn, allowed_hostname, ..options.clone() }, protocol, &[])
     }
@@ -52,7 +52,7 @@ impl PeerTls {
     pub(crate) fn check_name(&self, certificate: Option<&Certificate>) -> Result<(), Refusal> {
         match certificate {
             Some(certificate) => self.options.check_name(certificate).map_err(Refusal::Certificate),
-            // The acceptor requires none, or its port also accepts connections without TLS.
+            // The acceptor requires no certificate, or its port also accepts connections without TLS.
             None => Ok(()),
         }
     }
@@ -71,7 +71,7 @@ impl PeerTls {
         Err(Refusal::Certificate(not_covered(certificate, member.id, &member.urls)))
     }
 
-    /// Connects to a peer URL, with a timeout for the connection and one for the handshake of TLS.
+    /// Connects to a peer URL, with a timeout for the connection and one for the TLS handshake.
     pub(crate) async fn dial(
         &self,
         url: &PeerUrl,

@@ -104,7 +104,7 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.life.pid != std::process::id() {
-            // The connections belong to the parent. Those that the child has opened end with its process.
+            // In a forked child, inherited connections belong to the parent. The child's own close when it exits.
             return;
         }
         // SAFETY: the client is dropped only here, and not used afterwards.

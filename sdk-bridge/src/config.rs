@@ -24,7 +24,8 @@ use crate::stream::{Cell, Source, stream};
 /// Longest wait for a check. `folkmoot-client` rejects after 5 s; the thread is released soon afterwards.
 const CHECK_MAX: Duration = Duration::from_secs(6);
 
-/// The object that a language has created from a configuration. All later events about that configuration carry it.
+/// The object that a language binding has created from a configuration. All later events about that configuration carry
+/// it.
 pub type Attachment = Arc<dyn Any + Send + Sync>;
 
 /// A configuration as `folkmoot-client` stores it: the JSON text, and the attachment once it was accepted.
@@ -102,8 +103,8 @@ impl Candidate {
         self.answer(Ok(attachment));
     }
 
-    /// Rejects the configuration because it does not fit the type of the language. Readers receive `INVALID_CONFIG`,
-    /// as for text that cannot be parsed.
+    /// Rejects the configuration because it does not fit the caller's type. Readers receive `INVALID_CONFIG`, as for
+    /// text that cannot be parsed.
     pub fn misfit(&self, why: String) {
         self.answer(Err(recipe::Refusal::Misfit(why)));
     }
@@ -162,7 +163,7 @@ pub struct ConfigState {
 }
 
 /// Event of a [`ConfigStream`].
-// The event of `folkmoot-client` is generic, and has the configuration without the object of the language.
+// Separate from the event of `folkmoot-client`, which is generic and does not expose the attachment.
 #[derive(Clone, Debug)]
 pub enum ConfigEventRecord {
     /// There is a new configuration.
@@ -223,8 +224,8 @@ impl Source for Configs {
 }
 
 stream! {
-    /// Follows a configuration. The first event is the current one. Configurations in between may be skipped, the
-    /// latest one never.
+    /// Follows a configuration. The first event has its current value. Intermediate values may be skipped, but the
+    /// latest is always delivered.
     ConfigStream(Configs) -> ConfigEventRecord
 }
 
@@ -344,7 +345,7 @@ impl ConfigReader {
                 source: change.source,
                 stale: copy.is_stale(),
             }),
-            // The first event of a new reader is available at once.
+            // Not expected while the reader is open: the first event of a new reader is available at once.
             _ => Err(BridgeError::closed("the configuration")),
         })
     }

@@ -19,7 +19,7 @@ pub(crate) struct Leaders(sdk::Observer);
 
 impl Source for Leaders {
     type Item = sdk::LeaderEvent;
-    // Polling may start a read of the store, which `take` would drop at once.
+    // Polling may start a request to the store, which `take` would cancel at once by dropping the future.
     const QUICK: bool = false;
 
     async fn pull(&mut self) -> Option<Result<sdk::LeaderEvent>> {
@@ -99,7 +99,7 @@ impl Election {
 
 #[derive(Debug)]
 struct LeadershipState {
-    /// Read by proclamations; [`Leadership::resign`] takes the write lock, and so waits for them.
+    /// Proclamations hold the read lock. [`Leadership::resign`] takes the write lock, so it waits for them.
     leadership: RwLock<Option<sdk::Leadership>>,
     token: sdk::FencingToken,
     over: watch::Sender<bool>,
@@ -184,7 +184,7 @@ impl Leadership {
         .await
     }
 
-    /// As [`Leadership::lost`], but the returned value does not keep the leadership, for listeners in the background.
+    /// Like [`Leadership::lost`], for background listeners: the returned value does not keep the leadership held.
     pub fn watch_lost(&self) -> Result<LostWatch, BridgeError> {
         let state = self.0.get()?;
         // Only a resignation takes the write lock.

@@ -54,7 +54,7 @@ struct Listener {
 
 impl Subscriber for Listener {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Lower levels and other crates report single connections.
+        // Skip debug records and those of other crates: they only describe individual connections.
         metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("folkmoot")
     }
 

@@ -73,7 +73,7 @@ impl Mutex {
 
 type Lost = Pin<Box<dyn Future<Output = sdk::Error> + Send>>;
 
-/// Waits for the loss of a lock or leadership, without keeping it.
+/// Waits for the loss of a lock or leadership, without keeping it held.
 pub struct LostWatch(OwnedByProcess<(watch::Receiver<bool>, Option<Lost>)>);
 
 impl std::fmt::Debug for LostWatch {

@@ -32,8 +32,8 @@ impl Probe {
     }
 }
 
-/// A health check, which runs every 5 s. The health changes after three results in a row other than
-/// [`Health::Up`], or after two that are. A check that takes longer than 3 s counts as [`Health::Down`].
+/// A health check, which runs every 5 s. The health changes after three consecutive results other than [`Health::Up`],
+/// or after two consecutive `Up` results. A check that takes longer than 3 s counts as [`Health::Down`].
 pub trait HealthCheck: Send + Sync + fmt::Debug {
     /// Answers through `probe`, at once or later. Called on a thread that may block.
     fn check(&self, probe: Probe);
@@ -61,7 +61,7 @@ pub(crate) struct Services(recipe::Subscription);
 
 impl Source for Services {
     type Item = ServiceEvent;
-    // Polling may start a read of the store, which `take` would drop at once.
+    // Polling may start a request to the store, which `take` would cancel at once by dropping the future.
     const QUICK: bool = false;
 
     async fn pull(&mut self) -> Option<Result<ServiceEvent>> {

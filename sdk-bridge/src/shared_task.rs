@@ -1,8 +1,8 @@
 //! Runs short calls in one shared task.
 //!
-//! A put takes a few microseconds of work. In a task of its own, waking a thread would cost as much again; a shared
-//! task also handles the calls that have arrived in the meantime. In return, each call waits for the work of the
-//! others, so only calls with little work and a small answer belong here.
+//! A put takes a few microseconds of work. With one task per put, waking a thread would double that cost. A shared task
+//! handles all queued calls in one wake-up. In return, each call waits for the work of the others, so only calls with
+//! little work and a small answer belong here.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -149,7 +149,8 @@ impl<S: Source> Cell<S> {
 }
 
 impl<S: Source> Shared<S> {
-    /// Drops the source and the item. If a caller waits in `ready`, it does so when the stop wakes it.
+    /// Drops the source and the buffered item. If a caller of `ready` holds the lock, that caller drops them instead
+    /// when `stop` wakes it.
     fn finish(&self) {
         if let Ok(mut state) = self.state.try_lock() {
             state.clear();

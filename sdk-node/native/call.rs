@@ -52,7 +52,7 @@ pub fn cancel_new() -> u32 {
 #[napi]
 pub fn cancel_fire(number: u32) {
     if let Some(cancel) = CANCELS.get(number) {
-        // At most one call uses it. If that call has not started yet, it is cancelled when it starts.
+        // At most one call uses this cancellation. If that call has not started yet, it is cancelled when it starts.
         cancel.notify_one();
     }
 }

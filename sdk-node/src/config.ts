@@ -206,7 +206,7 @@ export class ConfigReader<T> implements AsyncDisposable {
   }
   /**
    * Watches the configuration: first the current one, then the changes, the rejected configurations, and the
-   * contact to the store. It may skip configurations, but never the last one.
+   * store's reachability. It may skip configurations, but never the last one.
    */
   watch(options?: StreamOptions): Stream<ConfigEvent<T>> {
     const event = (out: native.ConfigEvent): ConfigEvent<T> => {

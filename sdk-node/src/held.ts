@@ -51,7 +51,7 @@ export function abortIfLost(lost: AbortController, held: { check(): void }): voi
   }
 }
 
-/** A function at the top level, because a closure in the class would keep the guard alive. */
+/** Defined outside the class, because a closure created there would keep the guard alive. */
 const aborting = (lost: AbortController) => (text: string) => {
   lost.abort(errorOf(text))
 }
@@ -86,18 +86,18 @@ export abstract class Held implements AsyncDisposable {
   get fencingToken(): FencingToken {
     return this.#token
   }
-  /** Throws if it was released or the session is lost. Sends no request. */
+  /** Throws if the lock or leadership was released or the session is lost. Sends no request. */
   check(): void {
     atOnce(() => this.#held.check())
   }
-  /** Creates a transaction that is applied only while this is held. */
+  /** Creates a transaction that is applied only while the lock or leadership is held. */
   txn(): Txn {
     return fencedTxn(this.#held)
   }
   /**
-   * Aborted when this is lost, with the error as its reason, but not when it is released. Keep a reference to
-   * this object while you use the signal: if the object is garbage-collected, it is released and the signal
-   * aborted.
+   * Aborted when the lock or leadership is lost, with the error as its reason, but not when it is released.
+   * Keep a reference to this object while you use the signal: if the object is garbage-collected, it is
+   * released and the signal aborted.
    */
   get lostSignal(): AbortSignal {
     const known = this.#forgettable.lost
@@ -116,7 +116,7 @@ export abstract class Held implements AsyncDisposable {
   /** @internal Releases it, and returns whether it was still held. */
   protected abstract leave(): Promise<boolean>
 
-  /** Releases it, unless that was already done. Rejects if it was lost before. */
+  /** Releases the lock or leadership, unless already released. Rejects if it was lost before. */
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#over || (await this.leave())) return
     const { name, lostCode } = this.#forgettable

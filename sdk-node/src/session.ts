@@ -27,7 +27,7 @@ export interface SessionEvents {
   lost: [why: FolkmootError]
 }
 
-/** Open sessions. They must stay open without a reference, because keys may be attached to their leases. */
+/** Keeps open sessions from being garbage-collected, because keys may be attached to their leases. */
 const open = new Set<Session>()
 
 function keep(session: Session, states: native.StateStream): void {
@@ -70,7 +70,7 @@ export class Session extends EventEmitter<SessionEvents> implements AsyncDisposa
   get ttl(): number {
     return atOnce(() => this.#native.ttlMs()) / 1000
   }
-  /** The last reported state of the session. Only {@link Session.check} is certain. */
+  /** The last reported state, which may be outdated. Call {@link Session.check} before relying on it. */
   get state(): SessionState {
     return atOnce(() => this.#native.state()) as SessionState
   }

@@ -30,7 +30,7 @@ async function request<T>(method: string, path: string, args: object = {}): Prom
 
 /** A store with one member, in a separate process. `conformance/README.md` describes the operations. */
 export class Store {
-  /** Keeps this process alive, which a client that waits for an event does not. */
+  /** Keeps this process alive; a client that only waits for an event would let it exit. */
   private readonly running = setInterval(() => {}, 60_000)
 
   private constructor(

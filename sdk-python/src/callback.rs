@@ -20,7 +20,8 @@ impl fmt::Debug for Callback {
 }
 
 impl Callback {
-    /// Calls it with the request. If the call fails, the request is dropped, which counts as a negative answer.
+    /// Calls the Python callable with `question`. If the call fails, the request is dropped, which counts as a negative
+    /// answer.
     fn ask<Q: pyo3::PyClass + Into<PyClassInitializer<Q>>>(&self, question: Q) {
         let Some(_visit) = Visit::begin() else { return };
         Python::try_attach(|py| {

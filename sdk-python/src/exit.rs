@@ -18,7 +18,7 @@ static INSIDE: AtomicUsize = AtomicUsize::new(0);
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns whether the interpreter exits, so that this thread must not take its lock any more.
+/// Returns whether the interpreter is exiting, so that this thread must not take its lock any more.
 pub(crate) fn is_too_late() -> bool {
     ENDING.load(Ordering::SeqCst) && *ENDER.lock() != Some(thread::current().id())
 }
@@ -34,7 +34,7 @@ pub(crate) fn stay_away() -> ! {
 pub(crate) struct Visit;
 
 impl Visit {
-    /// Returns `None` if the interpreter exits.
+    /// Returns `None` if the interpreter is exiting.
     pub fn begin() -> Option<Self> {
         INSIDE.fetch_add(1, Ordering::SeqCst);
         let visit = Self;

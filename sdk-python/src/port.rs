@@ -79,7 +79,7 @@ impl Drop for Port {
 }
 
 /// Ports by the address of their event loop. Locked only while the interpreter's lock is held, so no other thread can
-/// hold it at the moment of a fork.
+/// hold this mutex at the moment of a fork.
 static PORTS: Mutex<Option<HashMap<usize, Weak<Inner>>>> = Mutex::new(None);
 
 fn known(address: usize) -> Option<Arc<Inner>> {

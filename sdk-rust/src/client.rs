@@ -39,7 +39,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns a builder for a client with other than the default options.
+    /// Returns a builder for a client with custom options.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }

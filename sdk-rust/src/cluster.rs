@@ -44,11 +44,12 @@ fn stub(channel: Channel) -> ClusterClient<Channel> {
     ClusterClient::new(channel)
 }
 
-/// Error text of a membership change that was rejected because too few members are connected. Nothing was applied,
-/// although the gRPC code leaves that open.
+/// Error message for a membership change that was rejected because too few members are connected. Nothing was applied,
+/// although the gRPC status code alone does not guarantee that.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// Response header in which Folkmoot names the members that did not count as healthy. etcd does not send it.
+/// Key of the gRPC response metadata in which Folkmoot names the members that did not count as healthy. etcd does not
+/// send it.
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
 
 fn not_begun(error: Error) -> Error {

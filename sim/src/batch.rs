@@ -1,6 +1,6 @@
 //! Runs many seeds on several threads and sums up their results.
 //!
-//! A part of the seeds runs twice and must give the same trace: a run that cannot be repeated cannot be debugged.
+//! Some of the seeds run twice and must give the same trace: a run that cannot be repeated cannot be debugged.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ pub struct Batch {
     pub jobs: usize,
     /// Profile of all seeds.
     pub profile: Profile,
-    /// Parts left out of every seed.
+    /// Faults and clients to leave out of every seed.
     pub overrides: Overrides,
     /// Stop after this many failed seeds.
     pub findings_max: usize,
@@ -42,7 +42,7 @@ pub struct Outcome {
     pub seeds: u64,
     /// Failed seeds with their verdicts.
     pub failed: BTreeMap<u64, Verdict>,
-    /// Seeds whose second run gave another trace.
+    /// Seeds whose second run gave a different trace.
     pub not_repeatable: Vec<u64>,
     /// Seeds run twice.
     pub twice: u64,
@@ -182,7 +182,7 @@ pub fn run(batch: &Batch, on_failure: &(dyn Fn(&Verdict) + Sync)) -> Outcome {
         }
     });
     let mut outcome = outcome.into_inner();
-    // Seeds with parts left out cannot be expected to meet every situation.
+    // Seeds with faults or clients left out cannot be expected to meet every situation.
     if batch.overrides == Overrides::default() {
         outcome.missed = outcome.sometimes.missed(batch.profile, outcome.seeds).collect();
     }

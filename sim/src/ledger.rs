@@ -40,7 +40,7 @@ pub enum LogChange {
     Commit(LogIndex),
 }
 
-/// Appends the changes that a batch of log records makes to `out`.
+/// Decodes the batch of log records in `bytes`, and appends its changes to `out`.
 pub fn log_changes(bytes: &[u8], out: &mut Vec<LogChange>) {
     for record in records(bytes) {
         match record.expect("the core encodes records") {
@@ -121,13 +121,14 @@ struct Applied {
 /// Record of everything that members have committed and applied so far, against which each step is checked.
 #[derive(Default)]
 pub struct Ledger {
-    /// By index, from 1 on; `None` where the cluster was founded with rows instead of entries.
+    /// Committed entries by index, from 1 on. `None` at the index of the cluster's initial state, which is written
+    /// directly as engine rows and has no log entry.
     committed: Vec<Option<Stamp>>,
-    /// The term in which each of those was first reported as committed. Never decreases: an entry gets at least the
-    /// term of the one before it.
+    /// The term in which each entry of `committed` was first reported as committed. Never decreases: an entry gets at
+    /// least the term of the one before it.
     committed_in: Vec<Term>,
     leaders: BTreeMap<Term, MemberId>,
-    /// By revision, from 2 on.
+    /// Applied changes by revision, from 2 on.
     applied: Vec<Applied>,
     hashes: BTreeMap<u64, u64>,
 }
@@ -136,7 +137,7 @@ pub struct Ledger {
 const FIRST_REVISION: i64 = 2;
 
 impl Ledger {
-    /// Creates the record of a cluster that was founded with rows as of entry 1.
+    /// Creates the ledger of a new cluster, whose initial engine rows take the place of log entry 1.
     pub fn new() -> Self {
         Self { committed: vec![None], committed_in: vec![Term(0)], ..Self::default() }
     }
@@ -179,8 +180,8 @@ impl Ledger {
     }
 
     /// Checks a member's report, in `term`, that everything up to `index` is committed. `durable` fails unless a
-    /// majority of the voters has the entry on disk. Up to `snapshot` the member has rows instead of entries, or will
-    /// have them once the snapshot is installed.
+    /// majority of the voters has the entry on disk. Entries up to index `snapshot` need not be in the member's log: a
+    /// snapshot covers them, which is installed or about to be.
     pub fn committed(
         &mut self,
         term: Term,

@@ -76,26 +76,26 @@ mutants! {
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
 }
 
-/// Needs a power cut during one sync of one rare membership change, so a test of the core covers it. Runs only if it
-/// is named on the command line.
+/// A mutant that shows only if the power is cut during one particular sync of a rare membership change. A test in the
+/// core crate covers it, so the simulator runs it only if it is named on the command line.
 const LEFT_TO_THE_CORE: &str = "the_last_but_one_hears_of_its_end_first";
 
-/// Found only while authentication is enabled.
+/// Mutants that show only while authentication is enabled.
 const ABOUT_USERS: [&str; 3] = [
     "a_revoked_permission_stays_in_the_merged_ranges",
     "nested_transactions_need_no_permission",
     "auth_changes_do_not_move_the_applied_index",
 ];
 
-/// Profiles that take turns for all other bugs: some show only under heavy load, others only under little.
+/// Profiles tried in rotation for all other mutants: some show only under heavy load, others only under light load.
 const PROFILES: [Profile; 5] =
     [Profile::Default, Profile::Hostile, Profile::Leases, Profile::Small, Profile::Operators];
 
-/// Seeds of one profile before the next profile is tried.
+/// Number of seeds to run with one profile before the next profile is tried.
 const SEEDS_AT_ONCE: u64 = 4;
 
-/// Runs seeds against each mutant until one fails, at most about `budget`, and then the mutant's kept seed if there
-/// is one. Reports a table through `print`; returns true if every mutant was found.
+/// Runs up to about `budget` seeds against each mutant, until one fails. If none does, runs the seed kept for the
+/// mutant in `sim/seeds`, if there is one. Reports a table through `print`; returns true if every mutant was found.
 pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn Fn(&str)) -> bool {
     if !mutant::choose(None) {
         print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");

@@ -58,7 +58,7 @@ pub struct Network {
 /// Kinds (first bytes) of the messages that carry commands to the leader.
 const FORWARD: u8 = 2;
 const MEMBERSHIP: u8 = 3;
-/// Most messages that one cut link holds back; further ones are lost.
+/// Maximum number of messages that one cut link holds back; further ones are lost.
 const HELD_MAX: usize = 32;
 
 impl Network {
@@ -110,8 +110,8 @@ impl Network {
         }
     }
 
-    /// Closes the connection of a process that ended. Returns when the other side notices, which is after all
-    /// messages already on their way; `None` if the link is cut.
+    /// Closes the connection of a process that ended. Returns the time at which the other side notices, which is after
+    /// all messages already on their way; `None` if the link is cut.
     pub fn close(&mut self, now: Nanos, from: HostIndex, to: HostIndex) -> Option<Nanos> {
         if self.is_cut(from, to) {
             return None;

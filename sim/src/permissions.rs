@@ -190,7 +190,7 @@ impl Model {
         let Some(user) = self.user(caller) else { return false };
         let mut accesses = Vec::new();
         accesses_of(txn, &mut accesses);
-        // Each key stands for itself, and with a zero for the keys between it and the next one.
+        // Tests each key, and the key with "0" appended, which represents all keys between it and the next key.
         let keys = KEYS.iter().chain([&LAST]).flat_map(|key| [(*key).to_owned(), format!("{key}0")]);
         let keys: Vec<String> = keys.collect();
         accesses.iter().all(|(range, writes)| {
@@ -239,7 +239,7 @@ impl Model {
     }
 }
 
-/// Adds the key ranges that a transaction may access, and whether it writes them.
+/// Appends to `accesses` each key range that `txn` may access, with a flag for whether the access is a write.
 fn accesses_of(txn: &TxnRequest, accesses: &mut Vec<(KeyRange, bool)>) {
     let range = |key: &Bytes, end: &Bytes| KeyRange::from_wire(key.clone(), end.clone());
     accesses.extend(txn.compare.iter().map(|compare| (range(&compare.key, &compare.range_end), false)));

@@ -18,7 +18,7 @@ pub enum Profile {
     Quick,
     /// All faults but [`FaultKind::CarelessOperator`], on average one a second.
     Hostile,
-    /// Many leases, and faults that mostly delay a leader without ending it.
+    /// Many leases, and faults that mostly delay a leader without killing it.
     Leases,
     /// One or two members, which learners and more voters may join. No other member has the entries
     /// that a power cut destroys.
@@ -66,7 +66,7 @@ impl Profile {
     }
 }
 
-/// Parts left out of a seed, to find those that matter.
+/// Faults and clients to leave out of a seed, to find out which of them a failure depends on.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Overrides {
     /// Kinds of fault that do not happen.
@@ -79,7 +79,7 @@ pub struct Overrides {
     pub end: Option<Nanos>,
 }
 
-/// The plan of one seed. Pairs of times are the least and the greatest.
+/// The plan of one seed. A pair of times is a minimum and a maximum.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The seed.
@@ -134,8 +134,8 @@ pub struct Plan {
     pub lease_clients: usize,
     /// Number of clients that take locks.
     pub lock_clients: usize,
-    /// Number of clients with restricted permissions, and of the administrator that changes these. With any of them,
-    /// authentication is enabled, and all other clients are the user `root`.
+    /// Number of clients with restricted permissions, including the administrator who changes the permissions. If it is
+    /// not 0, authentication is enabled, and all other clients act as the user `root`.
     pub user_clients: usize,
     /// Bytes by which a value is padded, at most.
     pub value_bytes: u64,
@@ -249,7 +249,8 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
     match profile {
         Profile::Calm => return BTreeSet::new(),
         Profile::Operators => {
-            // None of these delays the answers of a dead member, so the leader can know which members are up.
+            // None of these faults delays the last messages of a member that has died, so the leader can know which
+            // members are up.
             use FaultKind::{CarelessOperator, Kill, Loss, MoveLeader, StepDown, UpdateMember};
             kinds = vec![CarelessOperator, MoveLeader];
             kinds.extend([Kill, Loss, StepDown, UpdateMember].into_iter().filter(|_| random.one_in(3)));
@@ -279,7 +280,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             kinds.truncate(6);
         }
         Profile::Small => {
-            // Leaves out faults that only a larger cluster survives, or that a larger cluster tests as well.
+            // Leaves out faults that only a larger cluster survives, or that seeds with larger clusters already cover.
             use FaultKind::{
                 AddLearner, AddVoter, AllDown, CrashLoop, CrashMidOutputs, Delay, DiskFull, Drift, Jump,
                 Kill, Loss, Pause, PowerCut, RemoveMember, Reorder, SlowDisk, Sluggish, StuckSync, SyncError,

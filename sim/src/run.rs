@@ -126,7 +126,7 @@ fn judge(world: &mut World) {
         _ => world.now,
     };
     let clock_error_ppm = match world.plan.enabled.contains(&FaultKind::Jump) {
-        // A jump within a short lease has the effect of a clock that runs this much too fast.
+        // A clock jump during a short lease has the effect of a clock that runs this much too fast.
         true => 500_000,
         false => 41_000,
     };
@@ -161,7 +161,7 @@ fn judge(world: &mut World) {
     }
 }
 
-/// Checks the answers to users, and the users, roles and permissions of all members in the end.
+/// Checks the responses that users received, and each member's final users, roles and permissions.
 fn judge_permissions(world: &World) -> Result<(), String> {
     let model = world.permissions.replay(world.ledger.committed_hashes())?;
     let mut running = world.hosts.iter().filter(|host| !host.gone).filter_map(|host| host.running.as_ref());

@@ -18,7 +18,7 @@ pub struct KeptSeed {
     pub seed: u64,
     /// Its profile.
     pub profile: Profile,
-    /// The parts left out.
+    /// The faults and clients that are left out.
     pub overrides: Overrides,
     /// The checker that failed.
     pub checker: String,
@@ -70,7 +70,8 @@ struct Work {
 }
 
 impl Work {
-    /// Leaves out one more part, and keeps that change if the same checker still fails. Returns whether it does.
+    /// Leaves out one more part, and keeps that change if the same checker still fails. Returns whether the change was
+    /// kept.
     fn attempt(&mut self, change: impl FnOnce(&mut Overrides) -> bool) -> bool {
         let mut overrides = self.best.clone();
         if !change(&mut overrides) {

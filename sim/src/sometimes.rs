@@ -132,14 +132,14 @@ situations! {
     LoginOutdated = "a login from before a change of its user was rejected";
 }
 
-/// Seeds of [`Profile::Default`] after which every situation that is not rare has been met many times.
+/// Number of seeds of [`Profile::Default`] after which every situation that is not rare has been met many times.
 const SEEDS_THAT_MEET_ALL: u64 = 200;
 /// Situations that only [`Profile::Users`] meets.
 const ABOUT_USERS: [Situation; 3] =
     [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
-/// Seeds of [`Profile::Users`] after which each of them was met many times.
+/// Number of seeds of [`Profile::Users`] after which each situation in `ABOUT_USERS` has been met many times.
 const SEEDS_THAT_DENY: u64 = 10;
-/// Seeds of [`Profile::Operators`] after which members have been removed many times.
+/// Number of seeds of [`Profile::Operators`] after which members have been removed many times.
 const OPERATORS_THAT_REMOVE: u64 = 10;
 
 impl Situation {

@@ -22,7 +22,7 @@ pub fn seconds(at: Nanos) -> String {
 pub struct Clock {
     true_from: Nanos,
     local_from: Nanos,
-    /// Drift in parts per million; a positive clock runs too fast.
+    /// Drift in parts per million; a positive value makes the clock run too fast.
     drift: i64,
 }
 

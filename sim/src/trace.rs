@@ -1,4 +1,4 @@
-//! The trace of a run: its last lines, to read, and a hash over all events, to compare two runs.
+//! The trace of a run: its last lines, for debugging, and a hash over all events, for comparing two runs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Free space of a file system, and the part of it that is reserved for the log and the engine.
 //!
 //! When the disk runs low, a member rejects requests that take space, so that its log and its engine can continue.
-//! Other programs still write: a [`RoomFile`] therefore occupies a part of the remaining space, and gives three
-//! quarters of it back when the disk is full. It is a temporary file of the data directory, which every start removes
-//! first, so that a start on a full disk has the last quarter.
+//! Other programs may still fill the disk: a [`RoomFile`] therefore occupies a part of the remaining space, and gives
+//! three quarters of it back when the disk is full. Every start first removes this file, which frees the last quarter
+//! for a start on a full disk.
 
 use std::fs::File;
 use std::io;
@@ -88,7 +88,7 @@ impl RoomFile {
     }
 
     /// Returns the bytes that the file occupies. They count as free in the check whether the disk is low: the file
-    /// alone must not make it so.
+    /// alone must not make the member reject requests.
     pub fn held_bytes(&self) -> u64 {
         match self.held {
             Held::Nothing => 0,

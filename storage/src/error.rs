@@ -36,7 +36,7 @@ pub enum StorageError {
         /// Position and reason.
         source: WalError,
     },
-    /// The caller tried to write a log that could not be read again. A bug.
+    /// The caller tried to write a log that recovery would reject. A bug.
     #[error("refused to write an invalid log, please report this: {0}")]
     LogRules(#[from] ChainError),
     /// The caller tried to write a batch that is invalid or too large. A bug.
@@ -78,7 +78,7 @@ pub enum StorageError {
     ForeignDir {
         /// The directory.
         dir: PathBuf,
-        /// Name of one of them.
+        /// Name of one of these files.
         found: String,
     },
     /// The data directory does not exist, and the options do not allow creating it.
@@ -113,7 +113,7 @@ pub enum StorageError {
         /// The newest format that this version reads.
         newest: u64,
     },
-    /// The write-ahead log is not where the options want it.
+    /// The write-ahead log is not in the configured directory.
     #[error(
         "write-ahead log is in another directory: start with the former --wal-dir, or stop the member, move the \
          directory to {} and replace {} by a link to it: dir={}",
@@ -124,9 +124,9 @@ pub enum StorageError {
     WalElsewhere {
         /// Directory of the log.
         found: PathBuf,
-        /// Directory that the options want.
+        /// The configured directory.
         expected: PathBuf,
-        /// Place in the data directory through which the log is found.
+        /// Entry of the data directory that contains the log or links to it.
         link: PathBuf,
     },
     /// The directory of the write-ahead log, outside of the data directory, is missing.

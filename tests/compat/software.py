@@ -136,7 +136,7 @@ def python(name):
 def go(name):
     need("go")
     program = CACHE / f"software-{name}"
-    # Kubernetes has a module of its own, because it replaces many others.
+    # Kubernetes has its own Go module, because it needs many `replace` directives.
     module, package = (HERE / name, ".") if (HERE / name / "go.mod").exists() else (HERE, f"./{name}")
     install("go", "build", "-o", program, package, cwd=module, env={**os.environ, "CGO_ENABLED": "0"})
     return [program]
@@ -160,7 +160,7 @@ def java(name):
     return ["java", "-cp", classes.read_text(), HERE / name / "Main.java"]
 
 
-# Patroni kills the leader of the store, which is restarted before the next program.
+# The Patroni test kills the store's leader. That member is restarted before the next program.
 PROGRAMS = {
     "clientv3": go,
     "apiserver": go,

@@ -60,7 +60,7 @@ impl From<io::Error> for AcceptError {
     }
 }
 
-/// Prepares accepted connections: with TLS, without, or both on the same port. Clones share their files.
+/// Prepares accepted connections: with TLS, without, or both on the same port. Clones share the loaded certificates.
 #[derive(Clone)]
 pub struct Acceptor {
     tls: Option<Arc<Handshakes>>,
@@ -124,7 +124,7 @@ struct Handshakes {
     connections: Arc<OpenConnections>,
 }
 
-/// Content of the files.
+/// Settings loaded from the certificate, key and revocation files.
 struct Settings {
     config: Arc<ServerConfig>,
     /// When the certificate expires, in seconds since 1970.
@@ -182,7 +182,7 @@ impl Handshakes {
         {
             let ids = ids(chain);
             open = Some(self.connections.register(ids.clone()));
-            // The list may have changed during the handshake.
+            // The revocation list may have changed during the handshake.
             if self.settings.current().revoked.as_ref().is_some_and(|revoked| revoked.contains_any(&ids)) {
                 let reason = explain(&io::Error::other(rustls::Error::from(CertificateError::Revoked)));
                 return Err(AcceptError::Refused { reason, certificate });
@@ -224,7 +224,7 @@ impl Settings {
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.alpn_protocols = alpn.to_vec();
         if options.trusted_ca_file.is_some() {
-            // The certificate of a resumed session would not be verified again.
+            // Disable session resumption: the certificate of a resumed session would not be verified again.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }

@@ -1,4 +1,4 @@
-//! Opened connections.
+//! Outgoing connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,8 +17,8 @@ use crate::revocation::{OpenConnections, Revoked, ids};
 use crate::verify::AnyServer;
 use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
-/// Opens connections with TLS to other servers. Clones share their files. The default has no authorities, so that it
-/// can connect to no server.
+/// Opens TLS connections to other servers. Clones share the loaded certificates. The default trusts no certificate
+/// authority, so it cannot connect to any server.
 #[derive(Clone, Default)]
 pub struct Connector {
     tls: Option<Arc<Handshakes>>,
@@ -30,14 +30,14 @@ struct Handshakes {
     connections: Arc<OpenConnections>,
 }
 
-/// Content of the files.
+/// Settings loaded from the certificate, key and revocation files.
 struct Settings {
     config: Arc<ClientConfig>,
     /// `None` without a revocation list.
     revoked: Option<Revoked>,
 }
 
-/// Returns whether the certificates of servers are not verified: those that they sign themselves cannot be.
+/// Returns whether verification of server certificates is skipped, because self-signed ones cannot be verified.
 fn trusts_any(options: &TlsOptions) -> bool {
     options.auto_tls && !options.has_certificate()
 }
@@ -78,8 +78,8 @@ impl Connector {
         Ok(Self { tls: Some(Arc::new(Handshakes { options: options.clone(), settings, connections })) })
     }
 
-    /// Performs the handshake of an opened connection. The server's certificate must cover `host`, a name or an address
-    /// without brackets. The caller sets the timeout. [`explain`](crate::explain) describes the errors.
+    /// Performs the handshake of an outgoing connection. The server's certificate must cover `host`, a name or an
+    /// address without brackets. The caller sets the timeout. [`explain`](crate::explain) describes the errors.
     ///
     /// # Errors
     /// The connection ended, or one side refused the other one. The server may refuse the certificate of this side
@@ -146,7 +146,7 @@ impl Settings {
             }
             None => builder.with_no_client_auth(),
         };
-        // The certificate of a resumed session would not be verified again.
+        // Disable session resumption: the certificate of a resumed session would not be verified again.
         config.resumption = Resumption::disabled();
         Ok(Self { config: Arc::new(config), revoked: revoked.transpose()? })
     }

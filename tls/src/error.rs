@@ -1,15 +1,15 @@
-//! Errors of the settings and files, and texts for errors of connections.
+//! Errors in TLS settings and files, and error messages for failed connections.
 
 use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// Why the settings or files of TLS cannot be used. The text names the setting or the file, and its value.
+/// Why the TLS settings or files cannot be used. The message names the setting or the file, and its value.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(pub(crate) String);
 
-/// Returns the text of an error of a connection. For the usual errors of TLS it says what to do.
+/// Returns the message for a connection error. For common TLS errors it includes what to do.
 pub fn explain(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error) => explain_tls(error),

@@ -59,7 +59,7 @@ impl Named {
         Ok(all)
     }
 
-    /// Reads the certificates of authorities.
+    /// Reads the file as a bundle of CA certificates.
     pub fn authorities(&self) -> Result<RootCertStore, TlsError> {
         let mut authorities = RootCertStore::empty();
         // Bundles may contain outdated certificates beside valid ones.
@@ -85,7 +85,7 @@ impl Identity {
         Some(Self { certificate: Named::new("cert-file", certificate), key: Named::new("key-file", key) })
     }
 
-    /// Returns the files for opened connections.
+    /// Returns the files for outgoing connections.
     pub fn of_client(options: &TlsOptions) -> Option<Self> {
         let (Some(certificate), Some(key)) = (&options.client_cert_file, &options.client_key_file) else {
             return Self::of_server(options);
@@ -113,7 +113,7 @@ impl Identity {
         })
     }
 
-    /// Logs a warning if the certificate has expired or is not valid yet. As in etcd this is no error: clients may
+    /// Logs a warning if the certificate has expired or is not valid yet. As in etcd this is not an error: clients may
     /// ignore it.
     pub fn warn_unless_valid(&self, key: &CertifiedKey) {
         if !is_valid_now(key) {

@@ -1,12 +1,13 @@
 //! TLS of a server, for clients and between members.
 //!
-//! [`Acceptor`] prepares every accepted connection, [`Connector`] every opened one. Both return a [`Stream`], with or
-//! without TLS, over TCP or a Unix socket. It has the verified [`Certificate`] of the other side.
+//! [`Acceptor`] prepares every accepted connection, [`Connector`] every outgoing one. Both return a [`Stream`], with or
+//! without TLS, over TCP or a Unix socket. The stream has the verified [`Certificate`] of the other side.
 //!
 //! Invariants:
-//! - No connection waits for another one's client: a client that does not answer only uses up its own time.
-//! - Changed files are read again. While they cannot be used, the last valid ones stay in use, and no connection ends.
-//! - A revocation list applies to the whole chain, and to connections that are open already.
+//! - A client that stalls during the handshake delays no other connection.
+//! - Changed files are read again. If the new files are invalid, the last valid ones stay in use, and no connection
+//!   ends.
+//! - A revocation list applies to the whole certificate chain, and to connections that are open already.
 //!
 //! Only this crate decides which certificates are trusted. The rules for the names of members are in `folkmoot-peer`.
 

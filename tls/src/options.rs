@@ -28,7 +28,7 @@ pub struct TlsOptions {
     pub client_cert_auth: bool,
     /// Common names that a client's certificate may have; empty for any.
     pub allowed_cn: Vec<String>,
-    /// Host names of which a client's certificate must cover one; empty for any.
+    /// A client's certificate must cover one of these host names; empty to allow any.
     pub allowed_hostname: Vec<String>,
     /// Uses a certificate that this server makes and signs itself.
     pub auto_tls: bool,
@@ -94,7 +94,8 @@ impl TlsOptions {
                 self.allowed_cn, self.allowed_hostname
             )));
         }
-        // etcd would accept every certificate of a public authority.
+        // Without a CA file, etcd accepts any certificate from a public authority. Folkmoot requires the file for these
+        // settings.
         let needs_authority = [
             ("client-cert-auth", self.client_cert_auth),
             ("allowed-cn", !self.allowed_cn.is_empty()),

@@ -36,7 +36,8 @@ pub(crate) struct Protocol {
 }
 
 impl TlsProtocol {
-    /// Checks versions and cipher suites, in etcd's order and words. Logs the cipher suites that are ignored.
+    /// Checks versions and cipher suites, in the same order and with the same error messages as etcd. Logs the cipher
+    /// suites that are ignored.
     ///
     /// # Errors
     /// The first invalid setting.
@@ -107,7 +108,7 @@ fn iana_name(suite: &SupportedCipherSuite) -> String {
 
 fn is_named(suite: &SupportedCipherSuite, name: &str) -> bool {
     let known = iana_name(suite);
-    // Go has names without the hash for two suites.
+    // Go also accepts the names of the two ChaCha20 suites without their hash suffix.
     known == name || (name.ends_with("_POLY1305") && known.strip_suffix("_SHA256") == Some(name))
 }
 

@@ -1,6 +1,6 @@
-//! Values made from files, and made again when the files change.
+//! Values that are loaded from files and reloaded when the files change.
 //!
-//! A thread looks at the files, so that a disk that hangs delays no connection.
+//! A separate thread polls the files, so that a hanging disk delays no connection.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,7 +16,7 @@ use crate::TlsError;
 /// Interval at which the files are checked for changes.
 const LOOK_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
 
-/// A value that follows its files.
+/// A value that is reloaded when its files change.
 pub(crate) struct Reloaded<T> {
     current: Arc<RwLock<Arc<T>>>,
     /// Ends the thread when it is dropped.
@@ -35,8 +35,8 @@ fn stamps(files: &[PathBuf]) -> Stamps {
 }
 
 impl<T: Send + Sync + 'static> Reloaded<T> {
-    /// Makes the value with `make`, again whenever one of the files has changed. `changed` is called with each new
-    /// value after the first one.
+    /// Builds the value with `make`, and rebuilds it whenever one of the files has changed. `changed` is called with
+    /// each new value after the first one.
     ///
     /// # Errors
     /// The first value cannot be made. Later errors are logged, and the last value stays.
@@ -45,7 +45,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         make: impl Fn() -> Result<T, TlsError> + Send + 'static,
         changed: impl Fn(&T) + Send + 'static,
     ) -> Result<Self, TlsError> {
-        // Before the files are read: a change meanwhile must be noticed.
+        // Take the stamps before reading the files, so that a change during the read is noticed.
         let seen = stamps(&files);
         let current = Arc::new(RwLock::new(Arc::new(make()?)));
         if files.is_empty() {
@@ -75,7 +75,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
 struct Watcher<T, M, C> {
     files: Vec<PathBuf>,
     seen: Stamps,
-    /// Why the files could not be used at the last look.
+    /// Why the files could not be used at the last poll.
     failure: Option<TlsError>,
     make: M,
     changed: C,
@@ -97,7 +97,7 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
                 (self.seen, self.failure) = (found, None);
                 tracing::info!("loaded changed TLS files");
             }
-            // Files are replaced one after the other, so a first failure may be over at the next look.
+            // Files are replaced one after the other, so an error is logged only if it occurs again at the next poll.
             Err(error) if self.failure.as_ref() != Some(&error) => self.failure = Some(error),
             Err(error) => {
                 tracing::warn!(%error, "changed TLS files cannot be used, the last valid ones stay in use");
@@ -135,7 +135,8 @@ mod tests {
 
         let before = attempts.load(Ordering::Relaxed);
         fs::remove_file(&file).unwrap();
-        // One failure to remember, one to report; then the file must change first.
+        // The first failure is only recorded and the second is logged. There is no further attempt until the file
+        // changes.
         while attempts.load(Ordering::Relaxed) < before + 2 {
             std::thread::yield_now();
         }

@@ -1,7 +1,7 @@
 //! Revoked certificates, and open connections that depend on them.
 //!
-//! Invariant: a connection is registered before its certificates are checked against the current list, and a new list
-//! is current before the registered connections are checked. So no list misses a connection.
+//! Invariant: a connection is registered before its certificates are checked against the current revocation list, and a
+//! new list is current before the registered connections are checked. So no list misses a connection.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Revoked {
             file.error(&format!("revocation list cannot be parsed, expected PEM or DER: {error}"))
         };
         let lists = match text.first() {
-            // Each list in DER is a sequence.
+            // A list in DER starts with the ASN.1 tag of a sequence.
             Some(0x30) => vec![CertificateRevocationListDer::from(text)],
             _ => CertificateRevocationListDer::pem_slice_iter(&text)
                 .collect::<Result<_, _>>()

@@ -75,12 +75,12 @@ fn create(dir: &Path, hosts: &[String], valid: Duration) -> io::Result<()> {
     (params.not_before, params.not_after) = (epoch + now.saturating_sub(BACKDATED), epoch + now + valid);
     let certificate = params.self_signed(&key).map_err(io::Error::other)?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // The key is first: a certificate without its key would be replaced at the next start.
+    // Write the key first: a certificate without its key would be replaced at the next start.
     write(dir, "key.pem", &key.serialize_pem(), 0o600)?;
     write(dir, "cert.pem", &certificate.pem(), 0o644)
 }
 
-/// Replaces a file at once, so that no reader finds half of it.
+/// Replaces a file atomically, so that no reader finds half of it.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> io::Result<()> {
     let beside = dir.join(format!("{name}.new"));
     match fs::remove_file(&beside) {

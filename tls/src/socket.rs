@@ -41,7 +41,7 @@ macro_rules! either {
 }
 
 impl Socket {
-    /// Sends small messages at once.
+    /// Sets `TCP_NODELAY`, so that small messages are sent without delay.
     pub(crate) fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_nodelay(true),

@@ -232,7 +232,7 @@ async fn new_connections_get_a_replaced_certificate_and_old_ones_go_on() {
     let (acceptor, connector) = (acceptor(&world.server()), connector(&world.client()));
     let (server, client) = shake(&acceptor, &connector).await;
     let (mut server, mut client) = (server.unwrap(), client.unwrap());
-    // While certificate and key do not fit together, the old ones serve.
+    // While the new certificate and key do not match, the old pair stays in use.
     fs::write(&world.server.key, fs::read(&world.client.key).unwrap()).unwrap();
     let (_, same) = shake(&acceptor, &connector).await;
     assert_eq!(same.unwrap().certificate(), client.certificate());

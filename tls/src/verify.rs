@@ -45,7 +45,7 @@ impl ClientCertVerifier for ClientRules {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = Certificate::parse(end_entity).ok_or(CertificateError::BadEncoding)?;
-        // Without a scope, nothing needs the certificate.
+        // Fails outside of `with_sent_certificate`, where the certificate is not needed.
         let _ = SENT.try_with(|sent| sent.replace(Some(certificate.clone())));
         let verified = self.authorities.verify_client_cert(end_entity, intermediates, now)?;
         if self.revoked.contains_any(&ids([end_entity].into_iter().chain(intermediates))) {

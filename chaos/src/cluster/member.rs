@@ -30,12 +30,12 @@ pub struct Member {
     /// Whether the member has joined its cluster. Before that it may exit because it cannot reach the other
     /// members, and is restarted.
     pub joined: bool,
-    /// Directory for the data of all members at this index; it may be a mount.
+    /// Directory for the data of this member and its later replacements; it may be a mount point.
     pub home: PathBuf,
     state: State,
     /// Whether this process may end by itself, because it got SIGTERM or its member was removed.
     may_end: bool,
-    /// Whether any process here may end by itself, because the disk is full.
+    /// Whether the member's processes may exit, even after restarts, because the disk is full.
     disk_full: bool,
     /// Exits that were not permitted.
     unwanted_ends: Vec<ExitStatus>,
@@ -88,7 +88,7 @@ impl Member {
 
     /// Permits processes to end by themselves while the disk is full, however often they are restarted.
     pub fn disk_full(&mut self, full: bool) {
-        // Records an earlier exit under the old setting.
+        // If the process has already exited, record that before the setting changes.
         self.state();
         self.disk_full = full;
     }
@@ -101,7 +101,7 @@ impl Member {
 
     /// Kills the process with SIGKILL and waits until it has ended.
     pub fn kill(&mut self) {
-        // Records an earlier exit.
+        // If the process has already exited by itself, record that first.
         self.state();
         self.process.kill();
         self.state = State::Stopped;

@@ -95,7 +95,8 @@ impl Cluster {
         format!("http://{}", self.peer_address(node))
     }
 
-    /// Sends a request to the other running members in turn, until one succeeds or an error settles the matter.
+    /// Sends a request to the other running members in turn, until one succeeds or `settled` turns its error into a
+    /// result.
     async fn ask_others<T>(
         &self,
         node: NodeIndex,
@@ -139,7 +140,7 @@ impl Cluster {
         self.ask_others(node, deadline, call, gone).await
     }
 
-    /// Adds a new member. Returns its id and the `name=url,` of all others.
+    /// Adds a new member. Returns its id, and the other members as a list of `name=url,` entries.
     async fn admit(
         &self,
         node: NodeIndex,

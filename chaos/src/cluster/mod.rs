@@ -37,7 +37,7 @@ pub struct ClusterConfig {
     pub program: Program,
     /// Number of members.
     pub member_count: usize,
-    /// The carrier of the network traffic.
+    /// How the members are connected: through network namespaces or through proxies on loopback.
     pub carrier: Carrier,
     /// Additional flags for every member.
     pub member_args: Vec<String>,
@@ -279,7 +279,7 @@ impl Cluster {
         futures_util::future::join_all(running.map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Returns the leader: of the members that believe to lead, the one with the highest term.
+    /// Returns the leader: of the members that consider themselves leader, the one with the highest term.
     pub async fn leader(&self) -> Option<NodeIndex> {
         let leads = |status: &pb::StatusResponse| {
             status.header.as_ref().is_some_and(|header| header.member_id == status.leader)

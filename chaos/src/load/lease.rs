@@ -15,7 +15,7 @@ const TTL_SECONDS: std::ops::RangeInclusive<i64> = TTL_SECONDS_MIN..=4;
 const END_PATIENCE: Duration = Duration::from_secs(12);
 /// Pause between two TTL queries.
 const ASK_PAUSE: Duration = Duration::from_millis(150);
-/// Pause between two abandoned leases. It is short, so that some live whenever a fault happens.
+/// Pause between two abandoned leases. It is short, so that some leases are alive whenever a fault happens.
 const ABANDON_PAUSE: Duration = Duration::from_millis(250);
 
 /// Runs the client until the work phase ends.

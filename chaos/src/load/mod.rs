@@ -1,7 +1,7 @@
 //! The load: concurrent clients, and the record of everything they did and saw.
 //!
-//! Clients do not judge. They work during the faults, wait for their watches to catch up afterwards,
-//! and return their records.
+//! Clients do not check their results. They work during the faults, wait for their watches to catch up afterwards, and
+//! return their records.
 
 pub mod convert;
 mod kv;
@@ -60,7 +60,7 @@ pub struct LoadConfig {
     pub watch_clients: usize,
     /// Provokes known bugs of etcd 3.4: progress that is announced before its events (issue 15220), lost deletes in a
     /// watch from exactly the compacted revision (18089), missing previous values in the first events of a new watch,
-    /// and leases that a formerly paused leader ends (15247).
+    /// and leases that an old leader revokes when it resumes after a pause (15247).
     pub etcd_bugs: bool,
 }
 
@@ -221,8 +221,8 @@ impl Load {
         Session::new(self.cluster.clone(), client, self.clock, self.seed)
     }
 
-    /// Returns a function for the newest revision that the observer has received. A compaction up to it loses
-    /// nothing that the checkers need.
+    /// Returns a function that reads the newest revision received by the observer. A compaction up to that revision
+    /// loses nothing that the checkers need.
     pub fn observed(&self) -> impl Fn() -> h::Revision + Send + Sync + 'static {
         let observed = self.context.observed.clone();
         move || observed.load(Ordering::SeqCst)
@@ -336,7 +336,7 @@ async fn watch_keys(mut session: Session, context: Context, index: usize, etcd_b
     recorded
 }
 
-/// Returns a watch from now on or from a random revision, with random filters.
+/// Returns a request for a watch that starts at the current or a random revision, with random filters.
 fn short_request(
     session: &mut Session,
     context: &Context,

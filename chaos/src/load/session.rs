@@ -103,8 +103,9 @@ impl Session {
         self.node = (self.node + step) % self.channels.len();
     }
 
-    /// Sends one call and records it. Returns `None` if the call was refused or its outcome is unknown. The client
-    /// then turns to another member, unless it is sticky or the refusal is about the data.
+    /// Sends one call and records it. Returns `None` if the call was refused or its outcome is unknown. The client then
+    /// switches to another member, unless it is sticky or the refusal is about the stored data, such as a compacted
+    /// revision.
     pub async fn call(&mut self, request: h::Request) -> Option<h::Reply> {
         let (_, known, channel) = self.target();
         let invoked = self.clock.now();
@@ -138,7 +139,7 @@ impl Session {
         reply
     }
 
-    /// Pauses after a failure and turns to another member, which a sticky client does only rarely.
+    /// Pauses after a failure and switches to another member, which a sticky client does only rarely.
     pub async fn after_failure(&mut self) {
         tokio::time::sleep(FAILURE_PAUSE).await;
         if !self.sticky || self.rng.random_bool(0.1) {
@@ -146,7 +147,7 @@ impl Session {
         }
     }
 
-    /// Makes the client turn to another member after every failure.
+    /// Makes the client switch to another member after every failure.
     pub fn disable_stickiness(&mut self) {
         self.sticky = false;
     }
@@ -203,7 +204,7 @@ async fn send(channel: Channel, request: &h::Request) -> Result<Answer, Status> 
     }
 }
 
-/// Derives the outcome of a call from its error. The texts are part of etcd's API.
+/// Derives the outcome of a call from its error. The error messages are part of etcd's API.
 fn outcome_of(status: &Status) -> h::Outcome {
     let text = status.message();
     let refusal = match status.code() {

@@ -27,7 +27,7 @@ const REQUESTS_MAX: usize = 4;
 pub struct WatchPlan {
     /// The watch to create.
     pub request: h::WatchRequest,
-    /// Pause after each message, as of a slow client.
+    /// Pause after each message, to imitate a slow client.
     pub pause: Duration,
     /// Whether to request progress notifications.
     pub progress: bool,
@@ -88,7 +88,7 @@ struct Watching<'a> {
     context: &'a Context,
     plan: &'a WatchPlan,
     watch: h::Watch,
-    /// First revision that was not delivered yet; 0 until a watch from now on is confirmed.
+    /// First revision that was not delivered yet; for a watch without a start revision, 0 until the member confirms it.
     next: h::Revision,
     /// Newest revision of a delivered event.
     newest: h::Revision,
@@ -154,7 +154,7 @@ impl Watching<'_> {
         self.watch.messages.push(h::WatchMessage::Resumed { at, member, start_revision: self.next });
     }
 
-    /// Records the member id of the answer, because the id changes when a member is replaced.
+    /// Records the member id from the response header, because the id changes when a member is replaced.
     fn correct_member(&mut self, id: h::MemberId) {
         match self.watch.messages.last_mut() {
             None => self.watch.member = id,
@@ -173,7 +173,7 @@ impl Watching<'_> {
         let (_, _, channel) = self.session.target();
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let send = |union| pb::WatchRequest { request_union: Some(union) };
-        // The queue is new, so it has room.
+        // The queue is new, so it cannot be full.
         let _ = requests.try_send(send(RequestUnion::CreateRequest(self.create())));
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let opening = tokio::time::timeout(OPEN_PATIENCE, client.watch(ReceiverStream::new(queue))).await;

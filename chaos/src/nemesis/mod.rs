@@ -1,7 +1,7 @@
 //! The nemesis: carries out a plan of faults on a cluster and heals the cluster afterwards.
 //!
-//! The faults run independently and may overlap. Each one ends in time, except the replacement of a member, which
-//! always runs to its end. After that, [`Nemesis::heal`] gets all members to run again, or reports the problems.
+//! The faults run independently and may overlap. Each one ends at its planned time, except the replacement of a member,
+//! which always runs to its end. After that, [`Nemesis::heal`] gets all members to run again, or reports the problems.
 
 mod plan;
 
@@ -25,13 +25,13 @@ use crate::network::links::{Trouble, between, one_way};
 use crate::timeline::Timeline;
 use crate::wire;
 
-/// Time within which a replacement must succeed, even if all other faults have ended.
+/// Time within which the replacement of a member must succeed. It may outlast all other faults.
 const REPLACE_PATIENCE: Duration = Duration::from_secs(60);
 /// Timeout of a leadership transfer.
 const MOVE_PATIENCE: Duration = Duration::from_secs(5);
 /// Time within which a member must notice that its disk was full.
 const END_PATIENCE: Duration = Duration::from_millis(500);
-/// Pause between two checks for that.
+/// Pause between two checks whether a member with a full disk has exited.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// Pause between two compactions.
 const COMPACT_PAUSE: Duration = Duration::from_millis(300);
@@ -115,7 +115,7 @@ impl Nemesis {
         nodes.iter().map(|node| self.cluster.name(*node)).collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns the members that `selector` means at this moment.
+    /// Returns the members that `selector` matches at this moment.
     async fn choose(&self, selector: Selector, rng: &mut ChaCha8Rng) -> Vec<NodeIndex> {
         let leader = self.cluster.leader().await;
         let mut all: Vec<NodeIndex> = self.cluster.nodes().collect();
@@ -240,7 +240,7 @@ impl Nemesis {
         one_way(&all, &all)
     }
 
-    /// Returns two random groups of about equal size. `without` members belong to neither.
+    /// Returns two random groups of about equal size. `without` is the number of members left out of both.
     fn halves(&self, without: usize, rng: &mut ChaCha8Rng) -> (Vec<NodeIndex>, Vec<NodeIndex>) {
         let mut all: Vec<NodeIndex> = self.cluster.nodes().collect();
         all.shuffle(rng);
@@ -321,7 +321,7 @@ impl Nemesis {
         if oldest > newest {
             return;
         }
-        // Half of the compactions reach revisions that other watches have just received, or not yet.
+        // Half of the compactions go up to revisions that other watches have only just received, or still need.
         let revision = match rng.random_bool(0.5) {
             true => newest,
             false => rng.random_range(oldest..=newest),

@@ -1,7 +1,7 @@
 //! The faults of a round, drawn from a seed.
 //!
-//! Each round leaves out a random part of the kinds of fault. So over many rounds every combination occurs, also
-//! those in which no other fault hides the effect of one.
+//! Each round leaves out a random subset of the kinds of fault. So over many rounds every combination occurs, including
+//! those in which a fault's effect is not hidden by other faults.
 
 use std::fmt;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub enum Fault {
         /// Bandwidth of each link.
         bytes_per_second: u64,
     },
-    /// The small disk is full, which only one member has.
+    /// Fills the disk of the one member whose data is on a small file system.
     FullDisk {
         /// Whether the member is killed and restarted meanwhile, so that it has to recover without free space.
         killed: bool,
@@ -80,7 +80,7 @@ pub enum Fault {
 /// A fault and its time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Planned {
-    /// When it begins, from the start of all faults.
+    /// Start time, relative to the start of the fault phase.
     pub at: Duration,
     /// Duration, for faults that do not end by themselves.
     pub lasts: Duration,

@@ -1,8 +1,8 @@
 //! Network and mount namespaces for this program and its members.
 //!
-//! The program moves into a new network namespace, and every member into another one. None of them is connected to
-//! the machine's own network, which is neither changed nor reachable. The kernel removes the namespaces with their
-//! devices and mounts when the last process has ended, however that happens.
+//! The program moves into a new network namespace, and each member gets a namespace of its own. None of them is
+//! connected to the machine's own network, which is neither changed nor reachable. The kernel removes the namespaces
+//! with their devices and mounts when the last process has ended, however that happens.
 //!
 //! The program must enter its namespaces while it has a single thread: without root this needs a user namespace,
 //! which a process with several threads cannot enter.

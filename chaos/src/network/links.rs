@@ -1,8 +1,8 @@
 //! The current condition of each link, which is a directed pair of nodes.
 //!
-//! Members come first in the numbering of nodes, the clients last. Troubles are imposed one by one and may overlap;
-//! the condition of a link combines all of them. A trouble ends when its guard is dropped, so none remains by
-//! accident. The carriers (`switch`, `proxy`) only read conditions.
+//! Members come first in the numbering of nodes, the clients last. Link faults, called troubles here, are imposed one
+//! by one and may overlap; the condition of a link combines all of them. A trouble ends when its guard is dropped, so
+//! none remains by accident. The carriers (`switch`, `proxy`) only read conditions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

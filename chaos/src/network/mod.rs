@@ -1,7 +1,8 @@
 //! The network of a cluster, with faults for any directed pair of nodes.
 //!
-//! Two carriers obey the same [`Links`]: network namespaces connected by a switch (`switch`, all traffic), and, where
-//! namespaces are not permitted, proxies on loopback (`proxy`, only traffic between members).
+//! The faults in [`Links`] are applied by one of two mechanisms, called carriers: network namespaces connected by a
+//! switch (`switch`, all traffic), and, where namespaces are not permitted, proxies on loopback (`proxy`, only traffic
+//! between members).
 
 pub mod isolation;
 pub mod links;
@@ -22,7 +23,7 @@ use switch::Switch;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
-/// The carrier of the network traffic.
+/// How the members are connected: through network namespaces or through proxies on loopback.
 #[derive(Clone, Copy, Debug)]
 pub enum Carrier {
     /// One network namespace per member.

@@ -23,9 +23,9 @@ use tokio::time::Instant;
 
 use super::links::{Links, NodeIndex};
 
-/// Most bytes of one chunk.
+/// Maximum size of a chunk in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Most chunks on their way in one direction; the sender waits when there are more.
+/// Maximum number of chunks in flight in one direction; the sender waits when there are more.
 const CHUNKS_MAX: usize = 64;
 /// How long a new connection waits on a blocked link before it is closed.
 const HOLD_PATIENCE: Duration = Duration::from_secs(5);
@@ -99,7 +99,7 @@ impl Proxy {
         let accept = async move {
             let mut connections = tokio::task::JoinSet::new();
             let mut seed = seed;
-            // Accepting fails if the caller has left or no descriptor is free. Both pass.
+            // Accepting fails if the caller has disconnected or no file descriptor is free. Both errors are temporary.
             loop {
                 let Ok((connection, dialler)) = listener.accept().await else {
                     tokio::task::yield_now().await;
@@ -138,7 +138,7 @@ async fn carry(dialler: TcpStream, target: SocketAddr, direction: Direction) {
         return;
     }
     let Ok(member) = TcpStream::connect(target).await else { return };
-    // Small messages must not wait for each other. If the option cannot be set, they are only slower.
+    // Small messages must be sent at once. If the option cannot be set, they are only slower.
     let _ = (dialler.set_nodelay(true), member.set_nodelay(true));
     let (dialler_reads, dialler_writes) = dialler.into_split();
     let (member_reads, member_writes) = member.into_split();
@@ -242,7 +242,7 @@ mod tests {
         connection.write_all(b"y").await.expect("the proxy accepts it");
         let answer = connection.read_u8();
         tokio::pin!(answer);
-        // The link to the server is free: the server receives the byte, and one more chunk counts as carried.
+        // The link to the server is not blocked: the server receives the byte, and one more chunk counts as carried.
         while links.counts().0 < 3 {
             tokio::select! {
                 _ = &mut answer => panic!("a response in a blocked direction"),

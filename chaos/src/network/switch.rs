@@ -23,9 +23,9 @@ use tokio::time::Instant;
 
 use super::links::{Links, NodeIndex};
 
-/// Most packets that wait on one link.
+/// Maximum number of packets queued on one link.
 const LINE_PACKETS_MAX: usize = 4096;
-/// Packets read from one device before the other devices have their turn.
+/// Number of packets to read from one device before yielding to the other devices.
 const BATCH_PACKETS: usize = 32;
 /// Size of the read buffer; no packet is larger.
 const PACKET_BYTES_MAX: usize = 16 * 1024;

@@ -19,7 +19,7 @@ use crate::timeline::Timeline;
 
 /// A lease is gone at most this long after its TTL: an election timeout, and a second until the leader notices.
 pub const LEASE_SLACK: Duration = Duration::from_secs(2);
-/// Leases granted in this time after the start of the calm period still have to expire in it.
+/// A lease granted up to this long after the start of the calm period must still expire within the period.
 const GRANTED: Duration = Duration::from_millis(500);
 /// Length of the calm period.
 const LENGTH: Duration =
@@ -51,8 +51,8 @@ pub async fn pass(
     }
 }
 
-/// Attaches a key to every remaining lease, which proves that the lease exists. Its TTL would not prove that: an
-/// overdue lease has none, like one that is gone.
+/// Attaches a key to every remaining lease, which proves that the lease exists. A TTL query would not prove that: it
+/// reports no time left both for an overdue lease and for a deleted one.
 async fn try_leases(cluster: &Cluster, session: &mut Session) -> Result<(), String> {
     for id in leases(cluster).await? {
         lease::attach_key(session, id, "still there").await;

@@ -31,7 +31,7 @@ const RUN_UP: Duration = Duration::from_millis(500);
 const DRAIN_PATIENCE: Duration = Duration::from_secs(20);
 /// Bytes of a small disk: enough for some preallocated log segments and some data.
 const SMALL_DISK_BYTES: u64 = 400 << 20;
-/// Longest time after which a request that its client gave up may still take effect.
+/// How long a request may still take effect after its client has timed out.
 const LINGER: Duration = Duration::from_secs(10);
 /// Violations shown for each rule, because one bug often breaks a rule many times.
 const SHOWN_OF_A_RULE: u64 = 4;
@@ -52,7 +52,7 @@ pub struct RoundConfig {
     pub load: LoadConfig,
     /// Whether to mutate the histories afterwards, and to check that this is detected.
     pub mutate: bool,
-    /// The faults to inject, instead of drawn ones.
+    /// The faults to inject; `None` for random faults.
     pub plan: Option<Vec<Planned>>,
     /// Whether to keep all files, whatever the verdict.
     pub keep: bool,
@@ -129,7 +129,8 @@ impl Round<'_> {
         self.timeline.note(text);
     }
 
-    /// Runs the round up to the evidence. Also returns the problems that were found without the checkers.
+    /// Runs the round and collects the evidence, without checking it. Also returns the problems that were found without
+    /// the checkers.
     async fn attack(
         &self,
         plan: &[Planned],
@@ -288,7 +289,8 @@ fn report(evidence: &Evidence, settings: &Settings) -> Report {
     let mut report = folkmoot_check::check(&evidence.history, settings);
     let mut hashes = StateHashes::new();
     for (member, hash) in &evidence.hashes {
-        // HashKV returns the hash at a revision. In a cluster at rest it can stand for a log index.
+        // HashKV returns the hash at a revision. In an idle cluster, the revision can take the place of the log index
+        // that the checker expects.
         let at = u64::try_from(evidence.revision).unwrap_or(0);
         if let Some(violation) = hashes.record(*member, at, *hash) {
             report.push(violation);
@@ -337,9 +339,9 @@ fn longest_silence(operations: &[h::Operation], from: h::Nanos, to: h::Nanos) ->
     Duration::from_nanos(times.windows(2).map(|two| two[1] - two[0]).max().unwrap_or(0))
 }
 
-/// Combines all records. The true history is the one that a member at rest delivers and, before its compacted
-/// revision, the one that the observer received in time. The histories of the other members are checked
-/// against it like any other watch.
+/// Combines all records. The ground truth is the history that the first member delivers once the cluster is idle;
+/// compacted revisions are taken from the observer's events. The histories of the other members are checked against the
+/// ground truth like any other watch.
 fn evidence(operations: Vec<h::Operation>, recorded: Recorded, found: Option<Found>) -> Evidence {
     let mut history = h::History {
         operations,

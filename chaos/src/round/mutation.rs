@@ -130,7 +130,7 @@ fn lost_write(history: &mut h::History, rng: &mut ChaCha8Rng) -> Option<String> 
     Some(format!("the store lost {operation}"))
 }
 
-/// Replaces the result of a read by that of an earlier equal read, which was outdated when the later one was sent.
+/// Gives a read the result of an earlier identical read. That result was already outdated when the later read was sent.
 /// With `content_only` the read keeps its revision.
 fn stale_read(history: &mut h::History, rng: &mut ChaCha8Rng, content_only: bool) -> Option<String> {
     let reads = operations(history, |operation| {
@@ -177,7 +177,7 @@ fn wrong_swap(history: &mut h::History, rng: &mut ChaCha8Rng) -> Option<String> 
     Some(format!("failed, but reported as succeeded: {}", history.operations[index]))
 }
 
-/// Returns the watch and the index of a message with events that lies between two others.
+/// Picks an event message between two other event messages. Returns the indexes of its watch and of the message.
 fn events_of(history: &h::History, rng: &mut ChaCha8Rng) -> Option<(usize, usize)> {
     let is_events = |message: &h::WatchMessage| matches!(message, h::WatchMessage::Events { .. });
     let mut places = Vec::new();

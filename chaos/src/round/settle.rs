@@ -71,7 +71,7 @@ pub async fn end_leases(cluster: &Cluster, session: &mut Session) -> Result<(), 
             return Err(format!("leases remain after they were revoked: {leases:x?}"));
         }
         for id in leases {
-            // This fails for a lease that has just expired, which is as good.
+            // This fails if the lease has just expired, which has the same effect.
             session.call(h::Request::LeaseRevoke { id }).await;
         }
     }
@@ -97,8 +97,8 @@ pub async fn mark(session: &mut Session) -> Result<(), String> {
     insist(session, h::Request::Put(put)).await.map(|_| ())
 }
 
-/// Reads the complete state of every member: all keys, the hash, and the history from the compacted revision on,
-/// which is included if `from_compacted` is set.
+/// Reads the complete state of every member: all keys, the hash, and the remaining history. The compacted revision
+/// itself is included if `from_compacted` is set.
 pub async fn read_all(
     cluster: &Arc<Cluster>,
     session: &mut Session,
@@ -119,8 +119,8 @@ pub async fn read_all(
             }
             session.turn_to(node);
         }
-        // Revision 0 is the current one. If it was named, and it is compacted, the response would contain the
-        // compacted revision before it.
+        // Revision 0 is the current one. If the request gave the current revision by number and the store were
+        // compacted at that revision, the response would report the previous compaction.
         let hash = wire::hash_kv(cluster.client_address(node), 0).await;
         let hash = hash.map_err(|status| format!("no hash from name={name}: {}", status.message()))?;
         let id = hash.header.map_or(0, |header| header.member_id);

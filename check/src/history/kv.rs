@@ -55,8 +55,8 @@ pub struct Change {
     pub revision: Revision,
     /// The changes. Their `prev_kv` is ignored in ground truth.
     pub events: Vec<Event>,
-    /// Time at which the change was committed or first applied by a member, if it is recorded, as a simulator can do.
-    /// With `None`, checkers derive bounds from the observations of clients.
+    /// Time at which the change was committed or first applied by a member, if the recorder has that time, as the
+    /// simulator does. With `None`, checkers derive bounds from the observations of clients.
     pub at: Option<Nanos>,
 }
 

@@ -15,9 +15,9 @@ pub struct Watch {
     pub request: WatchRequest,
     /// All messages in order, and the points at which the client resumed the watch.
     pub messages: Vec<WatchMessage>,
-    /// Revision up to which all events must have been delivered. The recorder sets it if the watch had time to
-    /// deliver them after the faults ended, shown by a progress message or by a marker key. With `None`, only events
-    /// before the last message are checked.
+    /// Revision up to which all events must have been delivered. The recorder sets it if a progress message or the
+    /// event of a marker key shows that the watch caught up after the faults ended. With `None`, only events before the
+    /// last message are checked.
     pub drained_to: Option<Revision>,
 }
 

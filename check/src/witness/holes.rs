@@ -1,8 +1,9 @@
 //! Resolves revisions without an acknowledged write, in a history without ground truth.
 //!
 //! Each observation of such a revision is evidence: a key with this mod revision, or an event of a watch. If exactly
-//! one write of unknown outcome, or exactly one lease, can have caused the observed changes, it did. If there are
-//! several, the keys that they may have changed become uncertain. If there is none, the revision is a violation.
+//! one write of unknown outcome, or exactly one lease, can have caused the observed changes, it is taken as the cause.
+//! If there are several, the keys that they may have changed become uncertain. If there is none, the revision is a
+//! violation.
 
 use std::collections::HashMap;
 
@@ -98,7 +99,8 @@ impl Replay<'_> {
             }
         }
         let certain = match makers.as_slice() {
-            // An uncertain key may be attached to another lease than in the model, whose end explains the change.
+            // An uncertain key may have a different lease than in the model, and the end of that lease may explain the
+            // change.
             [] if self.model.has_doubts() => None,
             [] => {
                 let change = Change { revision, events: seen.clone(), at: None };
@@ -172,7 +174,7 @@ impl Replay<'_> {
         Resolved { events, at: None, cause: Cause::Operation(number), known: false, prev_known: false }
     }
 
-    /// Marks every key as uncertain that the request may write.
+    /// Marks all keys that `request` may write as uncertain.
     fn doubt_all(&mut self, request: &Request) {
         let (puts, deletes) = writes(request);
         let live = deletes.iter().flat_map(|range| self.model.range(range)).map(|kv| kv.key.clone());

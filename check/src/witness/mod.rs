@@ -147,7 +147,7 @@ struct Replay<'a> {
     refused: Option<Candidates<'a>>,
     matching: Matching,
     evidence: Evidence,
-    /// Per operation, whether its unknown outcome was resolved: it made a certain change.
+    /// Per operation, whether its unknown outcome was resolved by identifying the change that it made.
     placed: Vec<bool>,
 }
 

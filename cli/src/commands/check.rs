@@ -113,7 +113,7 @@ impl PerfArgs {
         };
         let deleted = store.delete(Delete::prefix(&self.prefix)).await?;
         let measured = outcome?;
-        // Without a deletion, this revision may be compacted already.
+        // If nothing was deleted, there is no new revision, and the current one may already be compacted.
         if self.auto_compact && deleted.deleted > 0 {
             store.compact(deleted.header.revision, true).await?;
         }

@@ -376,8 +376,8 @@ async fn compare(context: &Context, config: &Config, path: &str, file: &Path) ->
     Ok(is_same)
 }
 
-/// Returns the lines of both texts, each with a mark in front. A common line feed at the end does not add an empty
-/// line.
+/// Returns the lines of a diff of `old` and `new`, each prefixed with its marker. A trailing line feed in both texts
+/// does not add an empty line.
 fn marked(old: &str, new: &str) -> impl Iterator<Item = String> {
     let lines = diff::lines(old, new).into_iter().map(|line| match line {
         Line::Same(text) => format!(" {text}"),

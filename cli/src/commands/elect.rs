@@ -142,7 +142,7 @@ fn print_leader(context: &Context, key: &GetResponse) -> Result<()> {
     )
 }
 
-/// Reads the leader's key as of that revision, for the fields that [`Leader`] lacks.
+/// Reads the leader's key as of the revision in `leader`, for the fields that [`Leader`] lacks.
 async fn in_full(store: &Client, leader: Leader) -> Result<GetResponse> {
     match store.get(Get::new(leader.key.clone()).at_revision(leader.revision)).await {
         // The revision may be compacted if this observer lags behind.
@@ -151,7 +151,7 @@ async fn in_full(store: &Client, leader: Leader) -> Result<GetResponse> {
     }
 }
 
-/// Converts a leader to the answer to a read of its key, as etcdctl prints it.
+/// Converts `leader` to a range response that contains its key, which is what etcdctl prints.
 fn as_range(leader: Leader) -> GetResponse {
     let kv = KeyValue {
         key: leader.key,

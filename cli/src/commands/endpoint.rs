@@ -88,7 +88,7 @@ pub async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>> 
         let members = context.store().await?.members().await?;
         return Ok(members.into_iter().flat_map(|member| member.client_urls).collect());
     }
-    // Such an endpoint stands for several members.
+    // A `dns+srv://` endpoint stands for several members, so the client library has to resolve it.
     match given.iter().any(|endpoint| endpoint.starts_with("dns+srv://")) {
         true => Ok(context.store().await?.endpoints()?),
         false => Ok(given.clone()),
@@ -189,11 +189,11 @@ async fn health(context: &Context, endpoints: &[String]) -> Result<()> {
 async fn check(context: &Context, endpoint: &str) -> Result<()> {
     let member = context.member(endpoint).await?;
     if member.status(endpoint).await?.is_learner {
-        // The client would retry the read until it times out, because a learner may be promoted.
+        // Fail now: the client library would retry the read until it times out, in case the learner is promoted.
         return Err(Failure::new("etcdserver: rpc not supported for learner"));
     }
     match member.get("health").await {
-        // A permission error is returned only after the request has passed through the whole cluster.
+        // A permission error still proves health: the member returns it only after it has reached a quorum.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         read => {
             read?;

@@ -145,9 +145,9 @@ async fn keep_alive(context: &Context, id: i64, once: bool) -> Result<()> {
     }
 }
 
-/// Renews the lease at regular intervals, or `once`. After the first success it retries while the store is
-/// unreachable: only its answer shows whether the lease still exists, because a new leader extends every lease to its
-/// full TTL.
+/// Renews the lease at regular intervals, or `once`. After the first success it retries while the store is unreachable:
+/// only the store can determine whether the lease still exists, because a new leader extends every lease to its full
+/// TTL.
 async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     let store = context.store().await?;
     let (mut is_kept, mut is_reachable) = (false, true);

@@ -147,8 +147,8 @@ pub fn lost(what: &str, why: &Error) -> Failure {
     Failure::new(format!("the {what} was lost: {}", why.message()))
 }
 
-/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`: after that, its lease
-/// ends it.
+/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`: after that, the end of
+/// its lease releases it.
 pub async fn release_in_time(
     context: &Context,
     what: &str,

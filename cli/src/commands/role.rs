@@ -174,7 +174,7 @@ pub fn print_change(context: &Context, text: impl AsRef<[u8]>, header: Option<Re
 /// Returns the range of a permission.
 fn range(interval: &IntervalArgs) -> Result<(Bytes, Bytes)> {
     let (key, range_end) = interval.keys()?.bounds();
-    // The store rejects an empty key in a permission. No key is between it and the smallest one.
+    // The store rejects an empty key in a permission. Use `\0`, the smallest valid key, instead.
     let key = if key.is_empty() { Bytes::from_static(ZERO) } else { key };
     Ok((key, range_end))
 }

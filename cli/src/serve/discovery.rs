@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Services of members in SRV records, with the scheme of their URLs.
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];
 
-/// Replaces the discovery in the settings by the initial cluster that it finds. A member with data needs none.
+/// Runs discovery, and stores the result in `config` as the initial cluster. Skipped for a member that has data.
 ///
 /// # Errors
 /// The settings are invalid, or the discovery cannot succeed. An unreachable store is asked again.
@@ -54,14 +54,14 @@ fn failed(error: impl Display) -> Failure {
     Failure::new(error.to_string())
 }
 
-/// Waits for a stop request if this is the first process of a container: without a handler, no signal ends it.
+/// Exits on a stop request if this process is PID 1, as in a container: PID 1 ignores signals that have no handler.
 async fn stop_of_first_process() -> Result<()> {
     if std::process::id() != 1 {
         return future::pending().await;
     }
     StopRequests::listen()?.next().await;
     tracing::info!("received signal during startup");
-    // Nothing is open yet.
+    // The member has not opened its data yet, so there is nothing to clean up.
     std::process::exit(0)
 }
 
@@ -136,7 +136,7 @@ fn no_password(user: &str) -> Result<String> {
 
 /// Reason why a step of the registration failed.
 enum Refusal {
-    /// A repetition would fail, too.
+    /// A retry would fail, too.
     Final(String),
     /// The store did not answer.
     Retry(Failure),
@@ -154,7 +154,7 @@ impl From<folkmoot_client::Error> for Refusal {
     }
 }
 
-/// The place of this member in the store.
+/// This member's registration in the discovery store.
 struct Registry {
     folder: String,
     key: String,
@@ -235,7 +235,7 @@ async fn look_up(settings: &Settings, discovery: &Discovery) -> Result<Members> 
         };
         for record in answer.answers() {
             let RData::SRV(srv) = &record.data else { continue };
-            // The root as the target means that the service does not exist.
+            // An SRV record with the target `.` means that the service does not exist.
             if srv.target.is_root() {
                 continue;
             }
@@ -265,7 +265,7 @@ impl Members {
         let url = format!("{scheme}://{place}");
         let has_scheme = |own: &String| own.split_once("://").is_some_and(|(own, _)| own == scheme);
         if !is_own {
-            // The others publish their names when they start.
+            // Use the address as a placeholder name. The other members publish their real names when they start.
             self.cluster.push(format!("{place}={url}"));
         } else if settings.advertise_peer.iter().any(has_scheme) {
             self.cluster.push(format!("{}={url}", settings.config.name));

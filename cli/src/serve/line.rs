@@ -1,14 +1,14 @@
 //! Parses the flags of a server as Go does, so that every command line of etcd works.
 //!
-//! A flag has one or two dashes. Its value follows after `=` or as the next word, whatever that begins with; a switch
-//! has a value only after `=`. A flag may be repeated.
+//! A flag has one or two dashes. Its value follows `=`, or is the next argument even if that begins with a dash. A
+//! boolean flag takes a value only after `=`. A flag may be repeated.
 
 use std::ffi::OsString;
 
 use super::settings::{Given, Setting};
 use crate::failure::{Failure, Result};
 
-/// The request of a command line.
+/// The action that a command line selects.
 #[derive(Debug)]
 pub enum Request {
     /// Run a member with these flags.
@@ -19,10 +19,10 @@ pub enum Request {
     Version,
 }
 
-/// Parses the words after the name of the program or after `serve`.
+/// Parses the arguments after the name of the program or after `serve`.
 ///
 /// # Errors
-/// An unknown flag, a missing value or another word.
+/// An unknown flag, a missing value or a positional argument.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
     let words = words.into_iter().map(|word| {
         word.into_string().map_err(|word| Failure::usage(format!("not UTF-8: {}", word.to_string_lossy())))
@@ -31,7 +31,7 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
     let (mut flags, mut version) = (Vec::new(), false);
     while let Some(word) = words.next() {
         if word == "--" {
-            // Only other words may follow.
+            // Anything after `--` is a positional argument, and the server accepts none.
             match words.next() {
                 Some(word) => return Err(stray(&word)),
                 None => break,
@@ -65,7 +65,7 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
     Ok(if version { Request::Version } else { Request::Serve(flags) })
 }
 
-/// Returns the failure for a word that is no flag. Its exit code is 1, as in etcd.
+/// Returns the failure for a positional argument. Its exit code is 1, as in etcd.
 fn stray(word: &str) -> Failure {
     Failure::new(format!("{word:?} is not a valid flag"))
 }

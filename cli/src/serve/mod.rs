@@ -46,8 +46,8 @@ Examples:
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
 
-/// Arguments of `serve`, for the help and for completion scripts. [`run`] parses the real ones, which have the syntax
-/// of Go.
+/// Arguments of `serve`, for the help and for completion scripts. [`run`] parses the actual command line, which uses
+/// Go's flag syntax.
 pub struct ServeArgs;
 
 impl Args for ServeArgs {
@@ -108,7 +108,7 @@ fn choose_from_flags(flags: &[Given]) -> Result<()> {
 
 /// Returns the failure for settings that cannot be used. Programs that read the log expect JSON from the first line on.
 fn refused(reason: &str) -> Failure {
-    // Without files there is nothing to open.
+    // Cannot fail: the default configuration has no log file to open.
     let _ = log::init(&Config::default());
     logged(LogFormat::Json, "failed to verify flags", reason)
 }
@@ -123,7 +123,7 @@ fn logged(format: LogFormat, event: &str, reason: &str) -> Failure {
     Failure::silent(1)
 }
 
-/// Logs where the settings come from, as far as the operator may not expect it.
+/// Logs what may surprise the operator about the settings, such as a configuration file that overrides all flags.
 fn log_origins(chosen: &Chosen) {
     if let Some(path) = &chosen.file {
         tracing::info!(

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 struct Secured {
     url: String,
     _member: Member,
-    /// Contains the certificates `ca`, `other`, which has signed nothing, `server` and `client`.
+    /// Contains the certificates `ca`, `server`, `client` and `other`. `other` has not signed any certificate.
     folder: TempDir,
 }
 

@@ -18,8 +18,8 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').map(|word| if word == "''" { "" } else { word }).collect()
 }
 
-/// Returns success, output and the error message, which must be equal for both tools. The header of a document depends
-/// on the store; etcdctl logs to standard error before its message.
+/// Returns the parts that must be equal for both tools: success, output and error message. Strips the response header,
+/// which depends on the store, and the log lines that etcdctl prints before its error message.
 fn visible(output: &Output) -> (bool, String, String) {
     let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
     if let Ok(mut document) = serde_json::from_str::<Value>(&text)
@@ -162,7 +162,7 @@ fn a_password_can_come_from_standard_input() {
     }
 }
 
-/// A terminal, as seen by the program that shows it.
+/// A pseudo-terminal, seen from the side of the terminal emulator.
 struct Terminal {
     screen: File,
     shown: mpsc::Receiver<u8>,

@@ -20,7 +20,7 @@ impl Surface {
         self.names.contains_key(name)
     }
 
-    /// Combines two surfaces. Types of this one replace those of the same name in `below`.
+    /// Combines two surfaces. Types in `self` replace those of the same name in `below`.
     pub fn over(mut self, below: Self) -> Self {
         let here: BTreeSet<String> = self.names.keys().filter(|name| !name.contains('.')).cloned().collect();
         let kept = below.names.into_iter().filter(|(name, _)| {

@@ -23,7 +23,7 @@ steps:
   - {ctl: restart, args: {member: 0}}
   - {actor: b, op: kv.put, args: {key: k/2, value: two}, eventually: {revision: {$any: true}}}
   - {actor: a, collect: s, until: {events: [{key: k/2}]}, expect: {result: {ordered: true, items: {$has: {events: [{key: k/1}]}}}}}
-  # The certificate names a user that does not exist, so only clients with credentials go on.
+  # The certificate names a user that does not exist, so only clients with a user name and password keep working.
   - {ctl: enable_auth, args: {password: secret}}
   - {actor: b, op: kv.put, args: {key: k/3, value: three}, expect: {error: PERMISSION_DENIED}}
   - {actor: a, op: guard.put, args: {handle: g, key: d, value: a}}

@@ -14,7 +14,7 @@ use crate::Refusal;
 const START_MAX: Duration = Duration::from_secs(60);
 const HEARTBEAT_MS: u64 = 50;
 const ELECTION_MS: u64 = 500;
-/// The lowest cost of password hashes, because many stores run at the same time and each client logs in.
+/// The lowest bcrypt cost for password hashes, because many stores run at the same time and each client logs in.
 const BCRYPT_COST: u32 = 4;
 /// Hosts that the certificate of the members covers.
 const HOSTS: [&str; 2] = ["127.0.0.1", "store.test"];
@@ -85,7 +85,7 @@ impl Default for Options {
     }
 }
 
-/// Files for clients that use TLS.
+/// Certificate and key files for clients that use TLS.
 #[derive(Clone, Debug, Serialize)]
 pub struct ClientFiles {
     /// The authority that signed all certificates.
@@ -144,10 +144,11 @@ pub struct Store {
     kind: Kind,
     options: Options,
     dir: TempDir,
-    /// With TLS only.
+    /// TLS certificates; `None` without TLS.
     certificates: Option<Certificates>,
     members: Vec<Member>,
-    /// Number of replaced clusters; part of the cluster token, from which cluster and member ids are derived.
+    /// Number of times that the cluster was replaced; part of the cluster token, from which cluster and member ids are
+    /// derived.
     clusters: u32,
 }
 
@@ -204,8 +205,8 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares a further member, which [`Self::start_members`] starts once the cluster has it in its table. Returns
-    /// its number and its URL for other members.
+    /// Prepares a further member, which [`Self::start_members`] starts once it has been added to the cluster's member
+    /// list. Returns its index and its peer URL.
     ///
     /// # Errors
     /// The store is embedded, or no port is free.
@@ -231,7 +232,7 @@ impl Store {
         self.members.iter().map(|member| member.process.settings.client).collect()
     }
 
-    /// Returns the files for clients if they must use TLS.
+    /// Returns the clients' certificate and key files if they must use TLS.
     pub fn client_files(&self) -> Option<ClientFiles> {
         self.certificates.as_ref().map(|certificates| certificates.client.clone())
     }
@@ -309,7 +310,7 @@ impl Store {
         which.iter().try_for_each(|at| self.members[*at].process.wait_until_listening(START_MAX))
     }
 
-    /// Stops a member. With `leave`, it shuts down in order and hands over leadership; otherwise it ends as in a
+    /// Stops a member. With `leave`, it shuts down gracefully and hands over leadership; otherwise it ends as in a
     /// crash.
     ///
     /// # Errors

@@ -193,7 +193,7 @@ pub struct World {
     paused: Mutex<std::collections::BTreeSet<usize>>,
     /// Client address of each member.
     addresses: Vec<std::net::SocketAddr>,
-    /// Files for clients; `None` without TLS.
+    /// The clients' certificate and key files; `None` without TLS.
     client_files: Option<ClientFiles>,
 }
 
@@ -241,7 +241,7 @@ impl World {
         &self.addresses
     }
 
-    /// Returns the files for clients if they must use TLS.
+    /// Returns the clients' certificate and key files if they must use TLS.
     pub fn client_files(&self) -> Option<&ClientFiles> {
         self.client_files.as_ref()
     }

@@ -27,7 +27,7 @@ pub enum Effect {
     Answer {
         /// Member that accepted the command.
         origin: MemberId,
-        /// Process start number of that member.
+        /// Generation of that member: the number of its process start.
         boot: u64,
         /// The member's request number of the command.
         request: u64,
@@ -112,7 +112,7 @@ impl Machine {
         self.applied = load_position(self.store.engine())?;
         self.rows = WriteBatch::new();
         self.growths += 1;
-        // Before the new keys can be read.
+        // Publish the new permissions before the new keys become readable.
         self.set_auth(auth::rows::load(self.store.engine())?);
         self.store.reopen(self.applied.revision, self.applied.compact_revision, options)?;
         self.load_beside_keys()
@@ -182,7 +182,7 @@ impl Machine {
     }
 
     /// Returns how often the store may have grown since this process started: through a command that takes space, or
-    /// through replaced rows. Not part of the replicated state.
+    /// through a snapshot. Not part of the replicated state.
     pub fn growths(&self) -> u64 {
         self.growths
     }
@@ -221,8 +221,8 @@ impl Machine {
         self.rows.size_bytes()
     }
 
-    /// Applies a committed entry. `asked(origin, boot, request)` returns whether a client of this member waits for
-    /// the command's response; only then are values for the response read. The hash does not depend on it.
+    /// Applies a committed entry. `asked(origin, boot, request)` returns whether a client of this member waits for the
+    /// command's response; only then are values for the response read. The state hash does not depend on `asked`.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -443,8 +443,8 @@ impl Machine {
     ) -> Result<Reply, Failure> {
         // The id was assigned before the grant entered the log.
         let id = LeaseId::from_wire(id).ok_or(Error::LeaseNotFound)?;
-        // The minimum depends on a member's election timeout, so the proposing member has already applied it. Here
-        // the minimum is 1 second.
+        // The minimum time to live depends on a member's election timeout, so the proposing member has already enforced
+        // it. Only a minimum of 1 second is enforced here.
         let ttl = self.leases.grant(id, ttl, 1)?;
         self.leases.set_grant_index(id, index);
         self.write_lease(id);

@@ -93,7 +93,7 @@ impl Machine {
         Ok(self.membership_changed(MembershipChange::AddVoter(id), effects))
     }
 
-    /// Records the number of a member's data directory, unless one is already recorded.
+    /// Records the disk id of a member, unless one is already recorded.
     pub(super) fn name_disk(&mut self, id: MemberId, disk_id: u64, effects: &mut Vec<Effect>) {
         let Some(known) = self.members.get(id).filter(|member| member.disk_id == 0) else { return };
         let member = Member { disk_id, ..known.clone() };

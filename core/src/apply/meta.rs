@@ -4,8 +4,8 @@
 //! Layout: schema u8, then index, term, revision, compacted revision, chain hash and cluster id as 8 bytes le each,
 //! then voters and learners, each as count u32 le and ids u64 le.
 //!
-//! The schema is 1 until a user or role is added, then 2. Builds that know no users only accept schema 1: they would
-//! otherwise serve protected keys to any client.
+//! The schema is 1 until a user or role is added, then 2. Builds without support for authentication accept only schema
+//! 1: they would otherwise serve protected keys to any client.
 
 use bytes::{Buf, BufMut};
 

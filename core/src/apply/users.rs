@@ -22,7 +22,7 @@ impl Machine {
         self.auth_reader.clone()
     }
 
-    /// Checks whether a caller may make a call in the current state. Free of charge while authentication is disabled.
+    /// Checks whether a caller may make a call in the current state. Costs nothing while authentication is disabled.
     ///
     /// # Errors
     /// As [`Auth::check`].

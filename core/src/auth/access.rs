@@ -10,7 +10,7 @@ use crate::mutant::mutant;
 use crate::mvcc::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::types::{KeyRange, LeaseId};
 
-/// A method of the API, with those fields of its request on which the needed permissions depend.
+/// A method of the API, with the request fields that determine which permissions it needs.
 #[derive(Clone, Copy, Debug)]
 pub enum Call<'a> {
     /// `Range`, `RangeStream`
@@ -60,7 +60,7 @@ pub enum Call<'a> {
 /// A permission that a call needs. The role `root` has all of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Need<'a> {
-    /// To be an existing user, as for every other need.
+    /// To be an existing user. Every other need implies this one.
     User,
     /// To have the role `root`.
     Root,
@@ -78,8 +78,7 @@ enum Need<'a> {
     HaveRole(&'a str),
 }
 
-/// Returns the first key attached to a lease that is not before the given one; `None` if there is none, or no such
-/// lease.
+/// Returns the first key of a lease that is at or after the given key; `None` if there is no such key or lease.
 pub type LeaseKeyFrom<'a> = dyn Fn(LeaseId, &[u8]) -> Option<Bytes> + 'a;
 
 /// Returns the permissions that a call needs; a call that needs none is open to clients without credentials.
@@ -129,7 +128,8 @@ fn needs_of_put(put: &PutRequest, needs: &mut Vec<Need<'_>>) {
         needs.push(Need::Read(key.clone()));
     }
     needs.push(Need::Write(key));
-    // The end of the lease would delete this key together with the others, so the user must be able to revoke it.
+    // The end of the lease deletes this key together with its other keys, so the user must be permitted to revoke the
+    // lease.
     needs.extend(LeaseId::from_wire(put.lease).map(Need::WriteAttached));
 }
 
@@ -165,7 +165,8 @@ impl Auth {
     /// `UserEmpty` without credentials; `AuthOldRevision` if the login is no longer valid; `UserNotFound` if the user of
     /// an administrative call does not exist; otherwise `PermissionDenied`.
     pub fn check(&self, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
-        // No user may read or write the empty key, so a call that concerns a lease needs the role `root` here.
+        // Pretend that every lease has the empty key attached. No permission covers that key, so a call that concerns a
+        // lease needs the role `root` here.
         self.check_with_leases(caller, call, &|_, _| Some(Bytes::new()))
     }
 

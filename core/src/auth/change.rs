@@ -24,7 +24,7 @@ pub enum Change {
         name: String,
         /// Hash of the password; `None` if the request contains no valid one.
         password: Option<PasswordHash>,
-        /// Whether the user has no password. The given one is ignored then.
+        /// Whether the user has no password. If set, `password` is ignored.
         no_password: bool,
     },
     /// Deletes a user.
@@ -63,7 +63,7 @@ pub enum Change {
         /// Name of the role.
         name: String,
     },
-    /// Grants a permission to a role, or changes the kind of the one with exactly the same range.
+    /// Grants a permission to a role. If the role has a permission with exactly the same range, only its kind changes.
     GrantPermission {
         /// Name of the role.
         role: String,
@@ -82,8 +82,8 @@ pub enum Change {
 }
 
 impl Auth {
-    /// Returns the state after a change. It equals this one if the change has no effect, such as granting a role for
-    /// the second time.
+    /// Returns the state after a change. It equals `self` if the change has no effect, such as granting a role for the
+    /// second time.
     ///
     /// # Errors
     /// The error that the client gets; the methods below list those of each change.
@@ -177,7 +177,7 @@ impl Auth {
     /// Errors: `UserNotFound`, `RoleNotFound`.
     fn grant_role(&mut self, name: &str, role: &str) -> Result<bool, Error> {
         let user = self.user(name).ok_or(Error::UserNotFound)?;
-        // The role `root` needs no object.
+        // The role `root` can be granted even if it was never added.
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(Error::RoleNotFound);
         }

@@ -69,7 +69,7 @@ fn authentication_is_enabled_only_with_a_root_that_has_its_role() {
     assert_eq!(auth.after(&Change::Enable), Err(Error::RootUserNotExist));
     let auth = after(&auth, &[add_user("root")]);
     assert_eq!(auth.after(&Change::Enable), Err(Error::RootRoleNotExist));
-    // The role needs no object.
+    // The role `root` can be granted even if it was never added.
     let auth = after(&auth, &[grant("root", "root"), Change::Enable]);
     assert!(auth.is_enabled());
     assert_eq!(auth.after(&Change::Enable).unwrap(), auth);

@@ -68,8 +68,8 @@ impl Intervals {
         }
     }
 
-    /// Returns whether the set contains all of many sorted keys. `first_from` returns the first of them that is not
-    /// before its argument. The cost depends on the number of intervals, not on that of the keys.
+    /// Returns whether the set contains every key of a sorted collection. `first_from(key)` returns the collection's
+    /// first key at or after `key`. The cost depends on the number of intervals, not on the number of keys.
     pub fn cover_all(&self, first_from: impl Fn(&[u8]) -> Option<Bytes>) -> bool {
         let mut next = first_from(&[]);
         while let Some(key) = next {
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns all keys of one to three letters out of four.
+    /// Returns all keys of length one to three over an alphabet of four letters.
     fn keys() -> Vec<Bytes> {
         let longer = |keys: &[Vec<u8>]| -> Vec<Vec<u8>> {
             let with =

@@ -4,8 +4,8 @@
 //! publishes to other threads. [`Call`] lists the methods of the API, and one function decides which permissions each
 //! of them needs, for log entries and reads alike.
 //!
-//! This module does not check passwords and issues no tokens: it stores the hashes of passwords, and for each user
-//! since when a login is valid.
+//! This module does not check passwords and issues no tokens: it stores the hashes of passwords, and for each user the
+//! auth revision from which logins are valid.
 //!
 //! Invariants:
 //! - The decision about a command depends only on the replicated state, the command and its [`Caller`].
@@ -13,10 +13,10 @@
 //! - The merged ranges of a user are derived from the roles, never stored.
 //!
 //! # Differences from etcd
-//! - A login stays valid while unrelated users, roles and permissions change. In etcd, any change makes JSON Web Tokens
-//!   old, and fails reads in progress. Here the newest permissions always apply, so no call has to fail.
-//! - A login before a change of the user's password, or before the user was deleted and created again, is rejected in
-//!   every call, also in those that need the role `root`.
+//! - A login stays valid while unrelated users, roles and permissions change. In etcd, any change invalidates all JSON
+//!   Web Tokens and fails reads in progress. Here the newest permissions always apply, so no call has to fail.
+//! - A login is rejected if the user's password has changed since, or if the user was deleted and created again. This
+//!   applies to every call, including those that need the role `root`.
 //! - Calls that any user may make are rejected if the user does not exist, for example because a client certificate
 //!   names an unknown one.
 

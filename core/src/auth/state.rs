@@ -1,4 +1,4 @@
-//! The users, the roles, and the ranges that follow from them.
+//! Users, roles, and the permitted key ranges derived from them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,7 +59,7 @@ impl fmt::Debug for PasswordHash {
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct User {
-    /// Hash of the password. No password matches an empty one.
+    /// Hash of the password. No password matches an empty hash.
     pub password: PasswordHash,
     /// Whether the user has no password and can use only a client certificate.
     pub no_password: bool,
@@ -102,7 +102,7 @@ impl Access {
     }
 }
 
-/// A user, and what follows from its roles.
+/// A user, with the permitted key ranges derived from its roles.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Account {
     pub user: Arc<User>,
@@ -160,7 +160,7 @@ impl Auth {
         self.roles.iter().map(|(name, role)| (name, role.as_ref()))
     }
 
-    /// Returns the permissions of a role. As in etcd, those of `root` are one for all keys.
+    /// Returns the permissions of a role. As in etcd, `root` has a single permission that covers all keys.
     ///
     /// # Errors
     /// `RoleNotFound`, also for `root` if it was not added.
@@ -190,7 +190,7 @@ impl Auth {
         self.enabled && self.user(user).is_some_and(|user| checked_at >= self.logins_valid_since(user))
     }
 
-    /// Returns the auth revision from which on logins of a user are valid.
+    /// Returns the lowest auth revision at which a login of `user` is still valid.
     pub(super) fn logins_valid_since(&self, user: &User) -> u64 {
         user.since.max(self.logins_since)
     }

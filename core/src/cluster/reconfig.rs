@@ -89,8 +89,8 @@ pub fn check_promote(voters: &[Voter]) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// Returns `count` voters with ids from 1, of which the first `started`, `in_touch` and `steady` have the
-    /// respective property.
+    /// Returns `count` voters with ids from 1. `started`, `in_touch` and `steady` each give the number of voters,
+    /// counted from the first, that have the property.
     fn voters(count: u64, started: u64, in_touch: u64, steady: u64) -> Vec<Voter> {
         let voter = |id| Voter {
             id: MemberId(id),

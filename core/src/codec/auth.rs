@@ -11,7 +11,7 @@ use crate::auth::{Change, PasswordHash, Permission};
 use crate::command::{Command, Kind};
 use crate::error::Fatal;
 
-/// Go's decoder accepts unused bits at the end, too.
+/// Accepts non-zero trailing bits, like the base64 decoder of Go that etcd uses.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
@@ -40,7 +40,7 @@ pub fn user_change_password(request: pb::AuthUserChangePasswordRequest) -> Comma
     )
 }
 
-/// Encodes another change. `kind` must be the one of the message's type.
+/// Encodes any other change of users, roles or permissions. `kind` must match the type of `request`.
 pub fn encode(kind: Kind, request: &impl Message) -> Command {
     Command::new(kind, request.encode_to_vec())
 }

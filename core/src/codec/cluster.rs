@@ -84,13 +84,13 @@ pub fn member_update(id: MemberId, peer_urls: Vec<String>) -> Command {
     Command::new(Kind::MemberUpdate, body.encode_to_vec())
 }
 
-/// Returns the command that records the data directory number of a member at its first start.
+/// Returns the command that records the disk id of a member at its first start.
 pub fn member_disk(id: MemberId, disk_id: u64) -> Command {
     let body = [id.0.to_le_bytes(), disk_id.to_le_bytes()].concat();
     Command::new(Kind::MemberDisk, body)
 }
 
-/// Decodes the member id and its data directory number.
+/// Decodes the member id and its disk id.
 pub fn decode_member_disk(mut body: Bytes) -> Result<(MemberId, u64), Fatal> {
     if body.len() != 16 {
         return Err(unreadable("member disk"));
@@ -136,7 +136,7 @@ pub fn decode_publish(body: Bytes) -> Result<Member, Fatal> {
     decode_member(body)
 }
 
-/// Decodes a member; its data directory number is not on the wire and is set to 0.
+/// Decodes a member; its disk id is not on the wire and is set to 0.
 pub fn decode_member(body: Bytes) -> Result<Member, Fatal> {
     let member = pb::Member::decode(body).map_err(|_| unreadable("member"))?;
     Ok(Member {

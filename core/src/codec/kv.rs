@@ -150,8 +150,8 @@ pub fn records_to_wire(kvs: Vec<KeyValue>) -> pb::RangeResponse {
     pb::RangeResponse { kvs: kvs.into_iter().map(key_value_to_wire).collect(), ..Default::default() }
 }
 
-/// Returns the encoded size in bytes of a record within a range response. `kv` has an empty key and value; the sizes
-/// of the real ones are given separately.
+/// Returns the encoded size in bytes of a record within a range response. `kv` has an empty key and value; `key_bytes`
+/// and `value_bytes` are their real sizes.
 pub fn record_wire_bytes(kv: KeyValue, [key_bytes, value_bytes]: [usize; 2]) -> usize {
     const KVS: u32 = 2;
     const KEY: u32 = 1;

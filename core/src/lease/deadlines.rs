@@ -14,9 +14,9 @@
 //! [`SLOT_TIME`](super::SLOT_TIME) after it if called at each [`Deadlines::next_wakeup`]. It returns a lease again
 //! only after [`Deadlines::unmark`]. Every lease on the wheel has its deadline here.
 //!
-//! This module does not verify that the member still leads. The caller must confirm its leadership before it proposes
-//! to revoke expired leases, and the proposal must contain [`Deadlines::term`]; otherwise a leader that was paused
-//! and replaced could revoke leases (etcd issue 15247).
+//! This module does not verify that the member still leads. The caller must confirm the member's leadership before it
+//! proposes to revoke expired leases, and the proposal must contain [`Deadlines::term`]; otherwise a leader that was
+//! paused and replaced could revoke leases (etcd issue 15247).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +28,8 @@ use super::leases::{Lease, Leases};
 use super::min_ttl;
 use super::wheel::Wheel;
 
-/// Leases processed per call when the wheel is filled after a promotion, when checkpoints are created, and when
-/// leases are listed.
+/// Number of leases processed per call when the wheel is filled after a promotion, when checkpoints are created, and
+/// when leases are listed.
 const SLICE_LEASES: usize = 10_000;
 /// Ids taken from the wheel per call, whether expired or not.
 const MOVES_PER_CALL: usize = 20_000;
@@ -54,8 +54,8 @@ pub enum RenewOutcome {
     },
     /// The lease does not exist; the client receives a time to live of 0.
     NotFound,
-    /// The lease has expired, but its revocation is not applied yet. The request must wait until it is (then
-    /// `NotFound`) or the leadership is lost.
+    /// The lease has expired, but its revocation is not applied yet. The request must wait until the revocation is
+    /// applied, and then gets `NotFound`, or until this member loses leadership.
     Expiring,
     /// This member is not the leader and has no deadlines.
     NotLeader,
@@ -101,7 +101,7 @@ struct Deadline {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// In this slot of the wheel. Other slots may still contain the id from before a move.
+    /// The lease is in this slot of the wheel. Other slots may still contain the id from before a move.
     Slot(u64),
     /// Returned as expired; its revocation is pending.
     Expiring,
@@ -267,7 +267,7 @@ impl Deadlines {
     /// Makes expired leases due again because their revocation did not enter the log. They become due after one slot,
     /// so that a member that cannot propose does not retry in a busy loop.
     ///
-    /// Call this only if the revocation can certainly no longer be applied.
+    /// Call this only if it is certain that the revocation will never be applied.
     pub fn unmark(&mut self, now: Instant64, ids: &[LeaseId]) {
         let Some(primary) = &mut self.primary else { return };
         primary.wheel.turn(now);

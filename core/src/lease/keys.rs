@@ -73,7 +73,7 @@ impl LeaseKeys {
         }
     }
 
-    /// Returns the first key that is not before `from`.
+    /// Returns the first key at or after `from`.
     pub fn first_from(&self, from: &[u8]) -> Option<&Bytes> {
         match &self.0 {
             Repr::List(list) => list.get(list.partition_point(|listed| listed.as_ref() < from)),

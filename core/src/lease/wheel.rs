@@ -50,7 +50,7 @@ impl Wheel {
     /// Advances the wheel to `now`: moves the ids of all fully elapsed slots to `passed`.
     pub(super) fn turn(&mut self, now: Instant64) {
         let target = slot_of(now);
-        // After a long pause, one turn covers every slot.
+        // After a long pause, visiting each slot once is enough.
         for slot in self.current..target.min(self.current.saturating_add(SLOT_COUNT)) {
             // `take` instead of `drain` releases the slot's memory after a peak.
             let ids = std::mem::take(&mut self.slots[(slot % SLOT_COUNT) as usize]);

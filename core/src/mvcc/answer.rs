@@ -53,7 +53,7 @@ impl Read {
     }
 }
 
-/// Subtracts `bytes` from `left`. Returns false if there is less, and leaves 0.
+/// Subtracts `bytes` from `left`. If `left` is too small, sets it to 0 and returns false.
 pub(super) fn spend(left: &mut usize, bytes: usize) -> bool {
     let rest = left.checked_sub(bytes);
     *left = rest.unwrap_or(0);
@@ -73,14 +73,14 @@ pub(super) struct Picker {
 }
 
 impl Picker {
-    /// Creates a picker. It picks nothing unless `asked` is set, which it is on the member where the client waits.
+    /// Creates a picker. It picks nothing unless `asked` is true, which means that the client waits on this member.
     pub fn new(asked: bool) -> Self {
         let left = if asked { ANSWER_BYTES_MAX } else { 0 };
         Self { left, records: 0, light: true, past: None, current: None }
     }
 
-    /// Picks the records of a range inside a transaction. Never fails, because the other members
-    /// would not have the error.
+    /// Picks the records of a range inside a transaction. Never fails, because only this member picks records, and an
+    /// error would make it diverge from the others.
     pub fn range(&mut self, view: &View<'_>, request: &RangeRequest) -> Read {
         if self.left == 0 {
             return Read::Dropped;

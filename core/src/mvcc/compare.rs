@@ -1,4 +1,4 @@
-//! Conditions of transactions. Absent keys and unknown numbers give the same results as in etcd.
+//! Conditions of transactions. Absent keys and unknown enum values give the same results as in etcd.
 
 use std::cmp::Ordering;
 
@@ -12,8 +12,8 @@ use crate::error::Error;
 use crate::limits::TXN_DEPTH_MAX;
 use crate::types::KeyRange;
 
-/// For a transaction and each inner transaction that will run, in the order in which they are
-/// visited, whether its `success` branch runs.
+/// The branches that a transaction takes: true for `success`. Has one item for the transaction and one for each inner
+/// transaction that will run, in the order in which they are visited.
 pub(super) type Path = Vec<bool>;
 
 /// Evaluates the conditions of a transaction and of all inner transactions that will run, on the state before it.
@@ -63,8 +63,8 @@ fn holds(view: &View<'_>, compare: &Compare) -> Result<bool, Miss> {
         }
     }
     if absent {
-        // No operand stands for "no value". A condition on the value of an absent key is therefore
-        // always false, as in etcd.
+        // An operand cannot express "no value". A condition on the value of an absent key is therefore always false, as
+        // in etcd.
         return Ok(compare.target != compare_target::VALUE
             && satisfies(compare, order_of_numbers(compare, &Numbers::default())));
     }
@@ -97,7 +97,8 @@ fn order(view: &View<'_>, compare: &Compare, live: &Live) -> Result<Ordering, Mi
     Ok(order_of_numbers(compare, &numbers))
 }
 
-/// Compares the key's number with the operand, which counts as 0 if its kind is not that of the target.
+/// Compares the key's version, revision or lease with the operand. An operand whose kind does not match the target
+/// counts as 0.
 fn order_of_numbers(compare: &Compare, own: &Numbers) -> Ordering {
     let (own, given) = match (compare.target, &compare.operand) {
         (compare_target::VERSION, CompareOperand::Version(given)) => (own.version, *given),
@@ -120,7 +121,7 @@ fn satisfies(compare: &Compare, order: Ordering) -> bool {
         compare_result::GREATER => order.is_gt(),
         compare_result::LESS => order.is_lt(),
         compare_result::NOT_EQUAL => order.is_ne(),
-        // An unknown comparison holds.
+        // An unknown comparison operator evaluates to true.
         _ => true,
     }
 }

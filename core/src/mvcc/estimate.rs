@@ -12,8 +12,8 @@ use super::store::Miss;
 use crate::error::{Error, Failure};
 use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, TXN_DEPTH_MAX};
 
-/// Returns whether a transaction reads only single keys, and so few that it stays within `bytes_max` if each value
-/// has `value_bytes_max`. Nearly all transactions pass this check, which does not read the state.
+/// Returns whether a transaction reads only single keys, and so few that it stays within `bytes_max` if each value is
+/// `value_bytes_max` long. Nearly all transactions pass this check, which does not read the state.
 pub fn reads_little(request: &TxnRequest, value_bytes_max: usize, bytes_max: usize) -> bool {
     single_reads(request).is_some_and(|count| count.saturating_mul(value_bytes_max) <= bytes_max)
 }
@@ -48,12 +48,13 @@ impl Reader {
     /// `AnswerTooLarge`; `TooManyOps` if it nests too deep.
     pub fn check_txn_reads(&self, request: &TxnRequest, bytes_max: usize) -> Result<(), Failure> {
         let engine = self.engine.as_ref();
-        // While the state cannot be read, the transaction is not refused here: applying it decides.
+        // If the state is unreadable at the moment, accept the transaction without an estimate.
         let Ok(state) = self.state() else { return Ok(()) };
         let snapshot = Snapshot::of(&state.view(engine), i64::MAX);
         drop(state);
         match check(&snapshot.view(engine), request, 1, &mut { bytes_max }) {
-            // A value that a condition reads was compacted during the check: applying the transaction decides.
+            // A value that a condition reads was compacted during the check: accept the transaction without an
+            // estimate.
             Ok(()) | Err(Miss::Gone) => Ok(()),
             Err(Miss::Failure(failure)) => Err(failure),
         }

@@ -10,8 +10,8 @@
 //! it, or in an earlier one. The batch of a step also stores the position after the step. So the scan can stop after
 //! any batch and continue later, and repeating a step does no harm.
 //!
-//! The checksum at C covers all rows after the compact revision before C ([`super::hash`]). The scan reads these rows
-//! anyway, so it adds them to a checksum before some of them are deleted.
+//! The checksum at C covers all rows that are newer than the previous compact revision ([`super::hash`]). The scan
+//! reads these rows anyway, so it adds them to a checksum before some of them are deleted.
 
 use bytes::{Buf, BufMut};
 
@@ -37,8 +37,8 @@ pub struct GcState {
     pub to: i64,
     /// The next row to examine; above `to` when the scan is finished.
     pub cursor: Revision,
-    /// Checksum of the rows before `cursor` that are newer than the compact revision before `to`. Not used once there
-    /// was a later compaction.
+    /// Checksum of the rows examined so far: those between the compaction that preceded `to` and `cursor`. Unused after
+    /// a later compaction.
     pub(super) examined: Checksum,
 }
 
@@ -64,7 +64,7 @@ pub struct GcStep {
 ///
 /// `state` is the result of [`load`]. The engine must already hold the record of `compact_revision`. Otherwise the
 /// store could still offer, after a crash, revisions whose rows are deleted. A new scan waits until the engine holds
-/// all rows up to `compact_revision`, because it would miss the others.
+/// all rows up to `compact_revision`, because it would miss rows that are written later.
 pub fn plan(state: Option<GcState>, compact_revision: i64, stored_revision: i64) -> Option<GcState> {
     let from = match state {
         Some(state) if !state.is_done() => return Some(state),
@@ -91,8 +91,8 @@ pub(super) fn put_compactions(rows: &mut WriteBatch, compact_revision: i64, prev
     rows.put(Family::Meta, COMPACTIONS, &value);
 }
 
-/// Returns the compact revision before `compact_revision`, or `compact_revision` itself if there is no record of it:
-/// before the first compaction, and after one by a version that wrote no record.
+/// Returns the compact revision that preceded `compact_revision`. If none is recorded, returns `compact_revision`
+/// itself. There is no record before the first compaction, or if an older release made the last one.
 pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Result<i64, Fatal> {
     let Some(mut row) = engine.get(Family::Meta, COMPACTIONS)? else { return Ok(compact_revision) };
     if row.len() != 16 {

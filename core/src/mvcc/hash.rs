@@ -5,12 +5,12 @@
 //! `be64 main '_' be64 sub ['t']` and the `mvccpb.KeyValue` message, which contains only the key for a tombstone.
 //!
 //! Of the revisions up to the compact revision C, etcd hashes only the puts that are still live at R, although it
-//! stores all that are live at C. Only if no key is live at R, it hashes those that are live at C. Tombstones at C
-//! are left out. The checksum does not depend on which rows physical compaction has already deleted.
+//! stores all that are live at C. If no key is live at R, it instead hashes the puts that are live at C. Tombstones at
+//! C are left out. The checksum does not depend on which rows physical compaction has already deleted.
 //!
-//! At C itself, the checksum stays as it was before the compaction. It covers everything after the compact revision
-//! before C, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a [`Checksum`]
-//! when it examines them, and stores that beside its position.
+//! At C itself, the checksum stays as it was before the compaction. It covers everything since the previous compact
+//! revision, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a [`Checksum`]
+//! during its scan, and stores the checksum with the scan's position.
 
 use bytes::{BufMut, Bytes};
 use hashbrown::HashMap;
@@ -30,9 +30,9 @@ pub struct HashKv {
     pub hash: u32,
     /// The last revision that the checksum covers.
     pub hash_revision: i64,
-    /// The compacted revision that the checksum depends on, -1 if there is none. At the compacted revision, this is
-    /// the one before it. The checksums of two members can be compared if both this field and `hash_revision` are
-    /// equal.
+    /// The compacted revision that the checksum depends on, -1 if there is none. For a checksum at the compacted
+    /// revision itself, this is the previous compacted revision. The checksums of two members can be compared if both
+    /// this field and `hash_revision` are equal.
     pub compact_revision: i64,
     /// The current revision at the time.
     pub revision: i64,
@@ -67,9 +67,9 @@ struct Span {
 }
 
 impl Span {
-    /// Visits all versions in order: those in the engine from `from` on, then the unstored ones.
-    /// The engine may already hold the latter, and physical compaction may already have passed
-    /// them, if the report that they are stored is still on its way.
+    /// Visits all versions in order: those in the engine from `from` on, then the unstored ones. A version counts as
+    /// unstored until the storage thread reports its write, so it may already be in the engine, and physical compaction
+    /// may already have scanned it.
     fn each(
         &self,
         engine: &dyn Engine,
@@ -131,7 +131,8 @@ impl Reader {
                 if revision > state.revision {
                     return Err(Error::FutureRev.into());
                 }
-                // As in etcd, revision 0 stands for the history that is left, even at the compacted revision.
+                // As in etcd, revision 0 hashes only the history that the last compaction left, even if the current
+                // revision is the compacted one.
                 let hashed_from = match revision > 0 && revision == state.compact_revision {
                     true => state.previous_compact_revision,
                     false => state.compact_revision,
@@ -172,8 +173,9 @@ impl Reader {
     }
 }
 
-/// Returns the versions up to the compact revision that a change up to R superseded. The value is true if that change
-/// is itself not above the compact revision. Versions that physical compaction has already deleted may be missing.
+/// Returns the versions up to `compact_revision` that were superseded by a change within `span`. Each maps to true if
+/// the superseding change is also at or below `compact_revision`. Versions that physical compaction has already deleted
+/// may be missing.
 fn superseded_versions(
     engine: &dyn Engine,
     span: &Span,
@@ -191,8 +193,8 @@ fn superseded_versions(
     Ok(superseded)
 }
 
-/// Returns the checksum at the compacted revision: of the puts up to `previous`, the compacted revision before it, that
-/// are still live, and of all rows after `previous`.
+/// Returns the checksum at the compacted revision. `previous` is the revision of the compaction before it. The checksum
+/// covers the puts up to `previous` that are still live, and all rows after `previous`.
 fn hash_compacted(engine: &dyn Engine, span: &Span, previous: i64) -> Result<u32, Fatal> {
     let recent = checksum_after(engine, span, previous)?;
     let superseded = superseded_versions(engine, span, previous)?;

@@ -1,8 +1,8 @@
 //! Long ranges, read piece by piece.
 //!
-//! A listing holds the index records of its keys and reads the values with each piece. Its memory therefore grows
-//! only with the keys that are overwritten meanwhile. In return, a value may be gone when its piece is read, if its
-//! key was overwritten and compacted since.
+//! A listing holds the index records of its keys and reads the values with each piece. Its memory therefore grows only
+//! with the keys that are overwritten meanwhile. The drawback is that a value may be gone when its piece is read, if
+//! its key was overwritten and compacted since.
 
 use std::ops::ControlFlow;
 use std::vec;
@@ -95,7 +95,7 @@ impl Listing {
         }
     }
 
-    /// Visits the remaining records without their keys and values, each with the sizes of these two in bytes.
+    /// Calls `visit` for each remaining record, with an empty key and value, and with their real sizes in bytes.
     pub fn each_record(&self, visit: &mut dyn FnMut(KeyValue, [usize; 2])) {
         let mut visit = |live: &Live| {
             let value_bytes = if self.keys_only { 0 } else { live.value_bytes as usize };
@@ -122,7 +122,7 @@ impl Listing {
     /// `Compacted` if a value is gone or the rows were replaced.
     pub fn next(&mut self, reader: &Reader, bytes_max: usize) -> Result<Vec<KeyValue>, Failure> {
         let piece = self.read_piece(reader, bytes_max);
-        // If the rows were replaced meanwhile, the piece is invalid, even if it is an error.
+        // If the rows were replaced meanwhile, the result is invalid, even if it is an error.
         if reader.state()?.epoch != self.epoch {
             return Err(Error::Compacted.into());
         }

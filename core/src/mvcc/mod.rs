@@ -8,8 +8,9 @@
 //! [`crate::event::EventBatch`]es), permissions, files, clocks.
 //!
 //! Invariants
-//! - `compact_revision <= revision` and `stored_revision <= revision`. The caller sets all three, by commands and
-//!   reports. They are never derived from the rows that happen to be left.
+//! - `compact_revision <= revision` and `stored_revision <= revision`. Commands advance `revision` and
+//!   `compact_revision`; [`Store::stored`] advances `stored_revision`. None of them is derived from the rows in the
+//!   engine.
 //! - The result of a command depends only on the state and the command. A refused command changes nothing. Only an
 //!   engine failure can interrupt a command; the store then refuses all further reads and commands.
 //! - A reader sees whole commands only.

@@ -1,9 +1,9 @@
 //! The sorted items of one node of the index, with a search that reads few keys.
 //!
 //! Keys are scattered in memory, so reading one costs a cache miss. A binary search in a tree of a million keys reads
-//! twenty. But the keys of one node usually share a prefix. A node therefore stores the *head* of each key, the four
-//! bytes after the shared prefix, in one small array, and searches that array. It also stores the start of the
-//! prefix. The search then reads only the keys whose head equals that of the key sought, which is mostly one.
+//! twenty of them. But the keys of one node usually share a prefix. A node therefore stores the *head* of each key, the
+//! four bytes after the shared prefix, in one small array, and searches that array. It also stores the start of the
+//! prefix. The search then reads only the keys whose head equals that of the key sought: usually just one.
 
 use std::cmp::Ordering;
 use std::ops::{Deref, DerefMut};
@@ -155,7 +155,8 @@ impl<T: Keyed> Sorted<T> {
     pub fn set_first(&mut self, change: impl FnOnce(&mut T)) {
         let Some(first) = self.items.first_mut() else { return };
         change(first);
-        // The other keys still have the prefix; the new first key may not. An only key has no other to compare with.
+        // The other keys still have the prefix; the new first key may not. If it is the only key, the prefix is
+        // recomputed.
         match &self.items[..] {
             [first, .., last] if first.key().get(..self.shared) == last.key().get(..self.shared) => {
                 self.heads[0] = head(first.key(), self.shared);
@@ -164,7 +165,7 @@ impl<T: Keyed> Sorted<T> {
         }
     }
 
-    /// Adds items whose keys are above all keys here. Both must fit into one node.
+    /// Appends the items of `other`, whose keys must be above all keys of `self`. All items must fit into one node.
     pub fn append(&mut self, other: Self) {
         self.items.extend(other.items);
         self.renew();

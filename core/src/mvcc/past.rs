@@ -30,7 +30,7 @@ impl Past {
 }
 
 impl View<'_> {
-    /// Reads the keys of a range at main revision `at`, with records for the first `wanted`. The caller must check
+    /// Reads the keys of a range at main revision `at`, with records for the first `wanted` keys. The caller must check
     /// afterwards that `at` was not compacted meanwhile.
     pub fn past(&self, keys: &KeyRange, at: i64, wanted: usize) -> Result<Past, Fatal> {
         let mut newer = self.unstored_versions(keys, at).into_iter().peekable();

@@ -24,7 +24,7 @@ use crate::env::Engine;
 use crate::error::{Error, Failure};
 use crate::types::KeyRange;
 
-/// Attempts without the lock before the last one, which holds it.
+/// Number of attempts to read without the lock. One last attempt follows, which holds the lock.
 const FREE_ATTEMPTS: usize = 3;
 /// Maximum number of records copied under the lock. For more, taking a snapshot of the index blocks
 /// the writer for less time.
@@ -43,7 +43,8 @@ impl Reader {
         Self { shared, engine }
     }
 
-    /// Returns the same reader with a wrapped engine, for example one that fails once the caller has gone.
+    /// Returns a copy of this reader whose engine is wrapped by `way`, for example to fail reads once the client has
+    /// cancelled its request.
     pub fn through(&self, way: impl FnOnce(Arc<dyn Engine>) -> Arc<dyn Engine>) -> Self {
         Self { shared: Arc::clone(&self.shared), engine: way(Arc::clone(&self.engine)) }
     }

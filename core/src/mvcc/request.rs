@@ -1,7 +1,7 @@
 //! Requests and responses of the key store: the fields of the etcd v3 API as plain types, without a wire format.
 //!
-//! Enumerations stay numbers, because clients may send numbers that do not exist. [`super::validate`] and the modules
-//! that use a number decide what happens then.
+//! Enumerations stay numbers, because clients may send undefined enum values. [`super::validate`] and the modules that
+//! use a number decide what happens then.
 
 use bytes::Bytes;
 

@@ -15,11 +15,11 @@
 //! The escaped key replaces each zero byte by `00 ff` and ends with `00 01`. So escaped keys sort as the keys do, and
 //! the rows of one key are contiguous.
 //!
-//! A put that creates a key has no previous version, even if the key existed before: the tombstone between the two
-//! has it. So every version is the previous version of at most one other. A tombstone keeps the create revision,
-//! version and lease of the version that it deleted.
+//! A put that creates a key has no previous version, even if the key existed before: the key's old version is already
+//! the previous version of its tombstone. So every version is the previous version of at most one other. A tombstone
+//! keeps the create revision, version and lease of the version that it deleted.
 //!
-//! Decoders are total: any bytes give a row or [`Fatal::Damaged`].
+//! Decoders never panic: any bytes give a row or [`Fatal::Damaged`].
 
 use std::ops::ControlFlow;
 
@@ -336,7 +336,7 @@ pub(super) fn newest_versions(
     failed.map_or(Ok(()), Err)
 }
 
-/// Turns an escaped key into the smallest bytes above all rows of that key.
+/// Turns an escaped key into the smallest byte string above all rows of that key.
 fn after_key(escaped: &mut [u8]) {
     if let Some(mark) = escaped.last_mut() {
         *mark = 2;

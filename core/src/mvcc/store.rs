@@ -23,7 +23,8 @@ use crate::types::{KeyRange, LeaseId};
 /// Options of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Memory for cached values, in bytes. Values that the engine has not stored yet are kept beyond it.
+    /// Memory for cached values, in bytes. Values that the engine has not stored yet stay in memory even above this
+    /// limit.
     pub value_cache_bytes: usize,
 }
 
@@ -77,7 +78,7 @@ pub(super) struct State {
     pub epoch: u64,
     /// Bytes of all live keys.
     pub key_bytes: usize,
-    /// Operations; the other numbers are added by [`Self::counts`].
+    /// Operation counters; [`Self::counts`] fills in the other fields.
     pub operations: StoreCounts,
 }
 

@@ -337,8 +337,8 @@ impl Store {
         Ok((response, txn.commit()))
     }
 
-    /// Applies a deletion and adds its rows to `rows`. The answer can be completed only if `asked` is set, which it
-    /// is on the member where the client waits.
+    /// Applies a deletion and adds its rows to `rows`. The answer can be completed only if `asked` is true, which means
+    /// that the client waits on this member.
     ///
     /// # Errors
     /// `EmptyKey`; nothing has changed then.
@@ -358,10 +358,10 @@ impl Store {
         Ok((picker.finish(shared, txn.state.epoch, picked), txn.commit()))
     }
 
-    /// Applies a transaction and adds its rows to `rows`. First evaluates the conditions that
-    /// decide which branches run, then checks the operations of these branches, both on the state
-    /// before the transaction. Then executes the operations. The answer can be completed only if
-    /// `asked` is set, which it is on the member where the client waits.
+    /// Applies a transaction and adds its rows to `rows`. First evaluates the conditions that decide which branches
+    /// run, then checks the operations of these branches, both on the state before the transaction. Then executes the
+    /// operations. The answer can be completed only if `asked` is true, which means that the client waits on this
+    /// member.
     ///
     /// # Errors
     /// `TooManyOps` if it nests too deep, `LeaseNotFound`, `KeyNotFound`, `FutureRev`,

@@ -65,7 +65,7 @@ fn check_txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<()
             RequestOp::Range(range) => check_range(range)?,
             RequestOp::Put(put) => check_put(put)?,
             RequestOp::DeleteRange(delete) => check_delete_range(delete)?,
-            // Inner transactions get what this level leaves of the limit.
+            // Inner transactions share the limit with this level: they may use only the remainder.
             RequestOp::Txn(inner) => check_txn_at(inner, ops_max - widest, depth + 1)?,
         }
     }
@@ -165,13 +165,13 @@ impl<'a> Touched<'a> {
 }
 
 /// Returns whether a transaction only reads: every operation of both branches is a range. As in etcd, an inner
-/// transaction makes it a write, even if that only reads.
+/// transaction makes it a write, even if the inner transaction only reads.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// Returns whether every range of a read-only transaction is serializable. As in etcd, this is true without any
-/// operation: a transaction of conditions alone may read stale state.
+/// Returns whether every range of a read-only transaction is serializable. As in etcd, this is also true if it has no
+/// operations: a transaction of conditions alone may read stale state.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     request
         .success
@@ -192,7 +192,7 @@ pub fn quota_cost_txn(request: &TxnRequest) -> u64 {
 }
 
 fn quota_cost_txn_at(request: &TxnRequest, depth: usize) -> u64 {
-    // The quota is checked before the request, which is refused if it nests deeper.
+    // The quota is checked before the request is validated. Validation will reject a request that nests this deep.
     if depth > TXN_DEPTH_MAX {
         return 0;
     }

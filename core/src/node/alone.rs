@@ -1,8 +1,8 @@
 //! Continues a cluster with one member after the permanent loss of its majority (`--force-new-cluster`).
 //!
-//! Without an election, the member treats its whole log as committed and removes all other members. It appends both
-//! as ordinary log entries, which the next [`super::Node::new`] applies. Writes that only the lost members had are
-//! lost.
+//! Without an election, the member treats its whole log as committed and removes all other members. These changes are
+//! appended to the log as ordinary records, which the next [`super::Node::new`] applies. Writes that only the lost
+//! members had are lost.
 
 use super::proposals::NOBODY;
 use super::start_point;

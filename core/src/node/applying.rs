@@ -84,9 +84,9 @@ impl Node {
                 }
                 Effect::ClusterChanged => {
                     self.cluster_changed();
-                    // Log that this change is committed. A member that restarts without a leader needs the disk id of
-                    // every member: it could otherwise accept a wiped member, and lose entries which that member had
-                    // acknowledged.
+                    // Write the commit index of this change to the log. A member that restarts without a leader needs
+                    // the disk id of every member: it could otherwise accept a wiped member, and lose entries which
+                    // that member had acknowledged.
                     self.raft.log_commit_index();
                 }
                 Effect::AlarmOff(alarm) => self.alarm_cleared(alarm),

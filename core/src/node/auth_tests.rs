@@ -123,7 +123,7 @@ fn a_denied_command_changes_only_the_index_and_the_hash() {
     let after = world.hosts[follower].node().chain_hash();
     assert!(after.0 == before.0 && after.1 != before.1);
     assert_eq!(world.get(follower, "c"), None);
-    // A put that returns the previous record needs more, on members where no client waits for it, too.
+    // A put that returns the previous record also needs read permission, even on members where no client waits.
     let request = pb::PutRequest { key: "b".into(), prev_kv: true, ..Default::default() };
     let command = codec::kv::put(&request).by(ann.clone());
     assert_eq!(result(&mut world, follower, command), Err(Error::PermissionDenied));
@@ -181,7 +181,7 @@ fn an_old_login_is_worthless_after_its_user_was_created_again() {
     assert_eq!(check(&ann), Ok(()));
     assert_eq!(check(&Caller::Anonymous), Err(Error::UserEmpty));
     assert_eq!(published.user("ann").map(|user| user.since), Some(reader.revision() - 1));
-    // Nothing has changed now, so no watch needs to check its permissions.
+    // Granting the role again changes nothing, so watches need not check their permissions again.
     result(&mut world, 0, grant("ann", "r").by(root)).unwrap();
     assert_eq!(world.hosts[0].auth_changes, changes + 3);
 }
@@ -213,7 +213,8 @@ fn lease_calls_need_the_permissions_for_the_attached_keys() {
             result(&mut world, 0, put(key, id).by(root.clone())).unwrap();
         }
     }
-    // The leases have keys that `ann` may read and write, write only, and neither.
+    // `ann` may read and write the key of one lease, only write the key of another, and not access the key of the
+    // third.
     let denied = |slot, world: &World| world.answer(0, slot) == Some(&Err(Error::PermissionDenied));
     for (number, is_readable, is_writable) in [(1, true, true), (2, false, true), (3, false, false)] {
         let id = LeaseId::from_wire(number).unwrap();

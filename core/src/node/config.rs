@@ -20,7 +20,7 @@ pub struct NodeConfig {
     pub tick: Duration,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: usize,
-    /// Ticks without a leader before an election, at least: `--election-timeout` divided by the tick.
+    /// Minimum number of ticks without a leader before an election: `--election-timeout` divided by the tick.
     pub election_ticks: usize,
     /// Memory for cached values beside the index, in bytes.
     pub value_cache_bytes: usize,
@@ -33,9 +33,9 @@ pub struct NodeConfig {
     pub kept_entries: usize,
     /// The same limit in bytes.
     pub kept_bytes: usize,
-    /// Time between two flushes of the engine, at most, while there are writes.
+    /// Longest time between two flushes of the engine while there are writes.
     pub time_between_flushes: Duration,
-    /// Bytes of log written since the last flush that cause the next one.
+    /// Number of bytes written to the log after which the engine is flushed again.
     pub log_bytes_between_flushes: u64,
     /// Whether to reject membership changes that would risk the quorum (`--strict-reconfig-check`).
     pub strict_reconfig: bool,
@@ -72,8 +72,8 @@ impl NodeConfig {
         }
     }
 
-    /// Returns the time after which the node drops a request: 500 ms after the server, which answers with a more
-    /// precise error.
+    /// Returns the time after which the node drops a request. It is 500 ms longer than the request timeout, so that the
+    /// server times out first and returns its more precise error.
     pub fn give_up_after(&self) -> Duration {
         self.request_timeout + Duration::from_millis(500)
     }

@@ -89,8 +89,8 @@ impl Contacts {
         self.by_id.keys().filter_map(age).collect()
     }
 
-    /// Takes over the contact times of the previous leader. A member that was reachable there for long enough also
-    /// counts as reliable here, even if it connected to this member later.
+    /// Takes over the contact times of the previous leader. A member that the previous leader could reach for long
+    /// enough also counts as reliable here, even if it connected to this member later.
     pub fn inherit(&mut self, ages: &[(MemberId, Duration)], now: Instant64) {
         for (id, age) in ages {
             let since = Instant64(now.0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)));

@@ -17,10 +17,10 @@ use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
 use crate::types::{Instant64, MemberId};
 
-/// Time for which a report counts. The member may have restarted with an older build since.
+/// Time for which a member's report stays valid. Reports expire because the member may restart with an older build.
 const REPORT_VALID_FOR: Duration = Duration::from_millis(2500);
 
-/// Members that have reported to this leader that they can read this build's entry format, with the time.
+/// Members that can read this build's entry format, each with the time at which it reported that to this leader.
 #[derive(Default)]
 pub struct EntryFormats {
     reported: BTreeMap<MemberId, Instant64>,

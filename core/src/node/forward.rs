@@ -23,7 +23,7 @@ use crate::types::{Instant64, MemberId, Term};
 pub struct Forwarding {
     /// Entries forwarded by other members, to be proposed here.
     entries: Vec<Bytes>,
-    /// Size of `entries` in bytes, at most.
+    /// Upper bound for the size of `entries` in bytes.
     bytes: usize,
     /// Commands accepted from other members in this term, so that none is proposed twice.
     pub accepted: AcceptedRequests,
@@ -182,7 +182,7 @@ impl Node {
         let count = commands.len();
         let mut fresh = EntryBuilder::new(origin, boot);
         for (request, command) in commands {
-            // Commands issued by a member itself have no number. Applying them twice does no harm.
+            // Commands issued by a member itself have no request number. Applying them twice does no harm.
             let is_new = request == NOBODY
                 || self.forwarding.accepted.insert(origin, boot, request)
                 || mutant!("forwards_are_taken_twice");
@@ -198,8 +198,8 @@ impl Node {
         }
     }
 
-    /// Rejects commands that were not accepted before, and marks them as accepted, because the origin relies on it: no
-    /// later copy may be appended in this term.
+    /// Rejects the commands that were not accepted before, and records their request numbers so that later copies are
+    /// dropped as duplicates. The origin relies on a rejected command never being appended in this term.
     fn refuse_for_good(&mut self, origin: MemberId, boot: u64, error: Error, commands: &[(u64, Command)]) {
         let numbers = commands.iter().map(|(request, _)| *request);
         let is_new =
@@ -242,7 +242,8 @@ impl Node {
             return;
         }
         if error == Error::NotLeader {
-            // Sent at once, the commands would return to the same member until a new leader is elected.
+            // If forwarded again at once, the commands would keep going to the same member until a new leader is
+            // elected.
             self.forwarding.hold_until = self.now.after(self.config.tick);
             self.proposals.refused(requests);
             self.membership.refused(requests);

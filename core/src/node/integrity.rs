@@ -1,12 +1,12 @@
 //! Detects a corrupt state by comparing state hashes between members.
 //!
-//! Once a second, every member sends the hash of its state at its last applied index to all others. A receiver
-//! compares it with its own hash at that index, and replies with its own if they differ. If a quorum has the same
-//! other hash at one index, this member's state is corrupt; its log is not. If members differ and there is no such
-//! quorum, the result is undecided.
+//! Once a second, every member sends the hash of its state at its last applied index to all others. A receiver compares
+//! it with its own hash at that index, and replies with its own if they differ. If a quorum agrees on a different hash
+//! at one index, this member's state is corrupt; its log is not. If members differ and there is no such quorum, the
+//! result is undecided.
 //!
-//! A corrupt member reports itself to the members of that quorum, instead of its hash. They then no longer count the
-//! difference as a dispute, even after a restart.
+//! A corrupt member sends the members of that quorum a report that it is corrupt, instead of its hash. They then no
+//! longer count the difference as a dispute, even after a restart.
 //!
 //! Invariants:
 //! - Only hashes at the same index are compared.
@@ -24,7 +24,7 @@ use crate::types::{LogIndex, MemberId};
 pub enum Judgement {
     /// No member differs, or a quorum agrees with this one.
     Sound,
-    /// The state is corrupt: a quorum has another one.
+    /// The state is corrupt: a quorum agrees on a different state.
     Wrong,
     /// Members differ, and neither side is a quorum.
     Undecided,
@@ -136,8 +136,9 @@ impl Integrity {
                 if self.apart.len() > APART_KEPT {
                     self.apart.pop_first();
                 }
-                // All members already have the hashes in `sent`. There is room for one reply per member: a needless
-                // one would replace a needed one, and under steady writes no index would ever be compared by all.
+                // Hashes in `sent` went to all members already, so they need no reply. Only one reply per member is
+                // stored: a redundant reply would overwrite a needed one, and under steady writes the members would
+                // never all compare the same index.
                 if self.sent.iter().all(|sent| sent.0 != index) {
                     self.answers.insert(from, (index, own));
                 }

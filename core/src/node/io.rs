@@ -94,7 +94,7 @@ pub enum Input {
     Peer {
         /// Sender, as authenticated by the transport.
         from: MemberId,
-        /// Encoded message, as given out by the sender's [`Output::Send`].
+        /// Encoded message, from the sender's [`Output::Send`].
         message: Bytes,
     },
     /// A message to another member could not be sent.
@@ -102,8 +102,8 @@ pub enum Input {
         /// Receiver of the message.
         peer: MemberId,
     },
-    /// The connection to another member was lost. The member counts as unreachable until its next message. Without
-    /// this input, it does so after 2.5 seconds of silence.
+    /// The connection to another member was lost. The member counts as unreachable until its next message. Without this
+    /// input, it counts as unreachable after 2.5 seconds of silence.
     PeerLost {
         /// Member at the other end.
         peer: MemberId,
@@ -239,18 +239,18 @@ pub enum Output {
     },
     /// This member was removed from the cluster. It takes no further part in consensus and should stop soon.
     Removed,
-    /// Users, roles or permissions changed, and [`super::Node::auth`] already publishes the new ones. Given out once a
-    /// drain at most, before the events of later entries. Watches must check their permissions again.
+    /// Users, roles or permissions changed, and [`super::Node::auth`] already publishes the new ones. Emitted at most
+    /// once per drain, before the events of later entries. Watches must check their permissions again.
     AuthChanged,
     /// A user has logged in, on this member or another one. After a restart of this member, the latest logins may be
-    /// given out again.
+    /// emitted again.
     LoggedIn {
         /// SHA-256 of the new token.
         token_hash: [u8; 32],
         /// User of the token, and the auth revision of the login.
         identity: Identity,
     },
-    /// The member's published status changed. If a drain gives several, the last one counts.
+    /// The member's published status changed. If a drain emits several, the last one counts.
     Status(Status),
     /// The member cannot continue: stop serving at once and write nothing more.
     Fatal(Fatal),
@@ -278,7 +278,7 @@ pub struct StoreWrite {
     pub batch: WriteBatch,
 }
 
-/// A voter that was not counted when a membership change was rejected as `Unhealthy`.
+/// A voter that did not count towards the quorum when a membership change was rejected as `Unhealthy`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Uncounted {
     /// Id of the voter.

@@ -11,8 +11,8 @@ use crate::mutant::mutant;
 use crate::raft::{RaftDriver, Role};
 use crate::types::{Instant64, MemberId, Term};
 
-/// Election timeouts without a leader after which a corrupt member may campaign. The healthy members would have
-/// elected a leader by then, if they could.
+/// Number of election timeouts without a leader after which a corrupt member may campaign. The healthy members would
+/// have elected a leader by then, if they could.
 const LEADERLESS_FOR: u32 = 4;
 
 /// Leadership transfer with a caller that waits for the result.
@@ -57,7 +57,7 @@ pub struct Leadership {
     /// Members already tried as successors in this term.
     tried: BTreeSet<MemberId>,
     pub disk: DiskWatch,
-    /// Start of the current period in which this member leads but must not.
+    /// Start of the current period in which this member leads although it is unfit to lead.
     unfit_since: Option<Instant64>,
     /// Start of the current period without a known leader.
     pub leaderless_since: Option<Instant64>,

@@ -115,7 +115,8 @@ impl Node {
                 if !clear_checkpoint {
                     return self.reply_to(requester, ttl, ttl);
                 }
-                // Acknowledge the renewal only when the checkpoint is cleared: the next leader would count from it.
+                // Acknowledge the renewal only when the checkpoint is cleared: the next leader would otherwise expire
+                // the lease after the checkpointed remainder.
                 let waiting = self.lessor.clearing.entry(id).or_default();
                 waiting.push(requester);
                 if waiting.len() == 1 {
@@ -178,8 +179,8 @@ impl Node {
         }
     }
 
-    /// Gives up on a request as the leader. A request of a local client goes to the next leader; other members repeat
-    /// theirs.
+    /// Abandons a request that this member was processing as the leader. A local client's request goes to the next
+    /// leader; other members retry their requests themselves.
     fn give_up(&mut self, requester: Requester) {
         if let Requester::Local(request) = requester {
             self.lessor.requests.requeue(request);

@@ -73,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Rejects the requests of callers that must not see one of the leases from position `from` on.
+    /// Rejects the requests whose callers lack the permission to see some lease in `found[from..]`.
     fn refuse_listing(&mut self, from: usize) {
         let list = &mut self.lessor.list;
         // Many requests may have the same caller.

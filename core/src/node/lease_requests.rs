@@ -124,7 +124,7 @@ impl LeaseRequests {
         requests
     }
 
-    /// Queues a request again that this member could not answer, because it no longer leads.
+    /// Requeues a request that this member could not answer, because it no longer leads.
     pub fn requeue(&mut self, request: u64) {
         if let Some(pending) = self.pending.get_mut(&request)
             && pending.state != State::Queued
@@ -134,13 +134,13 @@ impl LeaseRequests {
         }
     }
 
-    /// Queues all requests again that were sent to the previous leader, because it may never reply.
+    /// Requeues all requests that were sent to the previous leader, because it may never reply.
     pub fn leader_changed(&mut self) {
         self.requeue_if(|state| matches!(state, State::Sent(_)));
     }
 
-    /// Queues requests again whose reply is overdue. Drops those that have waited for `longest` or more, and returns
-    /// their slots.
+    /// Requeues requests whose reply is overdue. Drops those that have waited for `longest` or more, and returns their
+    /// slots.
     pub fn retry_or_expire(&mut self, now: Instant64, longest: Duration) -> Vec<Slot> {
         self.requeue_if(|state| matches!(state, State::Sent(at) if now.since(at) >= RETRY_AFTER));
         let mut gone = Vec::new();

@@ -65,7 +65,7 @@ pub struct Membership {
     /// Commands accepted in this term, so that none is processed twice.
     pub accepted: AcceptedRequests,
     last: u64,
-    /// Voters that were not counted when a change was last rejected as `Unhealthy`.
+    /// Voters that did not count towards the quorum when a change was last rejected as `Unhealthy`.
     pub unhealthy: Option<Vec<Uncounted>>,
     /// This member was removed from the cluster.
     pub removed: bool,
@@ -91,7 +91,7 @@ impl Membership {
         self.local.remove(&request).map(|local| local.slot)
     }
 
-    /// Queues commands of earlier terms again, because `term` started without them.
+    /// Requeues the commands sent in earlier terms: they were not applied before `term` started, so they never will be.
     pub fn term_started(&mut self, term: Term) {
         for local in self.local.values_mut() {
             if local.sent_in.is_some_and(|sent_in| sent_in < term) {
@@ -100,7 +100,7 @@ impl Membership {
         }
     }
 
-    /// Queues commands again that a member rejected because it does not lead.
+    /// Requeues commands that a member rejected because it does not lead.
     pub fn refused(&mut self, requests: &[u64]) {
         for request in requests {
             if let Some(local) = self.local.get_mut(request).filter(|local| !local.copies) {
@@ -251,7 +251,8 @@ impl Node {
                 if pending.origin == me {
                     self.membership.pending.push_front(pending);
                 } else {
-                    // Without a new leader the command may return to this one, so accept its number again.
+                    // If the transfer fails, the command may be sent to this leader again and must not count as a
+                    // duplicate.
                     self.membership.accepted.remove(pending.origin, pending.boot, pending.request);
                     self.refuse_forwarded(
                         pending.origin,
@@ -294,8 +295,8 @@ impl Node {
         members.any(|member| self.contacts.reach(member.id, self.now) == Reach::Awaited)
     }
 
-    /// Checks whether the leader may propose this change now: the checks of apply, and those that only the leader can
-    /// make. With `asked_at`, only voters that have answered since then count as reachable.
+    /// Checks whether the leader may propose this change now: runs the checks that applying it will repeat, and those
+    /// that only the leader can make. With `asked_at`, only voters that have answered since then count as reachable.
     fn may_change(
         &self,
         command: &Command,
@@ -355,7 +356,8 @@ impl Node {
         self.machine.members().iter().filter(|member| !member.learner).map(voter).collect()
     }
 
-    /// Returns the voters that were not counted when the change `refused` was rejected, each with the reason.
+    /// Returns the voters that did not count towards the quorum when the change `refused` was rejected, each with the
+    /// reason.
     fn uncounted(&self, refused: Option<MembershipChange>) -> Vec<Uncounted> {
         let now = self.now;
         let others = self

@@ -17,8 +17,8 @@
 //! 11 entry format    newest u64 le
 //! ```
 //!
-//! The report of an entry format shares its number with the contacts, because builds that do not know it take it for
-//! an empty list of contacts and ignore it.
+//! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
+//! list of contacts and ignore it.
 //!
 //! `boot` is the generation of the member that sent the request: each start of a member has a new one.
 //!
@@ -58,7 +58,7 @@ pub enum Message {
     Refused {
         /// Generation of the receiver.
         boot: u64,
-        /// Reason. After `NotLeader` the receiver forwards the commands again.
+        /// Reason for the rejection. After `NotLeader` the receiver forwards the commands again.
         error: Error,
         /// Request numbers of the commands.
         requests: Vec<u64>,
@@ -103,7 +103,7 @@ pub enum Message {
         boot: u64,
         /// Request number of the command.
         request: u64,
-        /// Voters that were not counted.
+        /// Voters that did not count towards the quorum.
         uncounted: Vec<Uncounted>,
     },
     /// Contact times, sent by a leader to the member that it transfers leadership to.

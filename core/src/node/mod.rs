@@ -120,7 +120,7 @@ pub struct Node {
     /// Encoded messages for other members: rejected commands, and contact times for the next leader.
     notices: Vec<(MemberId, Bytes)>,
     status: PublishedStatus,
-    /// Whether the current drain has given out [`Output::AuthChanged`].
+    /// Whether the current drain has emitted [`Output::AuthChanged`].
     auth_change_reported: bool,
     /// See [`Self::take_refused`].
     refused: Option<(MemberId, Refused)>,
@@ -229,7 +229,8 @@ impl Node {
         self.refused.take()
     }
 
-    /// Returns, once, the voters that were not counted when a membership change was last rejected as `Unhealthy`.
+    /// Returns, once, the voters that did not count towards the quorum when a membership change was last rejected as
+    /// `Unhealthy`.
     pub fn take_unhealthy(&mut self) -> Option<Vec<Uncounted>> {
         self.membership.unhealthy.take()
     }

@@ -1,6 +1,6 @@
 //! Client commands that are not applied yet, and the slots that wait for them.
 //!
-//! A command is queued until there is a leader, here or elsewhere. Proposed or forwarded, it is in flight in one
+//! A command is queued until there is a leader, here or elsewhere. Once proposed or forwarded, it is in flight in one
 //! term. Either it is applied, or a later term starts without it. In that case it never took effect: it is queued
 //! again, and its client notices nothing.
 //!
@@ -161,7 +161,7 @@ impl Proposals {
         gone.into_iter().map(|request| self.release(&request.waiting)).collect()
     }
 
-    /// Queues commands again that the leader rejected.
+    /// Requeues commands that the leader rejected.
     pub fn refused(&mut self, requests: &[u64]) {
         for request in requests.iter().rev() {
             if let Some(request) = self.take_refused(*request) {
@@ -208,7 +208,7 @@ impl Proposals {
         self.trim();
     }
 
-    /// Reacts to a change of leader; does something only in a mutant build.
+    /// Reacts to a change of leader; has an effect only in builds with an injected bug (see `mutant.rs`).
     pub fn leader_changed(&mut self) {
         if mutant!("retry_before_the_term_is_settled") {
             self.term_started(Term(u64::MAX));

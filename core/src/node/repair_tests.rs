@@ -23,7 +23,7 @@ fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() 
     assert_eq!(world.hosts[leader].node().status().alarms.as_slice(), &[alarm]);
     let read = world.ask(wrong, |slot| Input::ReadIndex { slot });
     assert_eq!(world.answer(wrong, read), Some(&Err(Error::Corrupt)));
-    // A restarted member announces itself until that has succeeded, whatever its state.
+    // A restarted member announces itself until it succeeds, even if its state is corrupt.
     let version = Command::new(Kind::ClusterVersion, "3.7.0");
     let announcements = [codec::cluster::member_disk(id, 7), version];
     let announcements = announcements.map(|command| world.command(wrong, command));

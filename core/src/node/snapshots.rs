@@ -47,8 +47,8 @@ pub struct Snapshots {
     newest: u64,
     /// Time of the last notice to receivers that they must not install the copy they are getting.
     warned_at: Option<Instant64>,
-    /// Engine copies that must not be installed here, by sender: those sent up to this term, with numbers up to this
-    /// one.
+    /// Engine copies that must not be installed here. For each sender: the last term and the highest copy number
+    /// affected.
     void: BTreeMap<MemberId, (Term, u64)>,
     used_at: Instant64,
     /// Number of open transfers per receiver. A new transfer ends the previous one.
@@ -118,14 +118,14 @@ impl Node {
         self.raft.offer_snapshot(id.0, point, &position.conf_state);
     }
 
-    /// Gives out the snapshots to make, send and delete, and processes the one that arrived.
+    /// Emits the outputs that make, send and delete snapshots, and processes a snapshot that has arrived.
     pub(super) fn plan_snapshots(&mut self, out: &mut Vec<Output>) {
         // A state in dispute is not sent to followers: a corrupt one could spread to a majority.
         let undisputed = self.state_is_undisputed();
         for (to, id, message) in std::mem::take(&mut self.ready.snapshots) {
             let id = SnapshotId(id);
-            // A former leader may still give out the snapshots of its leadership, once its log is durable. The copy
-            // may be deleted by then.
+            // Raft may still emit snapshot messages after this member has lost leadership, because they waited for a
+            // log sync. The engine copy may have been deleted by then.
             if !undisputed || !self.snapshots.copies.contains(&id) {
                 self.snapshot_sent(to, false);
                 continue;
@@ -228,13 +228,13 @@ impl Node {
         match self.raft.snapshot_arrived(arrived.from, &arrived.message) {
             Ok(Arrival::Accepted) => {
                 self.snapshots.installing = Some(arrived);
-                // Raft gives out the order to install in the next drain.
+                // Raft requests the installation in the next drain.
                 self.status.changed = true;
             }
             Ok(Arrival::NoLeader) => self.snapshots.arrived = Some(arrived),
             Ok(Arrival::NotNeeded) | Err(_) => {
-                // The sender counts the snapshot as delivered, so this member must end its request itself to get log
-                // entries again.
+                // The sender counts the snapshot as delivered, so this member must cancel its snapshot request itself
+                // to get log entries again.
                 self.raft.end_request();
                 out.push(Output::DiscardSnapshot { staged: arrived.staged });
             }

@@ -62,7 +62,8 @@ pub struct PublishedStatus {
     /// Members, alarms and cluster version are updated when they change, the other fields when the status is
     /// published.
     pub current: Status,
-    /// Forces the next status to be published, after a change in a field that is not compared.
+    /// Forces the next status to be published, after a change in a field that `publish_status` does not check for
+    /// changes.
     pub changed: bool,
 }
 

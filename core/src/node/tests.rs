@@ -155,7 +155,7 @@ fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
     world.run();
     let first = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     assert_eq!(world.answer(0, first), None);
-    // This request gets the next list: the current one may have passed leases granted before the request.
+    // This request gets the next list: the current one may miss leases granted before the request.
     let second = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     for slot in [first, second] {
         let mut turns = 0;

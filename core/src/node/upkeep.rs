@@ -22,7 +22,8 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Starts with an engine that durably holds everything up to the log index `flushed`, which has this revision.
+    /// Starts with an engine that durably holds everything up to the log index `flushed`. `revision` is the store's
+    /// revision at that index.
     pub fn new(flushed: LogIndex, revision: i64) -> Self {
         Self {
             unstored: VecDeque::new(),
@@ -42,14 +43,14 @@ impl Upkeep {
         self.logged_bytes += bytes as u64;
     }
 
-    /// Records rows given out to the engine, up to log index `index`.
+    /// Records rows handed to the engine, up to log index `index`.
     pub fn handed_out(&mut self, index: LogIndex, bytes: usize) {
         self.handed_out = index;
         self.unstored_bytes += bytes;
         self.unstored.push_back((index, bytes));
     }
 
-    /// Removes the rows up to `index`, which the engine has written.
+    /// Records that the engine has written the rows up to `index`.
     pub fn stored(&mut self, index: LogIndex) {
         while self.unstored.front().is_some_and(|(handed, _)| *handed <= index) {
             let (_, bytes) = self.unstored.pop_front().expect("looked at above");

@@ -124,7 +124,7 @@ pub struct RaftDriver {
     /// Whether the next `raft::Ready` must log the commit index, even if it contains no entry.
     must_log_commit: bool,
     held_back: Option<HeldBack>,
-    /// Set if the log on disk does not lead up to the engine's rows: the next write resets it to this point.
+    /// Set if the log on disk is older than the engine's rows: the next write resets it to this point.
     pending_reset: Option<LogPoint>,
     /// The snapshot that is being installed, with the log write that waits for it.
     pub(super) installing: Option<Installing>,
@@ -221,8 +221,8 @@ impl RaftDriver {
     }
 
     /// Sets the election timeout for the next tick. `raft` draws it from a thread-local random generator whenever it
-    /// restarts the count, which would make two runs with one seed differ. It reads the value only while ticking, so
-    /// overwriting it before each tick is enough.
+    /// resets its election timer, which would make two runs with one seed differ. It reads the value only while
+    /// ticking, so overwriting it before each tick is enough.
     fn draw_election_timeout(&mut self) {
         if self.raw.raft.election_elapsed == 0 {
             self.draws += 1;
@@ -338,8 +338,8 @@ impl RaftDriver {
         let for_snapshot = self.kept_from.map_or(u64::MAX, |kept_from| {
             kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
         });
-        // Entries that another member may lack are kept longer. It then needs no snapshot, whichever member leads.
-        // The last argument ends the scan at entries that have to stay anyway.
+        // Entries that another member may lack are kept longer. That member then needs no snapshot, whichever member
+        // leads. The last argument ends the scan at entries that have to stay anyway.
         let for_lagging = self.applied_by_others.min(for_snapshot).max(store.surplus(
             index.0,
             limits::tail_entries_for_lagging(count),

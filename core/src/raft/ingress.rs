@@ -67,7 +67,8 @@ fn is_well_formed(message: &Message, kind: MessageType) -> bool {
             MessageType::MsgAppendResponse => {
                 !message.reject || message.reject_hint <= message.index.max(message.request_snapshot)
             }
-            // Members set no election priority. `raft` panics if a member in term 0 rejects a vote because of one.
+            // Members set no election priority. `raft` panics if a member in term 0 rejects a vote because of the
+            // candidate's priority.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 message.priority == 0 && message.deprecated_priority == 0
             }

@@ -6,7 +6,7 @@
 //! has reported the result of the transfer.
 //!
 //! Installing: `raft` receives the message only after the files have arrived and were verified. If `raft` accepts the
-//! snapshot, consensus pauses until the engine's rows are replaced. Only then the log is reset to start after them. A
+//! snapshot, consensus pauses until the engine's rows are replaced. Only then is the log reset to start after them. A
 //! crash at any point therefore leaves either the old or the new state.
 
 use prost_raft::Message as _;
@@ -74,7 +74,7 @@ pub(super) fn snapshot_id(snapshot: &Snapshot) -> u64 {
 }
 
 impl RaftDriver {
-    /// Returns whether a follower needs a snapshot and no suitable one is available; resets this state.
+    /// Returns whether a follower needs a snapshot and no suitable one is available; clears that flag.
     pub fn take_snapshot_needed(&mut self) -> bool {
         self.raw.store().take_snapshot_request()
     }
@@ -117,8 +117,8 @@ impl RaftDriver {
             && *snapshot.get_metadata().get_conf_state() == to_raft(conf_state)
     }
 
-    /// Returns whether a snapshot message was sent in `term` or earlier and refers to the engine copy number `copies`
-    /// or an earlier one.
+    /// Returns whether a snapshot message was sent in `term` or earlier and refers to an engine copy whose number is at
+    /// most `copies`.
     pub fn snapshot_is_of(&self, bytes: &[u8], term: Term, copies: u64) -> bool {
         Message::decode(bytes)
             .is_ok_and(|message| message.term <= term.0 && snapshot_id(message.get_snapshot()) <= copies)
@@ -144,9 +144,9 @@ impl RaftDriver {
             }
         }
         let point = SnapshotPoint::of(message.get_snapshot());
-        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. It
-        // must then include everything that this member has acknowledged; an older snapshot may still have been in
-        // transfer.
+        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. The
+        // snapshot must then include everything that this member has acknowledged; an older snapshot may still have
+        // been in transfer.
         let repairs = self.raw.raft.pending_request_snapshot != 0;
         if repairs && point.index < self.last_index() {
             return Ok(Arrival::NotNeeded);

@@ -54,7 +54,8 @@ pub fn recovered_tail(
     let applied = start.applied;
     let last = recovered.last().index;
     let replaced = start.replaces(&recovered)?;
-    // The commit index is not synced by itself, so the engine may be ahead of the logged one.
+    // A change of only the commit index is not synced, so the engine may have applied entries beyond the logged commit
+    // index.
     let known = recovered.hard_state;
     let last = if replaced { applied.index } else { last.max(applied.index) };
     let hard_state = eraftpb::HardState {

@@ -48,7 +48,8 @@ struct Segment {
     before: LogPoint,
     /// Whether `before` is still in the log. If a later leader replaced it, recovery cannot start at this segment.
     can_be_first: bool,
-    /// A reset follows. Entries after a reset do not replace `before`, whatever their index.
+    /// Whether the log was reset in this segment or a later one. Entries after a reset do not replace `before`,
+    /// whatever their index.
     sealed: bool,
 }
 

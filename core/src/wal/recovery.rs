@@ -48,8 +48,8 @@ pub struct Tail {
     pub offset: u64,
     /// Number of the next frame.
     pub next_frame: u64,
-    /// Start of the frames that were read, but may exist only in a cache and not on the disk. The writer must write
-    /// the bytes from here to `offset` again and sync them before it uses the log.
+    /// Offset of the first frame that was read but may exist only in the page cache and not on the disk. The writer
+    /// must write the bytes from here to `offset` again and sync them before it uses the log.
     pub unproven_from: u64,
     /// End of the remains of an incomplete write, if above `offset`. The writer must zero these bytes before it uses
     /// the log; otherwise an old frame among them could later pass for a successor of the next frame.

@@ -239,8 +239,8 @@ fn any_flipped_bit_is_harmless_or_refused_or_costs_the_last_frame() {
             }
         }
     }
-    // A flipped bit in the last frame costs that frame. One in a header or an earlier frame is an error. Only padding
-    // and unused space are not checked.
+    // A flipped bit in the last frame drops that frame. A flipped bit in a segment header or an earlier frame is an
+    // error. Only padding and unused space are not checked.
     assert_eq!(cut, (last_frame.2 - last_frame.1) * 8);
     let checked: usize = writer.frames.iter().map(|(_, start, end)| end - start).sum();
     assert_eq!(refused, (2 * SEGMENT_HEADER_BYTES + checked) * 8 - cut);

@@ -1,5 +1,5 @@
 //! Segment headers: the identity of the log, the segment's position in the chain, and the state of the log before the
-//! segment. Because of the latter, older segments can be deleted.
+//! segment. Because the header has this state, older segments can be deleted.
 //!
 //! ```text
 //! magic 8 | version u32 | 0 u32 | cluster u64 | member u64 | sequence u64 | nonce u64 |

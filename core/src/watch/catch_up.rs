@@ -3,7 +3,8 @@
 //! A piece of history (a *chunk*) is read once and serves every cursor whose next revision is in it. If many cursors
 //! wait, the events of the chunk are matched with all groups once, instead of once for every cursor.
 //!
-//! The streams that have room take turns, each for a limited number of bytes. Within a stream, the cursors take turns.
+//! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
+//! stream, the cursors are served round-robin, too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +19,9 @@ use super::hub::{Hub, Trouble};
 use super::streams::StreamIndex;
 use super::watchers::{State, WatcherIndex};
 
-/// Bytes that one stream may get before the turn of the next one.
+/// Bytes that one stream may get before the next stream is served.
 const STREAM_SHARE_BYTES: usize = 64 * 1024;
-/// Bytes that the turn of a cursor counts for, in addition to the events that it reads.
+/// Fixed cost in bytes that is charged each time a cursor is served, in addition to the events that it reads.
 const TURN_COST_BYTES: usize = 256;
 /// Maximum number of chunks kept. Enough for a few groups of cursors at different revisions.
 const CHUNKS_MAX: usize = 4;
@@ -135,7 +136,7 @@ impl Hub {
         Ok(self.streams.has_running())
     }
 
-    /// Runs the turn of one stream. Returns its cost in bytes.
+    /// Serves the cursors of one stream, for about `share_bytes`. Returns the cost in bytes.
     fn catch_up_stream(&mut self, stream: StreamIndex, share_bytes: usize) -> Result<usize, Fatal> {
         let mut spent = 0;
         while spent < share_bytes && self.streams.has_room(stream) {
@@ -146,7 +147,7 @@ impl Hub {
         Ok(spent)
     }
 
-    /// Runs the turn of one cursor. Returns the number of bytes read and queued.
+    /// Advances one cursor through the history. Returns the number of bytes read and queued.
     fn advance(&mut self, at: WatcherIndex) -> Result<usize, Fatal> {
         let watcher = self.watchers.get(at);
         let (next, stream, variant) = (watcher.next, watcher.stream, watcher.variant);
@@ -215,7 +216,7 @@ impl Hub {
         self.chunks.0.push(chunk);
         if let Some(set) = set {
             spent += set.wire_bytes();
-            // As in etcd, the header has the current revision of the store, not that of the last event.
+            // As in etcd, the response header has the current revision of the store, not that of the last event.
             self.push_events(at, &set, self.revision);
         }
         let repeats = mutant!("a_watch_that_catches_up_repeats_events");
@@ -247,7 +248,7 @@ impl Hub {
                 let to = end_of_read(next, to, &batches)?;
                 Ok(Read::Chunk(batches, to))
             }
-            // The hub has no report of the compaction yet, or the rows are being replaced.
+            // The hub has not been notified of the compaction yet, or the rows are being replaced.
             Err(Failure::Answer(Error::Compacted | Error::Timeout)) => Ok(Read::Later),
             Err(Failure::Answer(other)) => {
                 Err(Fatal::Damaged(format!("history cannot be read; from={next} to={to}: {other}")))

@@ -42,8 +42,8 @@ pub struct Hub {
     pub(super) chunks: Chunks,
     /// Number of watchers in state [`State::Cursor`].
     pub(super) cursor_count: usize,
-    /// Cursors that could not read the history: it was compacted, or its rows are being replaced, and the hub has no
-    /// report of that yet. They are in no stream's queue.
+    /// Cursors that could not read the history: it was compacted, or its rows are being replaced, and the hub has not
+    /// been notified of that yet. They are in no stream's queue.
     pub(super) parked: Vec<WatcherRef>,
     #[cfg(test)]
     pub(super) faults: super::model::Faults,
@@ -189,7 +189,7 @@ impl Hub {
             owner.unsynced_count -= 1;
         }
         self.forget(at);
-        // References to cancelled cursors must not accumulate in a stream that gets no turn.
+        // References to cancelled cursors must not accumulate in a stream that is never scheduled to catch up.
         let owner = self.streams.get_mut(stream);
         if owner.lagging.len() > 2 * owner.watchers.len() + 16 {
             owner.lagging.retain(|reference| self.watchers.resolve(*reference).is_some());
@@ -199,7 +199,8 @@ impl Hub {
     }
 
     /// Queues a progress notification that a client requested. As in etcd, there is none unless all watchers of the
-    /// stream are live and have reached their start revision. The request is also dropped if the stream has no room.
+    /// stream are live and have reached their start revision. The request is also dropped if the stream's outbox is
+    /// full.
     pub fn progress_request(&mut self, stream: StreamId) {
         let Some(stream) = self.streams.find(stream) else { return };
         let frame = WatchFrame { watch_id: NO_WATCH_ID, revision: self.revision, ..WatchFrame::default() };
@@ -271,7 +272,7 @@ impl Hub {
                         Ok(set) => unknown.insert(set).clone(),
                         Err(Trouble::Fatal(fatal)) => return Err(fatal),
                         Err(Trouble::Busy) => {
-                            // The watcher reads the event again when the rows are back.
+                            // The watcher reads the event again once the snapshot is installed.
                             self.make_cursor(at, batch.revision);
                             position -= 1;
                             continue;
@@ -298,7 +299,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Returns those of the given events that a variant wants, or `None` if there are none.
+    /// Returns the events that pass the filters of a variant, or `None` if there are none.
     pub(super) fn select<'a>(
         &self,
         events: impl Iterator<Item = (&'a Arc<EventBatch>, u32)>,
@@ -328,7 +329,7 @@ impl Hub {
         if event.kv.mod_revision - 1 < self.compact_revision {
             return Ok(None);
         }
-        // A version of the same command does not count, because no revision of the store contained it.
+        // A version written earlier by the same command does not count, because no revision of the store contained it.
         if let Some(value) = &prev.value
             && prev.revision.main < event.kv.mod_revision
         {
@@ -496,7 +497,7 @@ impl Hub {
         self.cursor_count -= 1;
     }
 
-    /// Turns a live watcher into a cursor, which continues from `next` when its stream has room.
+    /// Turns a live watcher into a cursor, which continues from `next` when its stream's outbox has free space.
     fn make_cursor(&mut self, at: WatcherIndex, next: i64) {
         self.leave_live(at);
         let watcher = self.watchers.get_mut(at);

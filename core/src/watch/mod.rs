@@ -5,8 +5,8 @@
 //! has sent. It takes [`WatchFrame`]s out. One frame becomes one `WatchResponse`.
 //!
 //! A watcher is *live* when all its events up to the hub's revision were put into the outbox of its stream. Otherwise
-//! it is a *cursor*: it only stores the next revision that it has to read. When its stream has room, it reads from
-//! there on, from the ring of recent events or from the stored [`History`](crate::event::History). A full outbox
+//! it is a *cursor*: it only stores the next revision that it has to read. When the outbox has free space, it reads
+//! from there on, from the ring of recent events or from the stored [`History`](crate::event::History). A full outbox
 //! turns a live watcher into a cursor. So no event is dropped, and nothing waits for a slow client.
 //!
 //! Invariants:
@@ -68,7 +68,7 @@ pub struct HubConfig {
     pub catch_up_revisions: i64,
     /// Size in bytes from which responses are split, for clients that requested fragments.
     pub fragment_bytes: usize,
-    /// Time between progress notifications. Each stream adds up to a tenth, to spread them.
+    /// Time between progress notifications. Each stream adds up to 10% of jitter, to spread the notifications.
     pub progress_interval: Duration,
     /// Random seed that keeps clients from choosing keys that collide in the hub's tables. Does not
     /// change which events are delivered.

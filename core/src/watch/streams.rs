@@ -1,7 +1,8 @@
-//! Watch streams: the watch ids of each one, its outbox, and its cursors that wait for room.
+//! Watch streams: the watch ids of each one, its outbox, and its cursors that wait for free space in the outbox.
 //!
-//! A stream with waiting cursors is in the run queue if it has room. If it has none, its outbox is not empty (an
-//! empty one always has room), and [`Streams::sent`] puts the stream back into the run queue.
+//! A stream with waiting cursors is in the run queue if its outbox has free space. Otherwise the outbox contains
+//! frames, because an empty outbox never counts as full. When they are sent, [`Streams::sent`] puts the stream back
+//! into the run queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) struct Stream {
     queued_bytes: usize,
     /// Bytes of the frames returned by [`Streams::take_frames`] and not yet reported as sent.
     in_flight_bytes: usize,
-    /// Cursors in the order of their turns. May contain watchers that were removed.
+    /// Cursors in the order in which they are served. May contain watchers that were removed.
     pub(super) lagging: VecDeque<WatcherRef>,
     /// Whether the stream is in the list of streams with frames.
     listed: bool,
@@ -228,7 +229,7 @@ impl Streams {
         }
     }
 
-    /// Puts a stream with cursors into the run queue if it has room.
+    /// Puts a stream with cursors into the run queue if its outbox has free space.
     pub(super) fn schedule(&mut self, at: StreamIndex) {
         let has_room = self.has_room(at);
         let stream = self.get_mut(at);

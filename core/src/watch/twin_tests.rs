@@ -36,7 +36,7 @@ struct World {
     /// Streams that the hub reported as ready, or that had frames left.
     ready: BTreeSet<StreamId>,
     in_flight: Vec<(StreamId, usize)>,
-    /// Whether the hub has no report of the last compaction yet.
+    /// Whether the hub has not been notified of the last compaction yet.
     untold: bool,
     /// All frames that clients received.
     trace: Vec<String>,

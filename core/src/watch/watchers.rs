@@ -28,10 +28,10 @@ pub(super) enum State {
 /// One watcher. Kept small, because there may be a million.
 pub(super) struct Watcher {
     pub(super) id: i64,
-    /// The first revision that may be delivered. For a live watcher it is raised only when the watcher turns into a
-    /// cursor; until then the hub's next revision counts if it is larger.
+    /// The first revision that may be delivered. It is not updated while the watcher is live: the effective value is
+    /// then the larger of this field and the hub's next revision.
     pub(super) next: i64,
-    /// Start revision that the client requested. The watcher gets no progress before the store reaches it.
+    /// Start revision that the client requested. The watcher gets no progress notification before the store reaches it.
     pub(super) start_revision: i64,
     pub(super) stream: StreamIndex,
     pub(super) group: GroupIndex,

@@ -227,8 +227,8 @@ impl Ledger {
                 (Action::Revoke(id), true) => {
                     self.leases.remove(id);
                 }
-                // If the lease had keys, their deletion in the history shows whether it was revoked. Without keys,
-                // both is possible.
+                // If the lease had keys, their deletion in the history shows whether it was revoked. If it had no keys,
+                // either outcome is possible.
                 (Action::Revoke(id), false) if self.leases.contains(id) && self.keys_of(*id).is_empty() => {
                     self.leases.remove(id);
                     uncertain.insert(*id);

@@ -44,7 +44,7 @@ impl Generator {
     pub(super) fn put(&mut self) {
         let mut put = self.put_request();
         if self.once_in(3000) {
-            // Above the size limit for requests, but below the one for messages.
+            // Above the size limit for requests, but below the limit for gRPC messages.
             put.value = vec![b'x'; 1_600_000].into();
         }
         self.script.push(Request::Put(put));
@@ -119,7 +119,8 @@ impl Generator {
         }
         if self.once_in(60) {
             // An unknown sort target with a known order makes etcd 3.4 crash, and inside transactions 3.4 continues
-            // where newer versions reject the request. Only these combinations can be compared.
+            // where newer versions reject the request. So invalid sort options are sent only outside transactions, and
+            // always with an unknown order.
             range.sort_order = self.pick(&[3, -1, 99]);
             range.sort_target = self.pick(&[0, 2, 5, -1]);
         }

@@ -66,8 +66,8 @@ impl Generator {
 
     pub(super) fn lock(&mut self) {
         let (name, lease, key) = self.claim();
-        // Only the lease of its holder requests a lock, because any other one would wait forever. An unknown lease
-        // is rejected at once.
+        // A lock is requested only with its holder's lease, because a request with another lease would wait forever. An
+        // unknown lease is rejected at once.
         let request = match self.rng.random_range(0..8) {
             0..4 => Request::Lock(lock::LockRequest { name, lease }),
             4 => Request::Lock(lock::LockRequest { name, lease: 4711 }),

@@ -30,7 +30,7 @@ pub struct Generator {
     holders: Vec<i64>,
     /// Sender of the next request.
     caller: Caller,
-    /// Number of the first stream of this caller.
+    /// Index of this caller's first watch stream.
     first_stream: StreamIndex,
     /// Permissions of roles that the script has granted: role, key and end of the range.
     granted: Vec<(String, Bytes, Bytes)>,
@@ -76,7 +76,8 @@ pub fn script_of_users(seed: u64, steps: usize) -> Vec<Request> {
     while generator.script.len() < end {
         generator.step_as_user();
     }
-    // Folkmoot ends a watch when its permission is revoked, and etcd does not. The tests of the server cover both.
+    // Folkmoot ends a watch when its permission is revoked, and etcd does not. So these scripts contain no watches; the
+    // server's own tests cover watch permissions.
     let is_about_watches = |request: &Request| {
         matches!(request, Request::Watch { .. } | Request::Cancel { .. } | Request::Progress { .. })
     };

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-/// Names of locks and elections. No name consists of another one and a slash, because their holders would wait for
-/// each other.
+/// Names of locks and elections. No name starts with another name followed by a slash, because the holders of the two
+/// would wait for each other.
 pub const NAMES: &[&str] = &["lock", "locks", "vote"];
 
 /// Lease ids, including negative ones and both ends of the range.

@@ -92,7 +92,7 @@ impl Generator {
         if self.caller != caller {
             self.caller = caller;
             self.script.push(Request::CallAs(caller));
-            // A stream belongs to the user who opened it, so each user has own ones.
+            // A stream belongs to the user who opened it, so each user has separate streams.
             let index = USERS.iter().position(|user| caller == Caller::User(user)).unwrap_or(USERS.len());
             self.first_stream = 2 * index as StreamIndex;
         }
@@ -189,7 +189,7 @@ impl Generator {
     fn password(&mut self, user: &str) -> String {
         match self.rng.random_range(0..20) {
             _ if user == ROOT => PASSWORD.into(),
-            // bcrypt accepts 72 bytes.
+            // One byte more than the 72 that bcrypt accepts.
             0 => "x".repeat(73),
             1 => String::new(),
             2..8 => "two".into(),
@@ -197,7 +197,7 @@ impl Generator {
         }
     }
 
-    /// Adds a call for members or the state of a member. None of them changes anything that later ones depend on.
+    /// Adds a call of the Cluster or Maintenance service. These calls change nothing that later requests depend on.
     fn maintain(&mut self) {
         let id = 4711;
         let request = match self.rng.random_range(0..14) {

@@ -1,5 +1,5 @@
-//! Generates watchers on two streams of each caller, and on separate ones watchers with a negative start revision, which are
-//! rejected.
+//! Generates watchers on two streams per caller. Watchers with a negative start revision, which the server rejects, get
+//! separate streams.
 
 use folkmoot_proto::etcdserverpb as pb;
 use rand::RngExt;
@@ -8,7 +8,7 @@ use super::Generator;
 use super::universe::Universe;
 use crate::request::{COMPACTED, CURRENT, Request, StreamIndex};
 
-/// Number in reports of the streams for watchers that are rejected.
+/// Stream number that reports show for the separate streams of rejected watchers.
 const REJECTING_STREAM: StreamIndex = 100;
 
 impl Generator {

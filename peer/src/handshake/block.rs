@@ -92,7 +92,7 @@ pub enum BlockError {
     /// The sender does not speak the peer protocol.
     #[error("not the peer protocol, check the port")]
     Magic,
-    /// The sender speaks none of this member's versions of the protocol. Contains its oldest one.
+    /// The sender speaks none of this member's versions of the protocol. Contains the sender's oldest version.
     #[error("peer protocol versions differ, upgrade the older member: ours={ours} theirs={0}", ours = Versions::OURS.newest)]
     Version(u16),
     /// The body is larger than allowed.
@@ -130,7 +130,7 @@ impl Block {
     ///
     /// # Panics
     ///
-    /// If the body is 4 GiB or larger; bodies are bounded far below.
+    /// If the body is 4 GiB or larger; bodies are limited to far less.
     pub fn encode(versions: Versions, kind: BlockKind, body: &[u8]) -> (Vec<u8>, u32) {
         let (oldest, newer) = versions.to_wire();
         let length = u32::try_from(body.len()).expect("bounded far below 4 GiB");

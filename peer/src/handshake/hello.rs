@@ -11,7 +11,7 @@ pub(crate) struct Hello {
     pub cluster: ClusterId,
     pub from: MemberId,
     pub to: MemberId,
-    /// Number of the process's start on its disk.
+    /// Generation: grows with each start of the process on the same disk.
     pub boot: u64,
     /// Id of the disk.
     pub disk_id: u64,

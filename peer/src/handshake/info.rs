@@ -104,7 +104,7 @@ pub struct ProbeAnswer {
     pub member: MemberId,
     /// Id of its disk.
     pub disk_id: u64,
-    /// Number of the process's start on this disk.
+    /// Generation: grows with each start of the process on the same disk.
     pub boot: u64,
 }
 

@@ -8,8 +8,9 @@
 //! The first twelve bytes have the same meaning in all versions. The dialler offers the versions that it speaks, and
 //! the acceptor answers in the newest one that it speaks, too. Without a common version, both report the mismatch.
 //!
-//! The dialler requests a connection for messages, one for a snapshot, or one of two answers that need no membership; the
-//! acceptor welcomes, answers, or refuses with a reason.
+//! The dialler requests a connection for messages or for a snapshot. Without being a member, it may also request the
+//! cluster's description or the acceptor's identity. The acceptor replies with a welcome, the requested information, or
+//! a refusal with a reason.
 //!
 //! No I/O. Decoders accept any bytes without a panic.
 

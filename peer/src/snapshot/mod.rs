@@ -11,10 +11,9 @@
 //!                                ◄──  Accepted, or at any time Refused with the reason
 //! ```
 //!
-//! Each frame has a crc32c checksum; each file and the whole snapshot have a 128-bit xxh3 hash. After a lost
-//! connection the sender reconnects and resumes behind the receiver's durable bytes. The receiver keeps the parts of
-//! one snapshot per sender; another snapshot replaces them. Only regular files are sent: empty directories and
-//! permissions are not.
+//! Each frame has a crc32c checksum; each file and the whole snapshot have a 128-bit xxh3 hash. After a lost connection
+//! the sender reconnects and resumes after the receiver's durable bytes. The receiver keeps the parts of one snapshot
+//! per sender; another snapshot replaces them. Only regular files are sent: empty directories and permissions are not.
 //!
 //! Invariants:
 //! - A snapshot is passed to the callback at most once for each `send`: complete, verified and synced.

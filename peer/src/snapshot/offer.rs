@@ -76,8 +76,8 @@ impl Offer {
         self.files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.bytes))
     }
 
-    /// Hashes the offer without its transfer number, together with the sender's process: a new transfer of the same
-    /// files has the same identity and resumes the old one.
+    /// Hashes the offer without its transfer number, together with the sender's `boot` and `disk_id`: a new transfer of
+    /// the same files has the same identity and resumes the old one.
     pub fn identity(payload: &[u8], boot: u64, disk_id: u64) -> u128 {
         let mut hash = Xxh3::new();
         hash.update(&boot.to_le_bytes());
@@ -95,7 +95,8 @@ pub(super) fn whole_hash(payload: &[u8], files: impl Iterator<Item = u128>) -> u
     hash.digest128()
 }
 
-/// Checks that each name is a path below a directory, and that no name is repeated or also a directory.
+/// Checks that each name is a relative path that stays inside the snapshot's directory, and that no name is repeated or
+/// used for both a file and a directory.
 pub(super) fn check_names(files: &[FileEntry]) -> Result<(), String> {
     let mut names = HashSet::with_capacity(files.len());
     for file in files {

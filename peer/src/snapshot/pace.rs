@@ -22,7 +22,7 @@ impl Pace {
         }
     }
 
-    /// Returns when `bytes` more may be sent; `None` without a rate limit.
+    /// Returns the time at which `bytes` more may be sent; `None` without a rate limit.
     fn next_start(&mut self, now: Instant, bytes: usize) -> Option<Instant> {
         // A rate of zero would wait forever.
         let rate = self.bytes_per_second?.max(1);

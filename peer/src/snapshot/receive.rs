@@ -15,7 +15,7 @@ use crate::inbound::log_end;
 use crate::listener::Accepted;
 use crate::shared::Shared;
 
-/// Parts that may wait for the disk; while the queue is full, the connection is not read.
+/// Largest number of parts queued for writing; while the queue is full, the connection is not read.
 const PARTS_WAITING: usize = 8;
 
 /// Receives one snapshot from another member.
@@ -23,7 +23,7 @@ pub(crate) async fn receive(shared: Arc<Shared>, accepted: Accepted) {
     let Accepted { hello, mut registered, mut reader, mut writer } = accepted;
     let taken = tokio::select! {
         biased;
-        // The sender cannot be dropped while the connection is registered.
+        // The sending half of the `close` channel cannot be dropped while the connection is registered.
         refusal = &mut registered.close => {
             Err(refusal.ok().flatten().map_or(ConnectionError::Closed, ConnectionError::Refusing))
         }

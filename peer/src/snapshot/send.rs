@@ -20,7 +20,7 @@ use crate::event::{Event, SnapshotToSend};
 use crate::frame::Kind;
 use crate::shared::{Peer, Purpose, Shared};
 
-/// Frames that are read ahead from the disk.
+/// Number of frames that are read ahead from the disk.
 const PIECES_AHEAD: usize = 4;
 
 /// A registered snapshot transfer.
@@ -65,7 +65,8 @@ impl Drop for Report {
 
 /// Starts to send a snapshot, and cancels an older one to the same member.
 pub(crate) fn send(shared: &Arc<Shared>, to: MemberId, snapshot: SnapshotToSend) {
-    // A report from here could recurse without end: the callback may answer each failure with another snapshot.
+    // After shutdown, report nothing: the callback may respond to each failure by sending another snapshot, which would
+    // recurse without end.
     if shared.tasks.stopped() {
         return;
     }

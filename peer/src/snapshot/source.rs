@@ -45,8 +45,8 @@ fn list_into(dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> Result<(),
     Ok(())
 }
 
-/// Sends everything that the receiver does not have to `pieces`, and stores the checksums of the files for the next
-/// attempt. Returns early when the channel is closed.
+/// Reads the data that the receiver lacks and sends it into the channel `pieces`. Stores the checksums of the files for
+/// the next attempt. Returns early when the channel is closed.
 pub(super) fn read(
     dir: &Path,
     files: &[FileEntry],

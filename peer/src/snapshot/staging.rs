@@ -205,7 +205,7 @@ impl Writer<'_> {
                 Part::Done { hash } => return self.finish(staging, hash).map(Some),
             }
         }
-        // The next attempt resumes behind the synced bytes.
+        // The next attempt resumes after the synced bytes.
         self.close()?;
         Ok(None)
     }
@@ -298,7 +298,7 @@ impl Writer<'_> {
     }
 }
 
-/// Opens a file for writing from `offset` on. Bytes behind it were never synced and are cut off.
+/// Opens a file for writing from `offset` on. Bytes after `offset` were never synced and are cut off.
 fn open_at(path: &Path, dir: &Path, offset: u64) -> io::Result<File> {
     if let Some(above) = path.parent().filter(|above| *above != dir) {
         DirBuilder::new().recursive(true).mode(0o700).create(above)?;

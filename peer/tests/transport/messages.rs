@@ -150,7 +150,7 @@ async fn round_trips_to_a_connected_peer_are_measured() {
     connect_all(&mut [&mut a, &mut b]).await;
     let measured = async {
         loop {
-            // Each is returned once.
+            // Each round-trip time is returned only once.
             if let [round_trip, ..] = a.handle.take_round_trips(b.id)[..] {
                 return round_trip;
             }
@@ -318,7 +318,7 @@ async fn shutdown_ends_everything_within_a_second() {
     a.handle.shutdown().await;
 }
 
-/// The callback may call the handle; it must only never block.
+/// The callback may call the handle; the only rule is that it must not block.
 #[tokio::test]
 async fn the_owner_may_use_the_handle_while_it_is_told() {
     let setup = Setup::new(1);

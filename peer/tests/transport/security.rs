@@ -69,7 +69,7 @@ async fn the_certificate_of_another_member_is_refused_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::create(folder.path(), "ca");
     let acceptor = Setup::new(1).tls(&options(&authority, &authority.issue("m1", &[HOST]))).start();
-    // It connects with a certificate for m3, whose private key it has stolen.
+    // Member 2 connects with a certificate for m3, whose private key it has stolen.
     let mut stolen = options(&authority, &authority.issue("m2", &[HOST]));
     let other = authority.issue("m3", &["m3.test"]);
     (stolen.client_cert_file, stolen.client_key_file) = (Some(other.certificate), Some(other.key));
@@ -106,7 +106,7 @@ async fn names_are_checked_by_the_rules_of_the_acceptor() {
             true => dialler.connected(acceptor.id).await,
             false => assert!(matches!(refusal(&mut dialler).await, Refusal::Certificate(_)), "{rules:?}"),
         }
-        // The rules also apply to servers that are no members yet.
+        // The rules also apply to servers that are not members yet.
         let tls = PeerTls::new(&of_dialler, &TlsProtocol::default()).unwrap();
         assert_eq!(fetch_cluster(&tls, &[acceptor.url()], PATIENCE).await.is_ok(), is_accepted, "{rules:?}");
     }
@@ -118,7 +118,7 @@ async fn a_member_of_a_foreign_authority_connects_in_neither_direction() {
     let (authority, foreign) =
         (Authority::create(folder.path(), "ca"), Authority::create(folder.path(), "foreign"));
     let a = Setup::new(1).tls(&options(&authority, &authority.issue("m1", &[HOST]))).start();
-    // It trusts the authority of the other member, but has no certificate from there.
+    // Member 2 trusts the other member's CA, but its own certificate is from a different CA.
     let b = Setup::new(2).tls(&options(&authority, &foreign.issue("m2", &[HOST]))).start();
     a.knows(&[b.as_peer()]);
     b.knows(&[a.as_peer()]);

@@ -134,7 +134,8 @@ async fn a_cut_snapshot_goes_on_where_it_was() {
     assert!(same(dir.path(), &arrived_dir, &LARGE));
     assert_eq!(sent(&mut a).await, (1, Ok(())));
     assert!(proxy.wire.connections.load(Ordering::Relaxed) >= 3);
-    // Lost are one read of the proxy and the bytes it cut off; the 30 MiB before them are not sent again.
+    // Only one read buffer of the proxy and the bytes that it cut off are lost; the 30 MiB before them are not sent
+    // again.
     let extra = proxy.wire.forwarded.load(Ordering::Relaxed) - total;
     assert!(extra < MIB as u64, "sent again: {extra}");
     assert_eq!(left_over(&b).len(), 1);
@@ -242,7 +243,7 @@ impl Drop for SmallDisk {
 
 #[tokio::test]
 async fn a_disk_that_fills_up_is_told_and_cleaned() {
-    // Mounting needs privileges; the check before writing has a test that needs none.
+    // Mounting needs privileges. The free-space check before writing has a separate test that runs without them.
     let Some(disk) = SmallDisk::mount(16 * MIB) else { return };
     let (mut a, mut b, _proxy) =
         pair(|setup| setup.config.staging_dir = disk.dir.path().join("staging")).await;

@@ -100,7 +100,7 @@ def optional_seconds(value: object, argument: str, *, zero: bool = True) -> floa
 
 
 def choice(value: object, argument: str, choices: Any) -> str:
-    """Validate that a text is one of a ``Literal``."""
+    """Validate that ``value`` is one of the strings of the ``Literal`` type ``choices``."""
     names: tuple[str, ...] = get_args(choices)
     if not isinstance(value, str):
         raise fail(argument, "str", value)

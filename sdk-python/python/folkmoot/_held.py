@@ -47,7 +47,7 @@ class Fenced:
         return self._token.key
 
     def check(self) -> None:
-        """Raise an error if it was released or the session is lost. Sends no request."""
+        """Raise an error if the lock or leadership was released or the session is lost. Sends no request."""
         self._held.check()
 
 
@@ -79,7 +79,7 @@ class SessionBase:
 
     @property
     def state(self) -> SessionState:
-        """The last reported state of the session. Only ``check()`` is certain."""
+        """The last reported state, which may be outdated. Call ``check()`` before relying on it."""
         return self._native.state()
 
     @property

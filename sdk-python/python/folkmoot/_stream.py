@@ -19,7 +19,7 @@ Open = Callable[[], "native.Pending[native.Stream[Any]] | native.Stream[Any]"]
 class Stream(Generic[T]):
     """An asynchronous iterator, which is also a context manager.
 
-    ``async with`` opens it, or else the first wait. A wait can be cancelled at any time, for example by a
+    It opens on ``async with`` or on the first wait. A wait can be cancelled at any time, for example by a
     timeout. No item is lost or delivered twice.
     """
 

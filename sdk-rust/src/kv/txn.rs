@@ -273,7 +273,7 @@ impl TxnResponse {
     }
 }
 
-/// A transaction that is committed with a certain client.
+/// A transaction bound to the client that will commit it.
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct ClientTxn {

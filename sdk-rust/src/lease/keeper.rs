@@ -74,7 +74,7 @@ impl Drop for Kept {
     }
 }
 
-/// Starts to renew the lease, on a stream that has room.
+/// Starts to renew the lease, on a stream that is below its limit of leases.
 pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) -> Kept {
     let keeper = connections.keeper();
     let mut streams = keeper.streams.lock();
@@ -128,17 +128,17 @@ struct Entry {
     due: BootInstant,
     /// Send times of the unanswered keepalives.
     unanswered: VecDeque<BootInstant>,
-    /// Time since which an answer is outstanding, on any connection. A stream that reconnects repeatedly because of a
-    /// shorter lease must not keep this one from being renewed at another member.
+    /// Time since which a keepalive response is outstanding. Kept across reconnects until `repeated` is set: reconnects
+    /// caused by a lease with a shorter TTL must not keep this lease from being renewed at another member.
     asked: Option<BootInstant>,
     /// Whether the lease was also renewed at another member since the last answer.
     repeated: bool,
 }
 
 impl Entry {
-    /// Returns whether the connection is dead: it has delivered nothing since this lease's oldest unanswered
-    /// keepalive was sent, at least a third of the TTL ago. One lease is sufficient, because the TTLs of the others
-    /// may be much longer.
+    /// Returns whether the connection is dead: it has delivered nothing since this lease's oldest unanswered keepalive
+    /// was sent, at least a third of the TTL ago. A single lease decides this for the whole stream, because the TTLs of
+    /// the others may be much longer.
     fn finds_dead(&self, heard: Option<BootInstant>, now: BootInstant) -> bool {
         self.unanswered.front().is_some_and(|sent| {
             now.since(*sent) >= self.deadline.ttl / 3 && heard.is_none_or(|heard| heard < *sent)
@@ -223,7 +223,8 @@ impl Stream {
         match command {
             Command::Add(deadline) => {
                 let due = BootInstant::now() + interval(&deadline);
-                // The store has just granted the lease, so a pause after a refused login is over.
+                // The store has just granted this lease, so logins work again: cut short any pause after a refused
+                // login.
                 self.connect_at = self.connect_at.min(due);
                 self.entries.insert(
                     deadline.lease,

@@ -66,7 +66,7 @@ async fn granted(
     message: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse> {
     let rpc = |channel, request| async move { stub(channel).lease_grant(request).await };
-    // If the answer to such a grant is lost, the lease expires without renewal, so the request may be repeated.
+    // A grant whose id the store chooses is safe to retry: if a response is lost, the extra lease just expires.
     let call = if message.id == 0 { Call::idempotent() } else { Call::once() };
     connections.unary(call, message, rpc).await
 }

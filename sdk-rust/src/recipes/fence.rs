@@ -84,8 +84,8 @@ impl FencedTxn {
         self.waiter.check()?;
         let client = self.waiter.session.client();
         let fence = Txn::new().when(self.waiter.fence());
-        // Nested if the caller has conditions: the answer must show whether the fencing condition or one of those
-        // failed.
+        // If the caller has conditions, nest its transaction, so that the response shows whether the fencing condition
+        // or one of the caller's conditions failed.
         let nested = !self.txn.compare.is_empty() || !self.txn.failure.is_empty();
         let txn = if nested { fence.and_then(self.txn) } else { Txn { success: self.txn.success, ..fence } };
         let answer = client.commit(txn).await?;

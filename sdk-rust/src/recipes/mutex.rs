@@ -136,8 +136,9 @@ impl Mutex {
                     return Err(retry::or_lost(&session, error));
                 }
             };
-            // An existing key of this session was put by an earlier attempt: one of this call, which found the queue
-            // empty, or a delayed one for a lock that was given up, which may then be behind other waiters.
+            // If this session's key already exists, an earlier attempt put it. Either that attempt belongs to this call
+            // and found the queue empty, or it is a delayed request of an abandoned call. In the second case, the key
+            // may be behind other waiters.
             let read = |n| (!answer.succeeded).then(|| answer.get(n)?.first()).flatten();
             let own = read(0).filter(|kv| kv.lease == session.lease());
             let is_first = own.is_some() && own.map(|kv| &kv.key) == read(1).map(|kv| &kv.key);

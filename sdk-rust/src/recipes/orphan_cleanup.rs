@@ -142,8 +142,8 @@ impl OrphanCleanup {
         if kv.lease != self.lease {
             return Ok(());
         }
-        // A task in the queue takes over a key that it finds, and deletes it later. The session is not kept alive
-        // during this wait, because a lock that was forgotten lasts as long as the session.
+        // Wait for any task of this session in the queue: it adopts an existing key and deletes it later. Do not keep
+        // the session alive meanwhile: after `forget`, the gate stays locked until the session ends.
         let _alone = gate.lock_owned().await;
         let Some(session) = self.session.upgrade() else { return Ok(()) };
         let exists = Compare::create_revision(self.key.clone(), Is::Equal, kv.create_revision);

@@ -1,9 +1,8 @@
 //! The queue that locks and elections have in common.
 //!
-//! Each waiter puts a key of its own below the name. The key that was created first has the turn, and each waiter
-//! waits only for its predecessor. All of this runs on the threads of this crate, so that a caller may drop its
-//! future at any time: a lock that was acquired but not delivered is released, and a key that was put in vain is
-//! deleted.
+//! Each waiter puts a key of its own below the name. The key that was created first holds the lock, and each waiter
+//! waits only for its predecessor. All of this runs on the threads of this crate, so that a caller may drop its future
+//! at any time: a lock that was acquired but not delivered is released, and a key that was put in vain is deleted.
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Put, Txn};
 use crate::session::Session;
 
-/// A queue key whose turn it is. Dropping it deletes the key in the background.
+/// A key at the head of the queue, which holds the lock. Dropping it deletes the key in the background.
 #[derive(Debug)]
 pub(crate) struct HeldLock {
     waiter: Option<Waiter>,
@@ -88,7 +87,7 @@ pub struct WaiterOptions {
     pub lock_delay: Duration,
 }
 
-/// Joins the queue, and waits for the turn.
+/// Joins the queue, and waits until this waiter is first.
 ///
 /// # Cancel safety
 /// If the future is dropped, the key is deleted in the background.
@@ -107,7 +106,7 @@ pub(crate) async fn acquire(session: &Session, name: &str, options: WaiterOption
     delivered.await.unwrap_or_else(|_| Err(Error::internal("lock task ended without a result")))
 }
 
-/// Joins the queue, waits for the turn, and delivers the result to [`acquire`].
+/// Joins the queue, waits until this waiter is first, and delivers the result to [`acquire`].
 async fn wait_for_turn(
     session: Session,
     name: String,
@@ -157,8 +156,8 @@ async fn wait_for_turn(
 /// The result of joining a queue.
 struct Joined {
     waiter: Waiter,
-    /// Whether it is already the waiter's turn, so that no further request is needed: its key has the right value, and
-    /// the same transaction found no other key.
+    /// Whether the waiter is already first in the queue, so that no further request is needed: its key has the right
+    /// value, and the same transaction found no other key.
     is_first: bool,
     /// Lease of some other key in the queue, if there is one. With a lock delay, it is the first key.
     other_lease: Option<i64>,
@@ -172,8 +171,8 @@ async fn join(
     deliver: &mut oneshot::Sender<Result<HeldLock>>,
 ) -> Result<Option<Joined>> {
     let key = key_of(name, session.lease());
-    // One other key is enough to have to wait. Only a lock delay needs the first key, for which etcd reads the whole
-    // queue on all members.
+    // Any other key proves that this waiter must wait. Only a lock delay needs the first key, for which etcd reads the
+    // whole queue on all members.
     let others = match options.lock_delay.is_zero() {
         true => Get::prefix(prefix(name)).limit(2),
         false => first(name),
@@ -200,7 +199,7 @@ async fn join(
             }
             Err(error) => return Err(or_lost(session, error)),
         };
-        // If the key was absent, the put has the first response.
+        // If the key was absent, the first response is the put's, and the range responses follow.
         let first_get = usize::from(answer.succeeded);
         let Some(kv) = answer.get(first_get).and_then(|get| get.first()) else { continue };
         let Some(others) = answer.get(first_get + 1) else { continue };

@@ -38,8 +38,8 @@ pub(super) async fn read_key(session: &Session, key: &Bytes) -> Result<GetRespon
     }
 }
 
-/// Marks the session as lost if the error shows that the lease or the whole store is gone, and returns the error of
-/// the session then.
+/// If `error` shows that the lease or the whole store is gone, marks the session as lost and returns the session's
+/// error. Otherwise returns `error`.
 pub(super) fn or_lost(session: &Session, error: Error) -> Error {
     let reason = match error.kind() {
         ErrorKind::LeaseNotFound => LostReason::LeaseGone,

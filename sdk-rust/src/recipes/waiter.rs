@@ -18,7 +18,7 @@ use crate::watch::Watcher;
 /// Position of a waiter in the queue, as read by one transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Position {
-    /// It is the waiter's turn.
+    /// The waiter is first in the queue.
     First,
     /// The waiter waits until this key is deleted.
     Behind { key: Bytes, lease: i64 },
@@ -55,10 +55,9 @@ impl Waiter {
         Compare::create_revision(self.key.clone(), Is::Equal, self.created)
     }
 
-    /// Deletes the key if it is still the same one, and returns whether it was.
+    /// Deletes the key if its create revision is unchanged, and returns whether it was deleted.
     ///
-    /// If an answer was lost in the meantime, a missing key counts too: an earlier attempt has most likely deleted
-    /// it.
+    /// Also returns true if the key is missing after a lost response: an earlier attempt has most likely deleted it.
     pub async fn leave(&self) -> Result<bool> {
         let lost_before = self.session.connections().lost_answers();
         let txn = Txn::new().when(self.fence()).and_then(Delete::new(self.key.clone()));
@@ -69,8 +68,8 @@ impl Waiter {
         Ok(answer.succeeded || self.session.connections().lost_answers() != lost_before)
     }
 
-    /// Reads the position in the queue. The key and its predecessor are read at one revision, so a missing
-    /// predecessor proves that it is this waiter's turn.
+    /// Reads the position in the queue. The key and its predecessor are read at one revision, so a missing predecessor
+    /// proves that this waiter is first.
     async fn read_position(&mut self) -> Result<Position> {
         let predecessor = Get::prefix(prefix(&self.name))
             .max_create_revision(self.created - 1)
@@ -83,7 +82,7 @@ impl Waiter {
     }
 
     /// Replaces the value of a key that an earlier attempt of this session put. If the key was deleted or changed
-    /// since, nothing happens; the wait for the turn detects a deletion.
+    /// since, nothing happens; [`Self::wait`] detects a deletion.
     pub async fn set_value(&mut self, modified: i64, value: &Bytes) -> Result<()> {
         let same = Compare::mod_revision(self.key.clone(), Is::Equal, modified);
         let put = Put::new(&self.key, value).lease(self.session.lease());
@@ -130,7 +129,7 @@ impl Waiter {
         self.session.client().watch(keys).no_puts().open_at(self.read_revision + 1)
     }
 
-    /// Waits for the turn.
+    /// Waits until this waiter is first in the queue.
     ///
     /// `predecessor_lease` is the lease of the first key in the queue when this waiter joined it. The lock delay
     /// applies to that holder even if its key is deleted before this method first reads the queue.

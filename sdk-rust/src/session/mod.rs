@@ -124,8 +124,8 @@ struct Inner {
     connections: Arc<Connections>,
     deadline: Arc<LeaseDeadline>,
     kept: Mutex<Option<Kept>>,
-    /// One lock per name, held by the task that waits for or holds it. Without it, tasks of one session would share
-    /// their locks, because they have the same queue key.
+    /// One local mutex per lock name, held by the task that waits for or holds that lock. Tasks of one session have the
+    /// same queue key, so without this mutex they would all hold the lock at once.
     gates: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The gates of locks and leaderships that are kept until the session ends.
     forgotten: Mutex<Vec<OwnedMutexGuard<()>>>,
@@ -205,7 +205,7 @@ impl Session {
         self.inner.deadline.lost().await
     }
 
-    /// Follows the state of the session. States in between may be skipped, the last one never.
+    /// Follows the state of the session. Intermediate states may be skipped, but the latest is always delivered.
     pub fn watch_state(&self) -> StateWatch {
         StateWatch { states: self.inner.deadline.states(), begun: false }
     }
@@ -253,7 +253,7 @@ impl Session {
         WeakSession(Arc::downgrade(&self.inner))
     }
 
-    /// Sets until when orphaned keys are deleted from this queue. Returns whether that has to be started.
+    /// Sets the end of the orphan cleanup for the queue `name`. Returns whether a cleanup task must be started.
     pub(crate) fn begin_orphan_cleanup(&self, name: &str, until: Instant) -> bool {
         self.inner.orphan_cleanups.lock().insert(name.to_owned(), until).is_none()
     }
@@ -281,7 +281,7 @@ impl WeakSession {
         self.0.upgrade().map(|inner| Session { inner })
     }
 
-    /// Returns until when orphaned keys are deleted from this queue, or `None` if that time has passed.
+    /// Returns when the orphan cleanup for the queue `name` ends, or `None` if that time has passed.
     pub fn orphan_cleanup_until(&self, name: &str) -> Option<Instant> {
         let inner = self.0.upgrade()?;
         let mut cleanups = inner.orphan_cleanups.lock();

@@ -1,4 +1,4 @@
-//! The rustls configuration made from [`Tls`], made again when a file has changed.
+//! Builds the rustls configuration from [`Tls`], and rebuilds it when a file changes.
 //!
 //! Certificates are replaced while clients run, and not all files at the same moment. While the files cannot be used,
 //! the last valid configuration stays in use.
@@ -86,8 +86,7 @@ impl Certificates {
     async fn look(self: &Arc<Self>) -> Result<(), JoinError> {
         let mut looking = self.looking.lock().await;
         if let Some(earlier) = looking.as_mut() {
-            // The task may have read the files before they changed. Its error was returned to the caller that started
-            // it.
+            // Wait for the earlier task, but ignore its result: it may have read the files before they changed.
             let _ = earlier.await;
             *looking = None;
         }
@@ -220,8 +219,8 @@ fn authorities(pem: &Pem, text: &[u8]) -> Result<RootCertStore> {
     Ok(roots)
 }
 
-/// Rejects a text without a certificate. With it, no member would be trusted, and connections would fail with a
-/// misleading error.
+/// Rejects PEM data that contains no certificate. Otherwise no member would be trusted, and connections would fail with
+/// a misleading error.
 fn refuse_without_certificate(ca: &Pem, text: &[u8]) -> Result<()> {
     const BEGIN: &[u8] = b"-----BEGIN CERTIFICATE-----";
     const END: &[u8] = b"-----END CERTIFICATE-----";

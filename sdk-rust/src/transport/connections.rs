@@ -32,7 +32,7 @@ use crate::lease::keeper::Keeper;
 use crate::runtime;
 use crate::watch::hub::Hub;
 
-/// Shortest time that a member has for its answer before another one receives the call.
+/// Minimum time to wait for a member's response before the call is retried at another member.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 
 /// The state of a client in one process.
@@ -152,7 +152,7 @@ impl Connections {
         let is_retired = |link: &Link| !roster.wanted().any(|target| *target == link.target);
         let (retired, wanted): (Vec<_>, Vec<_>) =
             (0..links.len()).partition(|index| is_retired(&links[*index]));
-        // These first, because the pool keeps the last member in use.
+        // Enable the wanted members first, because the pool refuses to retire its last member.
         wanted.into_iter().for_each(|index| pool.retire(index, false));
         retired.into_iter().for_each(|index| pool.retire(index, true));
     }
@@ -195,7 +195,7 @@ impl Connections {
         }
     }
 
-    /// Returns the notification to look up the names before the interval has passed.
+    /// Returns the `Notify` that triggers a DNS lookup ahead of schedule.
     pub fn again(&self) -> Arc<Notify> {
         self.again.clone()
     }
@@ -235,7 +235,7 @@ impl Connections {
         self.lost_answers.load(Ordering::Acquire)
     }
 
-    /// Returns the next member in turn, other than `avoid` if possible.
+    /// Returns the next member in round-robin order, other than `avoid` if possible.
     pub fn pick(&self, avoid: Option<usize>) -> (usize, Arc<Link>) {
         let index = self.pool.lock().pick(avoid);
         (index, self.link(index))
@@ -467,7 +467,7 @@ impl Connections {
                     tokio::time::timeout_at(until, self.renew_token(&token))
                         .await
                         .map_err(|_| out_of_time(is_in_doubt, Some(error.clone())))??;
-                    // Authentication is disabled, so the error has another reason than the missing login.
+                    // The login returned no token, so authentication is disabled and the denial has another cause.
                     if fault == Fault::Denied && self.token.current().is_none() {
                         return Err(error);
                     }
@@ -524,7 +524,8 @@ fn ambiguous(error: Error) -> Error {
     }
 }
 
-/// Returns the error of a call that ran out of time. The last failure explains more than the timeout.
+/// Returns the error of a call that ran out of time. Prefers `last`, the most recent failure, which explains more than
+/// a timeout.
 fn out_of_time(is_in_doubt: bool, last: Option<Error>) -> Error {
     match last {
         Some(error) if error.kind() == ErrorKind::Unavailable => error.with_maybe_applied(is_in_doubt),

@@ -22,8 +22,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// pinged: servers may close a connection that is pinged while idle, or more often than every 5 s.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of TCP keepalives, to which no server objects. They detect a peer that is gone, and a connection that was
-/// dropped on its way.
+/// Interval of TCP keepalives, which servers do not restrict, unlike pings. They detect a dead peer, and a connection
+/// that the network has dropped.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window. Larger than the default of 64 KiB, so that a large answer does not wait after each 64
 /// KiB.
@@ -67,7 +67,7 @@ impl Given {
                 let uri = parse(&url)?;
                 match (uri.host(), uri.port_u16()) {
                     (Some(host), Some(port)) if uri.path() == "/" => {
-                        // An address of IPv6 has brackets in a URL, and none where it is looked up.
+                        // An IPv6 address has brackets in a URL, but the resolver expects it without them.
                         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
                         Ok(Self::Host { url, host, port })
                     }
@@ -163,8 +163,8 @@ pub(crate) struct Target {
     pub name: String,
     /// URL to connect to.
     pub url: String,
-    /// URL with the name for requests and for the check of the certificate: the one that the caller gave. Names
-    /// returned by DNS are not authenticated.
+    /// URL as the caller gave it. Its host is used in requests and to verify the certificate, because names returned by
+    /// DNS are not authenticated.
     pub origin: String,
 }
 

@@ -15,8 +15,8 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
 
-/// Renewals of the token for one call. One is not always enough: the next change of users may make the new token old,
-/// and members do not apply the change that enables authentication at the same time.
+/// Maximum number of token renewals per call. One is not always enough: another change of users may invalidate the new
+/// token, and members do not all enable authentication at the same moment.
 pub(crate) const RENEWALS_MAX: u32 = 5;
 
 impl Connections {

@@ -1,7 +1,8 @@
 //! Calls to members: selection of the member, token, timeouts and retries.
 //!
-//! This layer depends on nothing of a call but its [`Safety`]: a read, a write that may be repeated, or a write that
-//! may not. If the answer to a write of the last kind is lost, the call fails with `Ambiguous` and is not repeated.
+//! The only property of a call that matters to this layer is its [`Safety`]: a read, a write that may be repeated, or a
+//! write that may not. If the answer to a write of the last kind is lost, the call fails with `Ambiguous` and is not
+//! repeated.
 
 mod call;
 #[cfg(feature = "tls")]

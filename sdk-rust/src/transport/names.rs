@@ -120,7 +120,7 @@ impl Resolver {
             failed_look(error)
         })?;
         let records = answer.answers().iter().filter_map(|record| match &record.data {
-            // The root as the target means that the service does not exist.
+            // An SRV record with the target `.` means that the service does not exist.
             RData::SRV(srv) if !srv.target.is_root() => Some(srv),
             _ => None,
         });

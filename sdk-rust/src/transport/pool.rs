@@ -1,8 +1,8 @@
 //! Selection of the member for the next call. Performs no I/O.
 //!
-//! The result of its last calls is the health of a member. A member that did not answer, or could not be reached
-//! three times in a row, is a suspect and used last until it answers again: a call that is sent only once would wait
-//! there for its whole timeout. The caller of this module probes suspects.
+//! A member's health is derived from its recent calls. A member that timed out, or was unreachable three times in a
+//! row, becomes a suspect. Suspects are picked last until they respond again, because a call that cannot be retried
+//! would spend its whole timeout there. The caller of this module probes suspects.
 
 const FAILURES_MAX: u32 = 3;
 
@@ -25,7 +25,7 @@ pub(crate) enum Failure {
     Silent,
 }
 
-/// Health of all members, and the next one in turn.
+/// Health of all members, and the round-robin position.
 #[derive(Debug)]
 pub(crate) struct Pool {
     slots: Vec<Slot>,
@@ -39,8 +39,8 @@ impl Pool {
         Self { slots: vec![Slot::default(); count], turn: turn % count }
     }
 
-    /// Returns the next member in turn. Suspects are returned only if there is no other member, and `avoid` only if
-    /// there is no other one of the same health.
+    /// Returns the next member in round-robin order. Returns a suspect only if there is no healthy member, and `avoid`
+    /// only if no other member is equally healthy.
     pub fn pick(&mut self, avoid: Option<usize>) -> usize {
         let count = self.slots.len();
         let in_turn = (0..count).map(|step| (self.turn + step) % count);

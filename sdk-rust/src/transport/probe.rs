@@ -1,4 +1,4 @@
-//! Probes of suspects, so that no call has to wait for them.
+//! Probes unresponsive members ("suspects") in the background, so that no user call has to wait for them.
 
 use std::sync::Weak;
 use std::time::Duration;

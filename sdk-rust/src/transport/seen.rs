@@ -98,7 +98,7 @@ impl Seen {
         Mark { epoch: *self.epoch.borrow(), revision: state.revision }
     }
 
-    /// As [`Self::mark`], if the store is also known to have reached this revision.
+    /// Like [`Self::mark`], but raises the revision to at least `reached`.
     pub fn mark_at(&self, reached: i64) -> Mark {
         let mark = self.mark();
         Mark { revision: mark.revision.max(reached), ..mark }

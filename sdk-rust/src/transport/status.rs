@@ -1,6 +1,6 @@
 //! Classification of failed calls: which side rejected them, and whether they may have been applied.
 //!
-//! The text of an error identifies it. The gRPC code alone is ambiguous.
+//! Errors are identified by their message, because the gRPC status code alone is ambiguous.
 
 use std::error::Error as StdError;
 
@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::error::{Error, ErrorKind};
 
-/// Reason why a call failed, by what the transport does next.
+/// Reason why a call failed. The transport's next step depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The request was not sent, or was returned unprocessed.
@@ -27,7 +27,7 @@ pub(crate) enum Fault {
     Refused,
 }
 
-/// Returns the innermost source of an error. The outer errors contain only that a call failed.
+/// Returns the innermost source of an error. The outer errors only state that a call failed.
 pub(crate) fn innermost<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn StdError + 'static) {
     let mut cause = error;
     while let Some(next) = cause.source() {
@@ -50,7 +50,7 @@ fn was_not_sent(status: &Status) -> bool {
         cause.is::<tonic::ConnectError>()
             || cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
             || cause.downcast_ref::<h2::Error>().is_some_and(|error| {
-                // A GOAWAY frame names the last call that the member processes. This error is that of a later call.
+                // A GOAWAY frame names the last stream that the member will process. Only later streams get this error.
                 error.reason() == Some(h2::Reason::REFUSED_STREAM) || error.is_go_away() && error.is_remote()
             })
     })
@@ -119,7 +119,7 @@ fn kind(status: &Status) -> ErrorKind {
         Code::AlreadyExists => ErrorKind::AlreadyExists,
         Code::DataLoss | Code::Unimplemented | Code::Aborted => ErrorKind::FailedPrecondition,
         Code::OutOfRange if message.contains("has been compacted") => {
-            // The text does not contain the revision.
+            // The error message does not contain the compacted revision.
             ErrorKind::Compacted { compact_revision: 0 }
         }
         // The write was applied, but its answer could not be sent.

@@ -44,7 +44,7 @@ type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Box<dyn Socket>, BoxError>
 
 /// Length of the gRPC prefix of a message: the compressed flag and the message length.
 const PREFIX_BYTES: usize = 5;
-/// Concurrent calls before the member has announced its limit, as in other clients.
+/// Limit of concurrent calls until the member has announced its own. Other clients use the same value.
 const CALLS_AT_FIRST: usize = 100;
 /// Concurrent calls to a member that announces no limit.
 const CALLS_MAX: usize = 1 << 20;
@@ -124,7 +124,7 @@ impl Wire {
         if before < count {
             self.permits.add_permits(count - before);
         } else if before > count {
-            // Permits in use cannot be removed now, but at a later call of this method.
+            // Permits in use cannot be removed now. A later call of this method removes them.
             let taken = before - count - self.permits.forget_permits(before - count);
             self.permit_count.fetch_add(taken, Ordering::AcqRel);
         }
@@ -374,7 +374,7 @@ fn outcome(mut headers: HeaderMap) -> Option<Result<(), Status>> {
     match headers.get("grpc-status")?.as_bytes() {
         b"0" => Some(Ok(())),
         _ => {
-            // Not used here, and tonic panics if they are not valid Base64.
+            // Remove the status details: they are not needed, and tonic panics if they are not valid Base64.
             headers.remove("grpc-status-details-bin");
             Status::from_header_map(&headers).map(Err)
         }

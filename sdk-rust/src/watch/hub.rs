@@ -14,7 +14,7 @@ use crate::transport::Connections;
 
 const WATCHES_MAX: usize = 200;
 
-/// A watch with the keys of the store.
+/// Parameters of a watch. Its keys include the namespace prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     pub key: Bytes,
@@ -22,7 +22,7 @@ pub(crate) struct Spec {
     pub options: WatchOptions,
 }
 
-/// A watch as its stream holds it.
+/// The stream's side of a watch.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub spec: Spec,
@@ -34,7 +34,7 @@ pub(crate) enum Command {
     Open(u64, Entry),
     /// The consumer is gone.
     Close(u64),
-    /// The queue has room again.
+    /// The consumer has drained enough of the queue for the watch to resume.
     Resume(u64),
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Hub {
     ids: AtomicU64,
 }
 
-/// A watch as its consumer holds it. Dropping it ends the watch.
+/// The consumer's side of a watch. Dropping it ends the watch.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     id: u64,
@@ -90,7 +90,7 @@ impl Hub {
         }
     }
 
-    /// Removes the stream, unless it has received another command, which is returned then.
+    /// Removes the stream. If another command has arrived, keeps the stream and returns that command instead.
     pub fn try_end(&self, stream: u64, commands: &mut mpsc::UnboundedReceiver<Command>) -> Option<Command> {
         let mut streams = self.streams.lock();
         if let Ok(command) = commands.try_recv() {
@@ -106,7 +106,7 @@ impl Hub {
     }
 }
 
-/// Starts a watch at revision `next`, on a stream that has room.
+/// Starts a watch at revision `next`, on a stream that is below its limit of watches.
 pub(crate) fn subscribe(connections: &Arc<Connections>, spec: Spec, next: i64, queue: Queue) -> Subscription {
     let hub = &connections.hub;
     let id = hub.ids.fetch_add(1, Ordering::Relaxed);

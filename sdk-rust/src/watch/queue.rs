@@ -29,7 +29,7 @@ pub(crate) enum Item {
 struct State {
     items: VecDeque<(Item, usize)>,
     bytes: usize,
-    /// Whether the watch is paused until there is room.
+    /// Whether the watch is paused because the queue was full.
     parked: bool,
     /// Reason why there are no further items.
     end: Option<Error>,
@@ -68,7 +68,7 @@ impl Queue {
         }
     }
 
-    /// Adds a batch. Returns false if there is no room; the watch then counts as paused.
+    /// Adds a batch. Returns false if the queue is full; the watch then counts as paused.
     pub fn push(&self, batch: RawBatch, header: Header) -> bool {
         let bytes: usize = batch.events.iter().map(prost_len).sum();
         let mut state = self.state.lock();

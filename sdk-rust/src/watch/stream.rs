@@ -25,7 +25,7 @@ use crate::transport::{Call, Connections, Consistency, Mark, RENEWALS_MAX, Used,
 
 /// Time without a message after which the member is sent a progress request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Time for the answer to it.
+/// Timeout for the response to a progress request.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 struct Watch {
@@ -113,7 +113,7 @@ pub(crate) async fn run(
             continue;
         }
         if stream.watches.values().all(|watch| watch.wire.is_none() && watch.waits()) {
-            // All watches are paused until their consumers have room.
+            // All watches are paused until their consumers drain their queues.
             tokio::select! {
                 command = stream.commands.recv() => stream.obey_or_end(command),
                 Ok(()) = stream.epochs.changed() => stream.reset(),
@@ -141,7 +141,7 @@ pub(crate) async fn run(
 }
 
 impl Watch {
-    /// Returns whether the watch is paused until its consumer has room. Its position is then negative, see
+    /// Returns whether the watch is paused until its consumer drains the queue. Its position is then negative, see
     /// `on_response`.
     fn waits(&self) -> bool {
         self.entry.cursor.next() < 0
@@ -206,8 +206,8 @@ impl Stream {
                                 return why;
                             }
                             Next::Renew => {
-                                // Also if the current token is newer than that of the stream. Old versions report an
-                                // old token as a denied permission, and the next denial is final.
+                                // Renew even if the current token is already newer than the stream's. Old etcd versions
+                                // report an outdated token as a denied permission, and the next denial ends the watch.
                                 self.renew(&connections.current_token()).await;
                                 return "token rejected";
                             }
@@ -229,7 +229,7 @@ impl Stream {
                         self.avoid = Some(index);
                         return "no response to a progress request";
                     } else {
-                        // The member may be right not to answer. Pings detect a dead connection.
+                        // A healthy member may ignore this progress request. Pings detect a dead connection.
                         asked = false;
                         silence.as_mut().reset(Instant::now() + SILENCE_MAX);
                     }
@@ -405,7 +405,7 @@ impl Stream {
             let answer: Result<pb::RangeResponse, Error> =
                 connections.unary(Call::read(), request, rpc).await;
             match answer {
-                // The verdict itself reports a reset.
+                // `judge` signals a reset to the client itself, so its result is not needed.
                 Ok(response) => {
                     let _ = connections.judge(response.header.as_ref(), seen, Consistency::Linearizable);
                 }

@@ -49,10 +49,11 @@ impl Auth {
         self.node.authenticator().check(method, caller, call).map_err(status)
     }
 
-    /// Returns the hash of a new password in the form in which it is sent and stored: base64 of the text of bcrypt.
+    /// Returns the hash of a new password in the form in which it is sent and stored: the bcrypt string, encoded as
+    /// base64.
     async fn hash(&self, method: &str, caller: &Caller, password: String) -> Result<String, Status> {
         let (authenticator, password) = (self.node.authenticator(), Secret::new(password));
-        // Clients without the permission must not occupy the threads for hashes, which logins need.
+        // Check the permission first: unauthorized clients must not occupy the hashing threads, which logins need.
         self.node.read_index().await.map_err(status)?;
         authenticator.check_early(method, caller, &Call::Administer).map_err(status)?;
         let hash = authenticator.passwords().hash(password).await.map_err(status)?;
@@ -69,7 +70,7 @@ impl Auth {
             let state = authenticator.load();
             let hash = match state.password(&user) {
                 Ok(hash) => Some(hash),
-                // No user has a longer name. It would take up memory while its failures are counted.
+                // Reject longer names at once: no user has one, and counting its failed logins would waste memory.
                 Err(Error::AuthFailed) if user.len() <= USER_NAME_BYTES_MAX => None,
                 Err(error) => return Err(error.into()),
             };

@@ -9,7 +9,7 @@ pub fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// Returns why the router rejected the token of a request that it passed on nevertheless, without a caller.
+/// Returns the token error of a request that the router passed on, without a caller, despite an invalid token.
 pub fn refusal_of<T>(request: &Request<T>) -> Option<Error> {
     request.extensions().get().copied()
 }

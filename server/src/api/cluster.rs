@@ -21,7 +21,7 @@ use crate::config::ServiceUrl;
 use crate::identity;
 use crate::node::{CallError, NodeHandle};
 
-/// Header of a refused membership change: the voters that did not count as healthy.
+/// gRPC metadata key that lists the unhealthy voters when a membership change is refused.
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
 
 /// The `Cluster` service.
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Converts an error to a status. For `Unhealthy` it adds the reason, because the cluster may look healthy from
-    /// outside. The reason has its own header, because the text is etcd's.
+    /// outside. The reason goes into gRPC metadata, because the error message must match etcd's.
     fn explained(&self, error: CallError) -> Status {
         let is_unhealthy = matches!(error, CallError::Answer(Error::Unhealthy));
         let mut status = status(error);
@@ -127,7 +127,7 @@ impl cluster_server::Cluster for Cluster {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let caller = caller_of(&request);
-        // etcd does not check the URLs here. One that cannot be dialed would cut the member off.
+        // Unlike etcd, Folkmoot validates the URLs here: a URL that cannot be dialed would cut the member off.
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
         let members = self.change(&caller, codec::cluster::member_update(MemberId(request.id), urls)).await?;

@@ -9,7 +9,7 @@ use crate::node::NodeHandle;
 const CLIENT_API_VERSION: &str = "client-api-version";
 const HAS_LEADER: &str = "hasleader";
 
-/// Calls that a learner accepts. Of the ranges it serves only serializable ones, which the service checks.
+/// Methods that a learner accepts. The `KV` service further restricts range requests to serializable ones.
 const LEARNER_METHODS: [&str; 3] =
     ["/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot", "/etcdserverpb.KV/Range"];
 

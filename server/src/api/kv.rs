@@ -145,7 +145,8 @@ impl Kv {
         quota::check(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
         self.check_txn(&txn).map_err(status)?;
         let read_only = validate::is_read_only(&txn);
-        // A single range returns the store once at most, like a range request. Several can return a multiple of it.
+        // A read-only transaction with one range needs no size check: like a range request, it returns each key at most
+        // once. Several ranges can return many times the size of the store.
         if !read_only || txn.success.len().max(txn.failure.len()) > 1 {
             self.check_reads(caller, &txn, ANSWER_BYTES_MAX).await.map_err(status)?;
         }

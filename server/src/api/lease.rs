@@ -60,11 +60,11 @@ async fn keep_alive(
     caller: &Caller,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    // Taken before the renewal: its revision must not include a revoke that follows the renewal.
+    // Build the response header first: its revision must not include a revoke that follows the renewal.
     let header = header_now(node);
     let ttl = match LeaseId::from_wire(request.id) {
         Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
-        // There is no such lease, but the header is for users only, too.
+        // There is no such lease, but even the response header requires an authenticated user.
         None => node.authenticator().check_user(caller).map(|()| 0).map_err(status)?,
     };
     Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })

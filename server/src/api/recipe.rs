@@ -146,7 +146,7 @@ impl Recipe {
             filters: vec![FILTER_NO_PUT],
             ..CreateRequest::default()
         };
-        // The range that found the key had the permission.
+        // No permission check is needed: the range request that found the key has passed one.
         stream.create(request, None);
         loop {
             let frame = stream.next().await.ok_or_else(|| without_code(Error::Stopped))?;

@@ -35,8 +35,9 @@ where
     Box::pin(unfold(call, |mut call| async move { call.next().await.map(|response| (response, call)) }))
 }
 
-/// Ends a stream with an error once the caller has lost the permission for it. `check` runs before the first response,
-/// whose preparation may have taken long, and after each change of users, roles or permissions before the next one.
+/// Ends a stream with an error once the caller loses the permission for it. `check` runs before the first response,
+/// which may have taken long to prepare. It runs again before the next response whenever users, roles or permissions
+/// have changed.
 pub fn while_permitted<A: Send + 'static>(
     node: &NodeHandle,
     caller: &Caller,

@@ -77,7 +77,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     });
     rewrite.await.map_err(|error| Status::internal(format!("folkmoot: defragmentation failed: {error}")))?;
     metrics.defragmentations.observe(start.elapsed());
-    // The next write must be checked against the new size. While the disk is full, there is none.
+    // Measure now, so that the next write's quota check uses the new size. A full disk prevents the measurement.
     match node.storage().measure().await {
         Err(Error::DiskFull) => Ok(()),
         measured => measured.map_err(status),

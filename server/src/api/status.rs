@@ -5,7 +5,7 @@ use tonic::Status;
 
 use crate::node::CallError;
 
-/// Converts an error to a status with etcd's code and etcd's exact text.
+/// Converts an error to a status with etcd's code and etcd's exact error message.
 pub fn status(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Answer(error) => Status::new(wire_code(error.code()), error.to_string()),

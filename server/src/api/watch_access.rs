@@ -73,15 +73,15 @@ impl WatchAccess {
                 authenticator.check("Watch", &self.caller, &Call::Watch(&range)).err()
             }),
         };
-        // Without a user there is nothing to check again: when authentication is enabled, the stream ends.
+        // Anonymous watches need no later check: their stream ends if authentication is enabled.
         if matches!(self.caller, Caller::User(_)) {
             self.requested.push_back(range);
         }
         Some(cancel_reason(&status(error?)))
     }
 
-    /// Cancels the watches whose permission was revoked. Call it after a frame was taken and before [`Self::pass`]: a
-    /// change that was applied before the events of the frame is known by then.
+    /// Cancels the watches whose permission was revoked. Call it after taking a frame and before [`Self::pass`], so
+    /// that it sees every permission change that was applied before the frame's events.
     ///
     /// # Errors
     /// The caller is no longer valid. The status makes clients open a new stream.
@@ -108,7 +108,7 @@ impl WatchAccess {
         Ok(())
     }
 
-    /// Follows a frame before it is sent. Returns `None` for events of a revoked watch.
+    /// Updates the tracked watches from `frame` before it is sent. Returns `None` for events of a revoked watch.
     pub fn pass(&mut self, mut frame: WatchFrame, stream: &WatchStream) -> Option<WatchFrame> {
         if frame.created {
             if let Some(range) = self.requested.pop_front().filter(|_| !frame.canceled) {

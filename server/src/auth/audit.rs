@@ -2,7 +2,7 @@
 //!
 //! A line contains the caller (user, certificate, address), the method, the keys, users or roles that it concerns, and
 //! the outcome with the revision; never a value, a password or a token. Lines are written by a thread of their own. If
-//! the disk is too slow for them, requests do not wait: lines are dropped, and the next one contains their number.
+//! the disk is too slow for them, requests do not wait: lines are dropped, and the next line reports how many.
 
 use std::io;
 use std::path::Path;
@@ -26,15 +26,15 @@ use crate::observe::RotatedFile;
 use crate::observe::log::timestamp;
 use crate::work::Client;
 
-/// Bytes of lines that wait to be written. Further lines are dropped.
+/// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Lines that are written at once.
 const LINES_PER_WRITE: usize = 1000;
 /// Older files that are kept, of 100 MiB each.
 const OLD_FILES_MAX: usize = 9;
-/// Keys of a transaction that a line contains.
+/// Maximum number of a transaction's keys that a line lists.
 const KEYS_MAX: usize = 16;
-/// Bytes of a key or a name that a line contains.
+/// Length in bytes at which a key or name is truncated.
 const TEXT_BYTES_MAX: usize = 256;
 
 /// The audit log of a member.
@@ -199,7 +199,8 @@ fn show_range(range: &KeyRange) -> Value {
     }
 }
 
-/// Returns a key or a name as text. Other bytes are escaped as in Rust's byte strings, and long texts are cut.
+/// Returns a key or a name as text. Unprintable bytes are escaped as in Rust's byte strings, and long input is
+/// truncated.
 fn show(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         _ if bytes.len() > TEXT_BYTES_MAX => format!("{}...", bytes[..TEXT_BYTES_MAX].escape_ascii()),
@@ -225,12 +226,12 @@ impl Audit {
         Ok(Self { lines, counters })
     }
 
-    /// Records a decision about a request of the running call's client.
+    /// Records `decision`, with the address and certificate of the client that made the current call.
     pub fn record(&self, caller: &Caller, decision: Decision) {
         let user = match caller {
             Caller::User(identity) => Some(show(identity.name.as_bytes())),
             Caller::Anonymous => None,
-            // The member's own work is in its log.
+            // The member's internal requests are not audited.
             Caller::Member => return,
         };
         let client = Client::current();

@@ -1,13 +1,13 @@
 //! JSON Web Tokens (RFC 7519) signed by one algorithm, which the settings name.
 //!
-//! The algorithm in a token's header must be that one, so that neither `none` nor a public key used as a secret can
-//! pass. Members need no common state to accept a token, and accept it after a restart.
+//! The algorithm in a token's header must be the configured one, so that neither `none` nor a public key used as a
+//! secret can pass. Members need no common state to accept a token, and accept it after a restart.
 //!
 //! A thread reads the key files again, so that neither a rotation nor the removal of a key needs a restart or a request.
 //! The name of a key in a token's header is ignored: during a rotation, members may know a key by different names.
 //!
-//! The format is written here because the known libraries bring a second implementation of all signatures. Signatures
-//! are those of rustls and ring.
+//! The format is implemented here, because the common JWT libraries would add a second cryptography implementation.
+//! Signing and verification use rustls and ring.
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +33,7 @@ use webpki::{RawPublicKeyEntity, ring as verify};
 
 use super::options::{AuthTokenError, JwtOptions};
 
-/// Keys that one member uses to verify tokens. Each forged token is checked with all of them.
+/// Maximum number of verification keys. Bounded because a forged token is checked against all of them.
 const KEYS_MAX: usize = 8;
 /// Interval at which the key files are read again.
 const READ_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
@@ -98,8 +98,8 @@ impl Algorithm {
         })
     }
 
-    /// Returns the bytes of each of the two numbers of an elliptic curve signature. Tokens contain them side by side,
-    /// other formats as ASN.1.
+    /// Returns the size in bytes of each of `r` and `s` in an ECDSA signature. A JWT concatenates the two numbers,
+    /// while other formats use ASN.1.
     fn curve_bytes(self) -> Option<usize> {
         match self {
             Self::Es256 => Some(32),
@@ -114,7 +114,7 @@ pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
     keys: Arc<RwLock<Arc<Keys>>>,
-    /// Ends the thread that reads the keys again when it is dropped.
+    /// Dropping this stops the thread that reloads the keys.
     _alive: mpsc::Sender<()>,
 }
 
@@ -316,7 +316,7 @@ impl Verifier {
     }
 }
 
-/// Converts two numbers side by side to an ASN.1 sequence of two integers.
+/// Converts an ECDSA signature from concatenated `r` and `s` to an ASN.1 sequence of two integers.
 fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     if signature.len() != 2 * bytes {
         return None;
@@ -337,7 +337,7 @@ fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     Some(sequence)
 }
 
-/// Converts an ASN.1 sequence of two integers to two numbers side by side.
+/// Converts an ECDSA signature from an ASN.1 sequence of two integers to concatenated `r` and `s`.
 fn from_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     let [0x30, _, integers @ ..] = signature else { return None };
     let mut rest = integers;

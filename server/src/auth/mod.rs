@@ -5,7 +5,7 @@
 //! publishes, so [`Authenticator::read`] checks their permissions, with the same function.
 //!
 //! Invariants:
-//! - A request without valid credentials is never made by a user, and never by the member itself.
+//! - A request without valid credentials is never attributed to a user or to the member itself.
 //! - Passwords and tokens are neither logged nor stored. The log contains bcrypt hashes of passwords and SHA-256 hashes
 //!   of tokens.
 //! - Passwords are hashed on a few threads, with a bounded queue: logins do not delay other calls.
@@ -39,7 +39,7 @@ use options::{TokenOptions, parse};
 pub use passwords::{Passwords, Secret};
 use tokens::Tokens;
 
-/// Metadata with the token of a request; the first one that is present counts.
+/// gRPC metadata keys that may carry the token. The first one that is present is used.
 const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// Metadata that a gateway in another process adds to its requests.
 const GATEWAY_HEADER: &str = "grpcgateway-accept";
@@ -54,7 +54,7 @@ pub struct Authenticator {
     auth: AuthReader,
     provider: Provider,
     passwords: Passwords,
-    /// Whether a client certificate logs in the user of its common name.
+    /// Whether a client certificate authenticates the user named by its common name.
     by_certificate: bool,
     /// Signals that users, roles or permissions have changed.
     changes: watch::Sender<()>,
@@ -66,9 +66,9 @@ enum Provider {
     Jwt(Jwt),
 }
 
-/// A new token, not valid before the login is in the log.
+/// A newly issued token.
 pub enum NewToken {
-    /// A simple token, valid once every member has applied a log entry with its hash.
+    /// A simple token. A member accepts it after applying the log entry with its hash.
     Simple {
         /// The token.
         token: String,
@@ -115,7 +115,7 @@ impl Authenticator {
         self.auth.is_enabled()
     }
 
-    /// Returns the hashing of passwords.
+    /// Returns the password hasher.
     pub fn passwords(&self) -> &Passwords {
         &self.passwords
     }
@@ -146,8 +146,7 @@ impl Authenticator {
     /// are ignored.
     ///
     /// # Errors
-    /// `InvalidAuthToken`; while this member looks for a token that it may not have received yet, those of a
-    /// linearizable read.
+    /// `InvalidAuthToken`. An unknown token may need a read-index round, whose errors are returned, too.
     pub async fn caller(
         &self,
         node: &NodeHandle,
@@ -160,7 +159,7 @@ impl Authenticator {
         if let Some(token) = token_of(headers) {
             return self.identity(node, token).await.map(Caller::User);
         }
-        // The certificate of a gateway's caller could belong to a proxy, as in etcd (CVE-2018-16886).
+        // As in etcd, ignore the certificate of a gateway request: it could belong to a proxy (CVE-2018-16886).
         if self.by_certificate
             && !is_gateway
             && !headers.contains_key(GATEWAY_HEADER)
@@ -189,7 +188,7 @@ impl Authenticator {
                 tokens.find(&hash).ok_or(Error::InvalidAuthToken)?
             }
         };
-        // A token ends with its user's password. Expired and unknown ones get the same error.
+        // Changing a password invalidates the user's tokens. Expired and unknown tokens get the same error.
         match self.auth.load().is_valid_login(&identity.name, identity.revision) {
             true => Ok(identity),
             false => Err(Error::InvalidAuthToken.into()),
@@ -224,8 +223,8 @@ impl Authenticator {
         self.auth.check(caller, &Call::LeaseGrant)
     }
 
-    /// Checks whether a caller may make a call that does not concern leases, and records the decision. Returns the state
-    /// with which it was made.
+    /// Checks whether a caller may make a call that does not concern leases, and records the decision. Returns the auth
+    /// state that the decision was based on.
     ///
     /// # Errors
     /// Those of [`Auth::check`].
@@ -259,8 +258,8 @@ impl Authenticator {
             || self.load().check_with_leases(caller, &Call::Txn(request), &without_keys).is_ok()
     }
 
-    /// Runs a read if the caller has the permissions for it. If users or roles have changed when it ends, they are
-    /// checked again: the read may have returned keys that were written after a permission was revoked.
+    /// Runs a read if the caller has the permissions for it. If users or roles have changed by the time it ends, the
+    /// permissions are checked again: the read may have returned keys that were written after a permission was revoked.
     ///
     /// # Errors
     /// Those of [`Auth::check`], and those of the read.
@@ -280,7 +279,8 @@ impl Authenticator {
         let denied = |error: Error| E::from(CallError::Answer(error));
         if !self.is_enabled() {
             let answer = read(request).await?;
-            // Without credentials, because they were ignored when the call started. Clients log in and repeat it.
+            // If authentication was enabled during the read, no credentials were checked: the client must log in and
+            // retry.
             return if self.is_enabled() { Err(denied(Error::UserEmpty)) } else { Ok(answer) };
         }
         let before = self.check(method, caller, &call(&request)).map_err(denied)?;

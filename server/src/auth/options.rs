@@ -44,7 +44,7 @@ pub enum AuthTokenError {
 
 /// Kind of the tokens that a member issues.
 pub enum TokenOptions {
-    /// Random texts that the members remember.
+    /// Random strings, whose hashes the members keep in memory.
     Simple,
     /// JSON Web Tokens.
     Jwt(JwtOptions),

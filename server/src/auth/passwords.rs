@@ -30,7 +30,7 @@ const ADDRESS_FACTOR: usize = 10;
 /// client that shares its address with the real user could guess at the speed of SHA-256.
 const KNOWN_FACTOR: usize = 100;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
-/// Sources whose failures are counted.
+/// Maximum number of sources for which failed logins are tracked.
 const SOURCES_MAX: usize = 10_000;
 
 /// A password. Its memory is overwritten when it is dropped, and it has no readable `Debug` output.
@@ -133,7 +133,7 @@ impl Passwords {
                     false
                 }
             };
-            // Counted here: a client that cancels its call has used up the time, too.
+            // Count the result on this thread: the hash has cost CPU time even if the client cancels its call.
             failures.add(source, is_right);
             let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
             let mut known = known.lock();
@@ -146,7 +146,7 @@ impl Passwords {
         self.run(check).await?
     }
 
-    /// Runs work on a blocking thread once it is its turn.
+    /// Runs `work` on a blocking thread once a hashing permit is free.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let place =
             Arc::clone(&self.queue).try_acquire_owned().map_err(|_| too_many(Limit::PendingLogins))?;

@@ -1,4 +1,4 @@
-//! Simple tokens: random texts, of which each member keeps the hashes in memory.
+//! Simple tokens: random strings, whose hashes each member keeps in memory.
 //!
 //! A login is a log entry, so every member accepts the token. It expires on a member that receives no request with it
 //! for the time to live, and is lost when the member restarts, as in etcd. Clients then log in anew.
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::TokenHash;
 
-/// Tokens in one table. With more logins per time to live, tokens expire early.
+/// Capacity of one table. If there are more logins than this within one TTL, tokens expire early.
 const TOKENS_MAX: usize = 500_000;
 
 /// The valid tokens of this member.

@@ -1,4 +1,5 @@
-//! Members of the initial cluster, from `--initial-cluster`. The checks have etcd's order and texts.
+//! Members of the initial cluster, from `--initial-cluster`. The checks run in etcd's order and return its error
+//! messages.
 //!
 //! Unlike etcd, this does not resolve host names: a member's own URLs must be the same in `--initial-cluster` and
 //! `--initial-advertise-peer-urls`.
@@ -112,7 +113,7 @@ impl Settings {
     /// and its entry in the initial cluster.
     ///
     /// # Errors
-    /// None for settings that were checked.
+    /// Does not fail for validated settings.
     pub fn registration(&self, token: &str) -> Result<(String, String), ConfigError> {
         let own = InitialCluster::alone(&self.config.name, &self.advertise_peer);
         let new = identity::of_new_cluster(&own, &self.config.name, token)?;
@@ -146,7 +147,7 @@ fn check_own_urls(own: &InitialMember, advertise_peer: &[String]) -> Result<(), 
         let texts: Vec<_> = urls.into_iter().map(|url| format!("{name}{url}")).collect();
         (!texts.is_empty()).then(|| texts.join(","))
     };
-    // As in etcd, the text shows the advertised URLs as the value of `--initial-cluster`.
+    // As in etcd, the error message shows the advertised URLs as the value of `--initial-cluster`.
     let as_advertised = InitialCluster::alone(&own.name, &advertised);
     let joined = advertised.join(",");
     Err(ConfigError(if let Some(missing) = missing(listed, &advertised, &format!("{}=", own.name)) {

@@ -9,8 +9,8 @@ impl Settings {
         [self.listen_client.as_slice(), &self.listen_client_http, &self.listen_metrics].concat()
     }
 
-    /// Checks that each listener can serve its URLs, and that there is a certificate for those with TLS. The texts are
-    /// etcd's where it has one.
+    /// Checks that each listener can serve its URLs, and that there is a certificate for those with TLS. Uses etcd's
+    /// error messages where they exist.
     pub(super) fn check_listeners(&self) -> Result<(), ConfigError> {
         let Config { client_tls, peer_tls, .. } = &self.config;
         let required =

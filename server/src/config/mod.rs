@@ -88,7 +88,7 @@ pub struct Config {
     /// `--initial-cluster-state`: `new` or `existing`.
     pub initial_cluster_state: String,
     /// `--discovery-*`: where to find the members of a new cluster. The binary turns this into `initial_cluster` before
-    /// the start; the server itself refuses to create a cluster with it.
+    /// the start; the server itself refuses to create a cluster while discovery is unresolved.
     pub discovery: Discovery,
     /// `--heartbeat-interval`, in milliseconds.
     pub heartbeat_ms: u64,
@@ -318,7 +318,7 @@ pub struct Settings {
     pub auto_compaction: AutoCompaction,
     /// Quota in bytes; `None` for no quota.
     pub quota_bytes: Option<u64>,
-    /// Duration from which on a log entry is logged as slow to apply.
+    /// A log entry that takes at least this long to apply is logged as slow.
     pub warning_apply_duration: Duration,
     /// Time until the server gives up a request that its cluster does not answer: 5 seconds plus two
     /// election timeouts, as in etcd.

@@ -1,4 +1,4 @@
-//! Checks of the settings, with etcd's order and texts.
+//! Validates the settings, in etcd's order and with its error messages.
 
 use std::time::Duration;
 
@@ -466,7 +466,7 @@ mod tests {
         assert!(user.starts_with("--discovery-user needs a password"), "{user}");
         let key = refusal(|c| c.discovery.key = Some("a.key".into()));
         assert!(key.starts_with("--discovery-cert and --discovery-key belong together"), "{key}");
-        // Only the binary resolves it.
+        // Only the binary runs discovery; the server library rejects it.
         assert!(refusal(store).contains("is not resolved"));
     }
 

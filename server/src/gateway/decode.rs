@@ -1,4 +1,4 @@
-//! Converts requests from JSON to protobuf, without a value in between, with etcd's rules and error texts.
+//! Converts requests directly from JSON to protobuf, with no intermediate tree. Rules and error messages are etcd's.
 //!
 //! The rules are those of proto3 JSON, with these additions of etcd: unknown fields and unknown names of enum values are
 //! ignored, and numbers in quotes may have an exponent. The syntax was checked by [`super::scan`].
@@ -22,7 +22,7 @@ use crate::http::PREFIX_BYTES;
 /// Deepest nesting of messages, as in prost. Only transactions can be nested.
 const DEPTH_MAX: usize = 100;
 
-/// Decoders of base64 for texts whose length is a multiple of four, which may be padded, and for all others.
+/// Two base64 decoders: one for input whose length is a multiple of four, which may be padded, and one for other input.
 static BASE64: [GeneralPurpose; 2] = decoders(&STANDARD);
 static BASE64_URL: [GeneralPurpose; 2] = decoders(&URL_SAFE);
 
@@ -62,7 +62,7 @@ impl<'a> Decoder<'a> {
             return Err(api::status(Error::TooManyOps));
         }
         self.open(b'{')?;
-        // Bits by the index of the field or group.
+        // Bit sets, indexed by field and by oneof.
         let (mut seen, mut seen_oneofs) = (0_u64, 0_u64);
         while self.has_more(b'}') {
             let name_at = self.at;
@@ -118,7 +118,7 @@ impl<'a> Decoder<'a> {
 
     fn value(&mut self, field: &Field, depth: usize) -> Result<(), Status> {
         let quoted = self.peek() == b'"';
-        // Other fields are absent if they have their default value.
+        // Repeated and oneof fields are always encoded. Other fields are omitted if they have their default value.
         let explicit = field.repeated || field.oneof.is_some();
         match field.kind {
             Kind::Message(message) => {
@@ -153,8 +153,8 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads a number, truth value or enum, and returns it as protobuf encodes it; `None` for the unknown name of an
-    /// enum value.
+    /// Reads a number, boolean or enum, and returns it as protobuf encodes it; `None` for the unknown name of an enum
+    /// value.
     fn number(&mut self, field: &Field) -> Result<Option<u64>, Status> {
         let quoted = self.peek() == b'"';
         let value_at = self.at;
@@ -177,7 +177,7 @@ impl<'a> Decoder<'a> {
         number.map(Some).ok_or_else(|| self.invalid(value_at, field))
     }
 
-    /// Writes a field of bytes, and returns their number; `None` if `text` is not base64.
+    /// Decodes `text` into a `bytes` field, and returns the decoded length; `None` if `text` is not base64.
     fn base64(&mut self, number: u32, text: &str) -> Option<usize> {
         let url_safe = memchr2(b'-', b'_', text.as_bytes()).is_some();
         let decoders = if url_safe { &BASE64_URL } else { &BASE64 };
@@ -284,7 +284,7 @@ impl<'a> Decoder<'a> {
         if !escaped {
             return Ok(Cow::Borrowed(&text[1..text.len() - 1]));
         }
-        // The only error left is one half of a surrogate pair.
+        // The syntax is already checked, so only an unpaired surrogate can fail here.
         let unescaped = serde_json::from_str(text).map(Cow::Owned);
         unescaped.map_err(|_| self.syntax_error(start, &format!("invalid escape code {text} in string")))
     }

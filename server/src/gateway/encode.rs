@@ -1,4 +1,4 @@
-//! Converts responses from protobuf to JSON, without a value in between, one field at a time.
+//! Converts responses directly from protobuf to JSON, one field at a time, with no intermediate tree.
 //!
 //! The form is that of etcd: names from the `.proto` file, 64-bit numbers as strings, no fields with default values.
 //! Only this server's own messages are converted, so all elements of a list follow one another.
@@ -15,7 +15,7 @@ use super::schema::{Field, Kind, Message, MessageId};
 
 /// State of a message that is being converted.
 pub struct Encoder {
-    /// The message, and those within it that contain the next field.
+    /// Stack of the nested messages that enclose the next field, outermost first.
     levels: Vec<Level>,
     /// Bytes of the message that have been converted.
     at: usize,
@@ -27,7 +27,7 @@ struct Level {
     end: usize,
     /// Whether a field has been written.
     written: bool,
-    /// Number of the list field that is open.
+    /// Field number of the repeated field whose JSON array is still open.
     list: Option<u32>,
 }
 
@@ -129,7 +129,7 @@ impl Level {
     }
 }
 
-/// Reads field number, type, and the value of a number or the length of anything else; `None` if they are not complete.
+/// Reads a field's number, its wire type, and its varint value or length; `None` if the input is incomplete.
 fn read_field(wire: &mut &[u8]) -> Option<(u32, WireType, u64)> {
     let (number, wire_type) = decode_key(wire).ok()?;
     Some((number, wire_type, decode_varint(wire).ok()?))
@@ -137,7 +137,7 @@ fn read_field(wire: &mut &[u8]) -> Option<(u32, WireType, u64)> {
 
 fn put_number(kind: Kind, value: u64, out: &mut Vec<u8>) {
     let signed = value.cast_signed();
-    // Numbers of 32 bits are encoded with 64.
+    // Protobuf sign-extends an `int32` to 64 bits.
     let short = signed as i32;
     let written = match kind {
         Kind::Int64 => write!(out, "\"{signed}\""),
@@ -153,7 +153,7 @@ fn put_number(kind: Kind, value: u64, out: &mut Vec<u8>) {
     written.expect("writing to a vector succeeds");
 }
 
-/// Writes the elements of a list of numbers, which are encoded as one field.
+/// Writes the elements of a packed repeated field.
 fn put_packed(kind: Kind, mut content: &[u8], out: &mut Vec<u8>) -> Result<(), Status> {
     let mut first = true;
     while !content.is_empty() {

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// Start of the headers that are passed on without it.
+/// HTTP headers with this prefix become gRPC metadata, with the prefix removed.
 const PREFIX: &str = "grpc-metadata-";
 /// Metadata of gRPC itself, which clients cannot set.
 const RESERVED: [&str; 8] = [
@@ -50,7 +50,7 @@ pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(GRPC_TIMEOUT).filter(|value| !value.is_empty()) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     let nanos = parse(&text).ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
-    // Zero means no limit, and a negative time is over.
+    // Zero means no limit. A negative timeout has already expired.
     Ok(match nanos? {
         0 => None,
         nanos => Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))),
@@ -76,7 +76,7 @@ pub fn set_timeout(metadata: &mut HeaderMap, timeout: Duration) {
     let nanos = timeout.as_nanos();
     let units = [("n", 1), ("u", 1_000), ("m", 1_000_000), ("S", 1_000_000_000), ("M", 60_000_000_000)];
     let mut amounts = units.iter().map(|(unit, unit_nanos)| (unit, nanos.div_ceil(*unit_nanos)));
-    // Longer than the member will run.
+    // A timeout too large for any unit is longer than the member will run, so none is set.
     let Some((unit, amount)) = amounts.find(|(_, amount)| *amount < 100_000_000) else { return };
     let text = format!("{amount}{unit}");
     metadata.insert(GRPC_TIMEOUT, HeaderValue::from_str(&text).expect("digits and a letter"));

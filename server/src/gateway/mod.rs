@@ -46,7 +46,7 @@ pub struct FromGateway;
 /// A gateway request that is being answered.
 pub struct Call {
     method: &'static schema::Method,
-    /// End of a stream. gRPC clients end streams themselves, but an HTTP client relies on the gateway.
+    /// Deadline of a streaming call. gRPC clients end streams themselves, but an HTTP client relies on the gateway.
     deadline: Option<Instant>,
 }
 

@@ -15,7 +15,7 @@ use crate::http::{frame_message, too_large};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Bytes of JSON per byte of the largest gRPC message. Base64 needs a third more than the bytes, and names need some.
+/// Bytes of JSON allowed per byte of the gRPC message limit. Base64 adds a third, and field names add more.
 const TEXT_PER_BYTE: usize = 2;
 
 /// Source of JSON values.
@@ -31,7 +31,7 @@ pub struct JsonRequest {
     body: JsonBody,
     method: &'static Method,
     values: Values,
-    /// Message of a call that sends one, or its error, kept until the body ends.
+    /// For a call with a single request: the message or its error, kept until the body ends.
     only: Option<Result<Bytes, Status>>,
     ended: bool,
     read_bytes: usize,

@@ -178,8 +178,8 @@ impl JsonResponse {
         Ok(out)
     }
 
-    /// Returns what follows an error. The client learns the reason only in a stream; in a single message, the connection
-    /// is closed before its end.
+    /// Handles an error after the response has begun. A stream sends the error to the client. For a unary response, the
+    /// connection is closed before the body is complete.
     fn fail(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
         self.ended = true;
         match self.method.server_streams && self.message.is_none() {

@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn every_method_of_etcds_gateway_has_a_path() {
         for name in Method::names() {
-            // The newest method of KV, and gRPC's own service, have none in etcd either.
+            // `RangeStream` and the gRPC health service have no gateway route in etcd either.
             let wanted = name != "/etcdserverpb.KV/RangeStream" && !name.starts_with("/grpc.health.");
             assert_eq!(ROUTES.iter().any(|(_, method)| *method == name), wanted, "{name}");
         }

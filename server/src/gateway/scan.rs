@@ -128,7 +128,8 @@ impl Scanner {
         Ok(None)
     }
 
-    /// Returns whether the value is complete if nothing follows. Only a number does not show its end.
+    /// Returns whether the value is complete if the input ends here. Only numbers need this, because they have no
+    /// terminator.
     pub fn ends_here(&self) -> bool {
         self.open.is_empty() && matches!(self.place, Place::Number(digits) if digits.complete())
     }
@@ -241,7 +242,7 @@ fn wrong_letter(word: &str, read: usize) -> &'static str {
     }
 }
 
-/// Describes an invalid byte, which etcd shows as the character with that number.
+/// Describes an invalid byte. Like etcd, prints it as the character with that code point.
 fn invalid(byte: u8, place: &str) -> String {
     let shown = match byte {
         b'\'' => "\\'".into(),

@@ -1,5 +1,5 @@
-//! Tests of the conversion. `prost-reflect`, which implements proto3 JSON independently, is the judge for all messages.
-//! Bodies and errors where etcd goes its own way were recorded from etcd 3.7.4.
+//! Tests of the conversion. `prost-reflect`, which implements proto3 JSON independently, is the reference for all
+//! messages. Bodies and errors where etcd goes its own way were recorded from etcd 3.7.4.
 
 use std::pin::Pin;
 
@@ -31,7 +31,7 @@ fn to_json(message: MessageId, wire: &[u8]) -> String {
     String::from_utf8(out).unwrap()
 }
 
-/// Returns a message with all fields set, and of each group the field with the number `choice`.
+/// Returns a message with all fields set. `choice` selects the field that is set in each oneof.
 fn filled(descriptor: MessageDescriptor, choice: usize, depth: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
@@ -115,7 +115,7 @@ fn values_may_be_written_in_all_forms_that_etcd_accepts() {
         let decoded = decode(request_at(path), text.trim().as_bytes()).map_err(|status| status.to_string());
         assert_eq!(decoded, Ok(decode(request_at(path), canonical.as_bytes()).unwrap()), "{text}");
     }
-    // A comparison with zero is not one without a value.
+    // An explicit zero in a oneof must not be dropped like a default value.
     let compare = decode(request_at("kv/txn"), br#"{"compare":[{"version":"0"}]}"#).unwrap();
     let compare = pb::TxnRequest::decode(&compare[PREFIX_BYTES..]).unwrap().compare.remove(0);
     assert_eq!(compare.target_union, Some(pb::compare::TargetUnion::Version(0)));

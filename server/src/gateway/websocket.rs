@@ -1,7 +1,7 @@
 //! WebSockets: each message is a JSON value, in both directions. Browsers use them for watches and keepalives.
 //!
-//! The HTTP request becomes the socket of [`accept`], and its connection serves that afterwards. As in etcd, only the
-//! token of the HTTP request is passed on, as `Sec-WebSocket-Protocol: Bearer, <token>`.
+//! [`accept`] upgrades an HTTP request, and the connection then serves the WebSocket. As in etcd, only the token of the
+//! HTTP request is passed on, as `Sec-WebSocket-Protocol: Bearer, <token>`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -75,8 +75,8 @@ pub fn accept(
 }
 
 impl WebSocket {
-    /// Serves the socket until either side closes it. `answer` answers the request that its messages make up.
-    /// Messages may have up to `limit` bytes.
+    /// Serves the socket until either side closes it. `answer` receives one request, whose body consists of the
+    /// socket's messages. Messages may have up to `limit` bytes.
     pub async fn serve<F>(self, limit: usize, answer: impl FnOnce(Request<JsonBody>) -> F)
     where
         F: Future<Output = Response<ResponseBody>>,

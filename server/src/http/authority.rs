@@ -93,10 +93,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
-    /// Returns false before the first write. h2 calls this once at the start to choose the size from which a
-    /// payload is written by a call of its own instead of copied into its buffer: 1,024 bytes without vectored
-    /// writes, 256 with them. The larger size lets many small responses leave together. Later calls let h2 write a
-    /// large payload together with its header.
+    /// Returns false before the first write. h2 calls this once at the start to choose a threshold: smaller payloads
+    /// are copied into its buffer, larger ones are written separately. The threshold is 1,024 bytes without vectored
+    /// writes and 256 with them, and the higher one batches more small responses into one write. Afterwards, vectored
+    /// writes let h2 send a large payload together with its frame header.
     fn is_write_vectored(&self) -> bool {
         self.written && self.stream.is_write_vectored()
     }

@@ -29,7 +29,7 @@ pub use unary::{PREFIX_BYTES, Received, frame_message, too_large};
 use http::Response;
 use tonic::Status;
 
-/// tonic's text for a message above the receive limit, around its two numbers.
+/// The parts of tonic's error message for an oversized request: before, between and after its two numbers.
 const TONIC_TOO_LARGE: [&str; 3] =
     ["Error, decoded message length too large: found ", " bytes, the limit is: ", " bytes"];
 

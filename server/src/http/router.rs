@@ -146,7 +146,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
                 services.answer(RequestBody::of(request, limit, idle_timeout, services.node.metrics())).await
             } else if serves == Serves::Metrics {
-                // As in etcd, without the rules for browsers: Prometheus uses any name of the machine.
+                // As in etcd, skip the CORS and `Host` checks: Prometheus may use any name of the machine.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
             } else {
                 Box::pin(services.answer_plain(request, &websocket)).await
@@ -347,8 +347,8 @@ impl Services {
         let mut leaderless = self.node.leaderless();
         let election = Duration::from_millis(self.node.settings().config.election_ms);
         async move {
-            // There was a leader when the call started, so an earlier loss that is still signalled is
-            // over, or about to be.
+            // There was a leader when the call started, but the flag may still be set from an earlier loss. Give it
+            // time to clear first.
             let _ = tokio::time::timeout(2 * election, leaderless.wait_for(|leaderless| !leaderless)).await;
             if leaderless.wait_for(|leaderless| *leaderless).await.is_err() {
                 // The server is stopping and ends its streams itself.
@@ -377,7 +377,7 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
         .headers()
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
-    // gRPC needs HTTP/2. etcd does not look at the type of older requests.
+    // gRPC needs HTTP/2. Like etcd, ignore the content type of HTTP/1 requests.
     request.version() == Version::HTTP_2
         && kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }

@@ -62,8 +62,9 @@ impl Connection {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(self.options.max_concurrent_streams)
-            // Limits calls that a client opens and resets before they are accepted (rapid reset, CVE-2023-44487). As
-            // many as it may have open, because after a pause of this process all of them may have been cancelled.
+            // Limits calls that a client opens and resets before they are accepted (rapid reset, CVE-2023-44487). The
+            // limit equals the stream limit, because a client may cancel all its open calls while this process is
+            // paused.
             .max_pending_accept_reset_streams(self.options.max_concurrent_streams as usize)
             .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
             .keep_alive_interval(self.options.keepalive_interval)

@@ -68,7 +68,7 @@ pub fn undecodable(error: &str) -> Status {
         // Only transactions can be nested, and one this deep has too many operations.
         return crate::api::status(Error::TooManyOps);
     }
-    // The text also contains the path to the invalid field, which can be long.
+    // The error message also contains the path to the invalid field, which can be long.
     let reason = error.rsplit(": ").next().unwrap_or(error);
     Status::internal(format!("grpc: error unmarshalling request: {reason}"))
 }

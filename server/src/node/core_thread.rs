@@ -24,7 +24,7 @@ use crate::peer::{Peers, SnapshotTable};
 use crate::tasks::FatalHandler;
 use crate::watch::HubHandle;
 
-/// Inputs processed before the outputs are carried out. Further inputs wait for the next turn, which keeps turns short.
+/// Maximum number of inputs per turn, that is, per iteration of the loop. Keeps outputs from being delayed for long.
 const INPUTS_PER_TURN_MAX: usize = 4096;
 /// Shortest time between two log lines about unusable peer messages: a faulty peer may send many.
 const REFUSED_LOG_PAUSE: Duration = Duration::from_secs(10);
@@ -204,8 +204,8 @@ impl CoreThread {
     }
 }
 
-/// Describes the voters that did not count as healthy, as in `m3 (8211f1d0f64f3269) unreachable for 34s`. ASCII
-/// only, because the text goes into a header.
+/// Describes the voters that did not count as healthy, as in `m3 (8211f1d0f64f3269) unreachable for 34s`. ASCII only,
+/// because the text goes into gRPC metadata.
 fn describe(uncounted: &[Uncounted], members: &[Member]) -> String {
     let one = |uncounted: &Uncounted| {
         let name = members.iter().find(|member| member.id == uncounted.member).map(|member| &member.name);

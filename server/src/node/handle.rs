@@ -181,7 +181,7 @@ impl NodeHandle {
         &self.shared
     }
 
-    /// Returns the checks of credentials and of permissions for reads.
+    /// Returns the authenticator, which checks credentials and read permissions.
     pub fn authenticator(&self) -> &Authenticator {
         &self.shared.authenticator
     }
@@ -238,15 +238,16 @@ impl NodeHandle {
     /// about the permission when it applies the command.
     ///
     /// # Errors
-    /// The command's own error; `TooManyRequests` if there is no room for it; `Stopped`. After `Timeout` or
+    /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // `Authenticate` records logins, also those that fail before this.
+        // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
         let Some(audit) = audit else { return self.replicate(caller, command).await };
         let decision = Decision::of_command(&command);
         let result = self.replicate(caller, command).await;
-        // A transaction's own revision is known once its values are read; the store has at least this one.
+        // A transaction's reply has no revision until its values are read. Use the store's revision, which is at least
+        // as high.
         let revision = |reply| revision_of(reply).unwrap_or_else(|| self.reader().revision());
         let outcome = result.as_ref().map(revision);
         let outcome = outcome.map_err(|error| crate::api::status(*error).message().to_owned());
@@ -255,7 +256,7 @@ impl NodeHandle {
     }
 
     async fn replicate(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // While authentication is disabled, commands have no caller: older members can read them.
+        // While authentication is disabled, commands have no caller, so that members of older versions can read them.
         let command = match self.authenticator().is_enabled() {
             true => command.by(caller.clone()),
             false => command,
@@ -305,11 +306,11 @@ impl NodeHandle {
         wait.timeout(self.member_id(), &status.members(), |id| self.shared.peers.connected(id))
     }
 
-    /// Waits until the watch hub keeps up, and until there is room for a large command: the bytes of all large
+    /// Waits until the watch hub keeps up, and acquires permits if the command is large: the bytes of all large
     /// commands in progress are bounded. Small commands are bounded by their number only.
     ///
     /// # Errors
-    /// `TooManyRequests` if there is no room within the request timeout.
+    /// `TooManyRequests` if the wait exceeds the request timeout.
     async fn room_for(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, CallError> {
         if bytes <= SMALL_COMMAND_BYTES && !self.shared.hub.is_behind() {
             return Ok(None);

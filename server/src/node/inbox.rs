@@ -12,8 +12,8 @@ use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
 use parking_lot::{Condvar, Mutex};
 
-/// Client requests that may wait for the core thread. Far above what one turn takes, so that only a core
-/// thread that hangs fills the queue.
+/// Maximum number of queued client requests. Far more than the core thread processes in one iteration, so the queue
+/// fills only if that thread hangs.
 pub const WAITING_REQUESTS_MAX: usize = 65_536;
 /// Bytes of commands that may wait for the core thread.
 pub const WAITING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX;

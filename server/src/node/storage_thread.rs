@@ -36,7 +36,7 @@ const GATHER_BYTES: usize = 256 * 1024;
 const GC_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two attempts to write rows that the engine rejected for lack of disk space.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
-/// Interval between attempts to flush while the disk has no room.
+/// Interval between attempts to flush while the disk is full.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which the engine's size is published.
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
@@ -141,7 +141,7 @@ impl StorageHandle {
         self.unless_full(receiver).await
     }
 
-    /// Returns whether the engine cannot write or flush until the disk has more room.
+    /// Returns whether the engine cannot write or flush until the disk has more free space.
     pub fn waits_for_room(&self) -> bool {
         self.flags.flush_due.load(Ordering::Acquire) || *self.flags.writes_rejected.borrow()
     }
@@ -164,7 +164,8 @@ impl StorageHandle {
         self.unless_full(garbage.wait_for(|garbage| !garbage.running)).await.map(drop)
     }
 
-    /// Waits for the thread, whose end makes `done` fail, but not for disk space.
+    /// Waits for `done`. Returns `Stopped` if it fails because the thread has ended, and `DiskFull` instead of waiting
+    /// for disk space.
     async fn unless_full<T, E>(&self, done: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
         let mut writes_rejected = self.flags.writes_rejected.subscribe();
         tokio::select! {
@@ -364,8 +365,8 @@ impl StorageThread {
         }
     }
 
-    /// Flushes the engine and reports it to the core. While the disk has no room, the flush is retried and the log
-    /// keeps the entries. After a failed flush the engine also refuses writes until it finds room.
+    /// Flushes the engine and reports it to the core. While the disk is full, the flush is retried and the log keeps
+    /// the entries. After a failed flush, the engine also refuses writes until there is free space.
     fn flush_and_report(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         if !self.flush_if_there_is_room()? {
             if !self.flags.flush_due.swap(true, Ordering::AcqRel) {
@@ -384,8 +385,8 @@ impl StorageThread {
         self.flags.flush_due.load(Ordering::Acquire)
     }
 
-    /// Flushes if the disk has room, and returns whether it did. The flush may still run out of space: other
-    /// processes write to the disk, too.
+    /// Flushes if the disk has enough free space, and returns whether it did. The flush may still run out of space:
+    /// other processes write to the disk, too.
     fn flush_if_there_is_room(&self) -> Result<bool, Fatal> {
         let has_room = self.engine.current().has_room_to_flush();
         if !has_room.map_err(|error| Fatal::Engine(EngineError(error.to_string())))? {

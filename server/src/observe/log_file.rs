@@ -27,7 +27,7 @@ pub struct RotatedFile {
     path: PathBuf,
     rotation: LogRotation,
     current: Mutex<Current>,
-    /// Wakes the thread that tidies up.
+    /// Wakes the thread that compresses and removes old files.
     rotated: SyncSender<()>,
 }
 
@@ -37,7 +37,7 @@ struct Current {
 }
 
 impl RotatedFile {
-    /// Opens the file, or creates it, and starts the thread that tidies up.
+    /// Opens the file, or creates it, and starts the thread that compresses and removes old files.
     ///
     /// # Errors
     /// The file cannot be opened, or the system refused a thread.

@@ -62,7 +62,7 @@ fn response_count(path: &str, answer: &[u8]) -> i64 {
     }
 }
 
-/// Returns a number of an encoded message without decoding the rest, which may be long.
+/// Returns the integer field `number` of an encoded message without decoding the rest, which may be long.
 fn number_field(mut message: &[u8], number: u32) -> i64 {
     while !message.is_empty() {
         let Ok((tag, wire_type)) = decode_key(&mut message) else { return UNKNOWN };

@@ -20,8 +20,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The members that may connect and are connected to: those of this member's own table, and contacts
 /// reported by others.
 ///
-/// Invariants: the own table overrides reported contacts; a removed member is never a contact; a contact stays until
-/// the own table names the member: a member that catches up applies older log entries, whose member table does not.
+/// Invariants: the local member table overrides reported contacts. A removed member is never a contact. A contact stays
+/// until the local table lists it, because a member that is catching up first applies older tables that lack it.
 #[derive(Default)]
 pub(super) struct Contacts(Mutex<Known>);
 

@@ -103,9 +103,9 @@ fn ask_all(tls: &PeerTls, urls: &[String]) -> Result<Vec<Result<ClusterInfo, Fet
     })
 }
 
-/// Returns all URLs of the initial cluster except this member's own: those that stand under its name and that it
-/// advertises. One of the two is not enough: its name may stand at another member's URL by mistake, and the default
-/// advertised URL, `http://localhost:2380`, may be another member's.
+/// Returns all URLs of the initial cluster except this member's own. A URL is its own only if it is both listed under
+/// `own_name` and in `own_urls`. Neither test is enough alone: the name may be paired with another member's URL by
+/// mistake, and the default advertised URL, `http://localhost:2380`, may be another member's.
 fn urls_of_others(cluster: &InitialCluster, own_name: &str, own_urls: &[String]) -> Vec<String> {
     let is_own = |name: &str, url: &String| name == own_name && own_urls.contains(url);
     let all =
@@ -116,7 +116,8 @@ fn urls_of_others(cluster: &InitialCluster, own_name: &str, own_urls: &[String])
 /// Finds the cluster to join, and this member's id in it.
 ///
 /// # Errors
-/// No other member responds, or `--initial-cluster` does not match the cluster's members. The texts are etcd's.
+/// No other member responds, or `--initial-cluster` does not match the cluster's members. The error messages are
+/// etcd's.
 pub fn find_cluster(
     tls: &PeerTls,
     cluster: &InitialCluster,

@@ -21,7 +21,7 @@ struct Copy {
     dir: PathBuf,
     sending: usize,
     dropped: bool,
-    /// Whether a receiver could not read the copy, and it is being or has been checked here.
+    /// Whether a receiver failed to read the copy, which has triggered a local verification.
     suspected: bool,
 }
 
@@ -112,9 +112,9 @@ impl SnapshotTable {
         Ok(())
     }
 
-    /// Checks a copy that its receiver received intact but could not read. If this member cannot read it either, its
-    /// own tables are damaged, because the copy consists of them: the server stops, so that another member leads and
-    /// sends an intact copy. Call it before [`Self::sent`].
+    /// Verifies a copy that was transferred intact but that the receiver could not read. If this member cannot read it
+    /// either, its own table files are damaged, because the copy consists of them. The server then stops, so that
+    /// another member becomes leader and sends an intact copy. Call this before [`Self::sent`].
     pub fn suspect(self: &Arc<Self>, id: SnapshotId, cluster_id: ClusterId, fatal_handler: &FatalHandler) {
         let dir = {
             let mut copies = self.copies.lock();

@@ -124,7 +124,7 @@ impl Rest {
     }
 }
 
-/// Encodes the next records. Encoded parts of a protobuf message, one after the other, are the message.
+/// Encodes the next records. Protobuf allows this: the concatenated pieces form one valid message.
 fn encode_next(listing: &mut Listing, reader: &Reader) -> Result<Bytes, Failure> {
     let kvs = listing.next(reader, PIECE_BYTES)?;
     Ok(codec::kv::records_to_wire(kvs).encode_to_vec().into())

@@ -23,7 +23,7 @@ pub async fn range_stream(
     node: NodeHandle,
     request: RangeRequest,
 ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
-    // Only current keys in key order are listed without a copy in memory.
+    // A read at a past revision, or in another order than by key, holds its list in memory and so needs a permit.
     let is_past = request.revision > 0 && request.revision < node.reader().revision();
     let held = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
         Some(client) => Some(client.list_turn().await),
@@ -40,8 +40,8 @@ pub async fn range_stream(
     }
 }
 
-/// Size in bytes of the parts for a client with many unread responses. It may read its streams one after the other,
-/// so none of them can be paused; but there may be thousands.
+/// Size in bytes of the parts for a client with many unread responses. Its streams cannot be paused, because it may
+/// read them one after the other. They get small parts instead, because there may be thousands of streams.
 const CROWDED_PART_BYTES: usize = 16 << 10;
 
 /// Returns the approximate size of the next part in bytes.

@@ -51,7 +51,7 @@ impl Certificates {
         all.into_iter().filter_map(|(purpose, acceptor)| Some((purpose, acceptor.clone()?))).collect()
     }
 
-    /// Creates the missing acceptors. Without a folder for certificates, only those whose certificate is given.
+    /// Creates the missing acceptors. If `folder` is `None`, skips those that need a self-signed certificate.
     fn add_acceptors(&mut self, settings: &Settings, folder: Option<&Path>) -> Result<(), StartError> {
         let (config, protocol) = (&settings.config, &settings.config.tls_protocol);
         let with_certificate = |options: &TlsOptions, name: &str, hosts: &[String]| match folder {

@@ -130,7 +130,7 @@ impl Server {
         let mut server = threads::start(settings, opened, peer_sockets, certificates)?;
         let (for_metrics, for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
-        // Before there is a leader: health checks must also report that there is none.
+        // Start these listeners before there is a leader, so that health checks can report its absence.
         server.accept(for_metrics, client_acceptor.as_ref())?;
         server.announce()?;
         server.accept(for_clients, client_acceptor.as_ref())?;
@@ -284,8 +284,8 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     raise_file_limit();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
-    // Before anything that can block, such as waiting for a quorum: a signal without a handler does not end
-    // the first process of a container.
+    // Install the signal handlers before anything that can block, such as waiting for a quorum: a signal without a
+    // handler does not end the first process of a container.
     let mut signals =
         runtime.block_on(async { signals::StopSignals::listen() }).map_err(StartError::Thread)?;
     let (started, start) = tokio::sync::oneshot::channel();
@@ -313,7 +313,7 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     ready(&server);
     match runtime.block_on(signals.wait(server.failed(), server.removed())) {
         signals::Ended::Removed => {
-            // Leaves time for the other members to receive that this one has applied its removal.
+            // Leaves time to notify the other members that this member has applied its removal.
             std::thread::sleep(Duration::from_secs(1));
             tracing::warn!(
                 error = "the member has been permanently removed from the cluster",
@@ -457,7 +457,7 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     Ok(())
 }
 
-/// Time in which a member that differs from another one finds out which of them is corrupt: members
+/// Time allowed, after a state hash mismatch between two members, to determine which of them is corrupt. Members
 /// exchange state hashes every second.
 const SECOND_OPINION: Duration = Duration::from_secs(3);
 

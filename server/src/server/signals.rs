@@ -83,7 +83,7 @@ impl StopSignals {
     }
 }
 
-/// Reports a state to the supervisor, if it wants to know: systemd does for a service with `Type=notify`.
+/// Reports `state` to the supervisor if it expects notifications, as systemd does for a service with `Type=notify`.
 fn notify_systemd(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send_state(&socket, state) {
@@ -100,8 +100,8 @@ fn send_state(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends this process at once, where no signal can end it and its threads cannot be stopped. As after a kill, all
-/// acknowledged writes are there at the next start.
+/// Exits at once. Used when no signal can end the process and its threads cannot be stopped. All acknowledged writes
+/// survive, as they do after a kill.
 pub fn leave() -> ! {
     // SAFETY: it takes a plain number.
     unsafe { libc::_exit(0) }

@@ -20,8 +20,8 @@ pub async fn watch_the_disk(node: NodeHandle) {
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut file = RoomFile::new(node.data_dir().temp_path("room"));
     let alarm = Alarm { member: node.member_id(), kind: AlarmKind::NoSpace };
-    // Whether the alarm is on only because of the disk. It is then turned off as soon as there is room again: a
-    // short shortage needs no operator.
+    // Whether the alarm is on only because of the disk. It is then turned off as soon as there is free space again: a
+    // brief shortage needs no operator.
     let mut is_ours = false;
     let mut is_to_flush = false;
     loop {

@@ -9,7 +9,8 @@ use folkmoot_core::watch::WatchFrame;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Requests of one stream that the hub has not processed yet. At this number the stream stops reading from its client.
+/// Maximum number of a stream's requests that may wait for the hub. At this limit, the stream stops reading from its
+/// client.
 pub const UNSEEN_REQUESTS_MAX: u32 = 256;
 
 /// Frame queue of one watch stream.

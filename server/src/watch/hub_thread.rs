@@ -96,7 +96,7 @@ impl HubHandle {
         self.shared.backlog_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the numbers of the hub after its last turn.
+    /// Returns the hub's statistics, as of the last iteration of its loop.
     pub fn stats(&self) -> HubStats {
         *self.shared.stats.lock()
     }
@@ -163,8 +163,8 @@ impl HubHandle {
         self.push(Input::Progress(stream));
     }
 
-    /// Reports that the stream took `bytes` of frames. Wakes the thread if `soon` is set or a watcher lags, which
-    /// may wait for room in the stream's outbox.
+    /// Reports that the stream took `bytes` of frames. Wakes the thread if `soon` is set or if a watcher lags, because
+    /// that watcher may be waiting for space in the stream's outbox.
     pub fn sent(&self, stream: StreamId, bytes: usize, soon: bool) {
         let mut queue = self.shared.queue.lock();
         queue.inputs.push(Input::Sent(stream, bytes));
@@ -244,7 +244,7 @@ impl HubThread {
         for frame_queue in frame_queues.values() {
             frame_queue.end();
         }
-        // Streams opened too late for the table.
+        // Also end the streams whose `Open` is still queued: they are not in `frame_queues`.
         let (mut inputs, mut stored) = (Vec::new(), 0);
         self.handle.stop();
         self.handle.take(Instant::now(), &mut inputs, &mut stored);

@@ -23,7 +23,7 @@ pub enum Length {
 }
 
 impl Length {
-    /// Returns the length of a walk over this many keys.
+    /// Returns the expected duration of a scan over `key_count` keys.
     pub fn of_walk(key_count: usize) -> Self {
         if key_count <= limits::SHORT_WORK_KEYS_MAX { Self::Short } else { Self::Long }
     }

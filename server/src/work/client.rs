@@ -33,7 +33,7 @@ tokio::task_local! {
     static CALL: Call;
 }
 
-/// Account of one connection.
+/// Resource accounting for one connection.
 pub struct Client {
     usage: Arc<Usage>,
     /// `--max-unread-bytes`.
@@ -41,11 +41,12 @@ pub struct Client {
     certificate: Option<Certificate>,
     is_encrypted: bool,
     turns: Arc<Semaphore>,
-    /// Permits for streams that hold their list in memory. Separate from `turns`, of which the client
-    /// may need one to read on.
+    /// Permits for streams that hold their key list in memory. Separate from `turns`, because such a stream may also
+    /// need one of those permits to produce its next part.
     list_turns: Arc<Semaphore>,
     unsent_bytes: AtomicUsize,
-    /// Unread bytes of streamed responses. They do not delay other calls: the client may make one before it reads on.
+    /// Unread bytes of streamed responses. They do not delay other calls, because the client may wait for another call
+    /// before it continues to read the stream.
     part_bytes: AtomicUsize,
     sent: Notify,
     first_in_queue: tokio::sync::Mutex<()>,
@@ -144,7 +145,7 @@ impl Client {
         Arc::new((turn, self.usage.charge(if length == Length::Long { LONG_CALL_BYTES } else { 0 })))
     }
 
-    /// Returns whether the client has few enough unread small responses for another one.
+    /// Returns whether the client's unread small responses are below the limit, so that another may be produced.
     pub fn has_room_for_answer(&self) -> bool {
         self.unsent_bytes.load(Ordering::Acquire) < self.unsent_bytes_max()
     }
@@ -168,7 +169,7 @@ impl Client {
             if self.has_room_for_answer() {
                 return;
             }
-            // Room that other connections free is found by polling.
+            // Other connections send no notification when they free capacity, so poll for it.
             let _ = tokio::time::timeout(LOOK_EVERY, sent).await;
         }
     }

@@ -87,7 +87,7 @@ async fn authentication_needs_a_root_and_only_root_disables_it() {
     assert_status(enabled, Code::FailedPrecondition, "etcdserver: root user does not have root role");
     let off = "etcdserver: authentication is not enabled";
     assert_status(log_in(&mut auth, "root", "root").await, Code::FailedPrecondition, off);
-    // The role `root` needs no object.
+    // The role `root` can be granted without being created first.
     let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
     auth.user_grant_role(grant).await.unwrap();
     add_user(&mut auth, "ann", &[]).await;

@@ -27,7 +27,8 @@ const ENDED: &str = "(ended)";
 /// `q/`.
 const USERS: [&str; 4] = ["none", "reader", "writer", "root"];
 
-/// The error of each caller, or an empty text for a response: without a token, with a wrong one, and the [`USERS`].
+/// Expected error message for each caller, empty for success. The order is: no token, invalid token, then the
+/// [`USERS`].
 type Outcomes = [&'static str; 6];
 
 const ALL: Outcomes = [""; 6];
@@ -37,7 +38,7 @@ const WRITERS: Outcomes = [NO_USER, BAD_TOKEN, DENIED, DENIED, "", ""];
 const BOTH: Outcomes = [NO_USER, BAD_TOKEN, DENIED, "", "", ""];
 const ROOT: Outcomes = [NO_USER, BAD_TOKEN, DENIED, DENIED, DENIED, ""];
 
-/// Returns the outcomes of a call that `root` may make, but that fails then.
+/// Returns the outcomes of a call that `root` is permitted to make, but that then fails with `error`.
 const fn root_gets(error: &'static str) -> Outcomes {
     [NO_USER, BAD_TOKEN, DENIED, DENIED, DENIED, error]
 }
@@ -185,7 +186,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row("/etcdserverpb.Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role: name() }, ROOT),
         row("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), ALL),
         row("/grpc.health.v1.Health/Watch", &HealthCheckRequest::default(), ALL),
-        // The last one, because it ends the checks.
+        // Must be last, because it turns off the permission checks.
         row("/etcdserverpb.Auth/AuthDisable", &pb::AuthDisableRequest {}, ROOT),
     ]
 }

@@ -16,7 +16,7 @@ use crate::sometimes::Situation;
 use crate::time::MS;
 use crate::world::{Answer, SimEvent, World};
 
-/// Purpose of a call, which decides the situation that its answer counts for.
+/// Purpose of a call. It decides which situation is counted when the answer arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Plain,

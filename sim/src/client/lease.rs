@@ -58,7 +58,7 @@ impl LeaseClient {
 
     fn call(&mut self, at: usize, request: Request, world: &mut World) {
         let mut member = world.choose_member(&mut self.random, self.member);
-        // Leases depend most on the leader, so a part of the calls goes there. The client stays with that member even
+        // Leases depend most on the leader, so some of the calls are sent to it. The client stays with that member even
         // if it loses the leadership.
         if self.random.one_in(4)
             && let Some(leader) = world.leader()

@@ -175,7 +175,7 @@ impl LockClient {
             token: self.token,
             acquired_revision: revision,
             acquired: world.now,
-            // Upper bound; a release or a renewal replaces it.
+            // The hold ends at the deadline at the latest. A release or a renewal updates this time.
             released: Some(self.deadline),
         });
         self.hold_until = world.now + self.random.spread(10 * MS, 3 * SEC);
@@ -233,8 +233,8 @@ impl LockClient {
         world.wake_client(at, wait);
     }
 
-    /// Extends the deadline. The lease lives for its TTL from the time of the request at least; a
-    /// quarter is left as a margin.
+    /// Extends the deadline. The lease lives for at least `ttl` seconds after the request was sent; the client
+    /// subtracts a quarter of that as a safety margin.
     fn renewed(&mut self, ttl: i64) {
         self.deadline = self.deadline.max(self.asked_at + ttl as u64 * SEC * 3 / 4);
     }

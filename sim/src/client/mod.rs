@@ -36,7 +36,7 @@ pub enum Client {
     Lock(LockClient),
     /// Watches.
     Watch(WatchClient),
-    /// Has restricted permissions, or changes those of the others.
+    /// A user with restricted permissions, or the administrator who changes them.
     User(UserClient),
 }
 

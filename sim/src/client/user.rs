@@ -1,7 +1,7 @@
-//! Users with restricted permissions, and the administrator that changes these all the time.
+//! Users with restricted permissions, and an administrator who keeps changing the permissions.
 //!
 //! A user sends transactions that never write: their conditions are false, at every level. They still need the
-//! permissions for both branches, so they show permissions without an effect on the keys of other clients.
+//! permissions for both branches, so they test permissions without changing the keys of other clients.
 
 use bytes::Bytes;
 use folkmoot_core::auth::{Caller, Identity, permission_type};
@@ -20,7 +20,8 @@ use crate::world::{Admin, Answer, World};
 
 const USERS: [&str; 3] = ["ann", "bob", "eve"];
 const ROLES: [&str; 3] = ["reader", "writer", "clerk"];
-/// Keys and range ends of permissions: few, so that many revocations meet a granted one. Some overlap or touch.
+/// Key ranges of permissions, as key and range end. There are few, so that a random revocation often matches a granted
+/// permission. Some ranges overlap or are adjacent.
 const GRANTED: [(&str, &str); 5] =
     [("vault/a", ""), ("vault/a", "vault/c"), ("vault/b", "vault/e"), ("vault/c", "\0"), ("vault/e", "")];
 
@@ -134,7 +135,7 @@ fn first_commands() -> Vec<Command> {
     commands
 }
 
-/// Returns the key and the range end of a few keys.
+/// Returns a random key range, as key and range end.
 fn range(random: &mut Random) -> (Bytes, Bytes) {
     let key = |at: usize| Bytes::from_static(KEYS[at].as_bytes());
     let first = random.below(KEYS.len() as u64) as usize;
@@ -170,7 +171,7 @@ fn change(random: &mut Random) -> Command {
         15 => codec::auth::encode(Kind::RoleDelete, &pb::AuthRoleDeleteRequest { role }),
         16 => codec::auth::encode(Kind::AuthDisable, &pb::AuthDisableRequest {}),
         17..20 => codec::auth::encode(Kind::AuthEnable, &pb::AuthEnableRequest {}),
-        // Rarer than revocations, because many of these meet no granted permission.
+        // Grants are rarer than revocations, because many revocations match no granted permission.
         20..26 => {
             let kinds = [permission_type::READ, permission_type::WRITE, permission_type::READ_WRITE];
             let perm = Some(authpb::Permission { perm_type: *random.pick(&kinds), key, range_end });

@@ -1,4 +1,4 @@
-//! A client that watches from the present, the past or the future. It resumes at another member when its stream
+//! A client that watches from the current, a past or a future revision. It resumes at another member when its stream
 //! breaks, and sometimes reads slowly.
 
 use folkmoot_check::history::{KeyRange, Revision, Watch, WatchMessage, WatchRequest};
@@ -20,11 +20,11 @@ struct Watching {
     from_past: bool,
     /// Revision up to which everything was delivered, according to progress notifications.
     progress: Revision,
-    /// Watch id on the stream; a new one for each creation.
+    /// Watch id on the stream. Each create request uses a new id.
     id: i64,
     /// Whether the hub has confirmed the watch. Earlier progress notifications of the stream do not cover it.
     is_created: bool,
-    /// Start revision of the last creation.
+    /// Start revision in the last create request.
     asked_from: Revision,
 }
 
@@ -40,9 +40,10 @@ pub struct WatchClient {
     pending_steps: usize,
 }
 
-/// Most watches of one client.
+/// Maximum number of watches per client.
 const WATCHES_MAX: u64 = 4;
-/// Most pending steps. Without this bound, a client whose member stays down would open more and more streams.
+/// Maximum number of pending steps. Without this bound, a client whose member stays down would open more and more
+/// streams.
 const PENDING_STEPS_MAX: usize = 32;
 
 impl WatchClient {
@@ -142,7 +143,7 @@ impl WatchClient {
         world.send_watch_request(stream, HubInput::Create(stream, create));
     }
 
-    /// Returns an unused watch id. The hub keeps the id of a compacted watch until the client cancels that.
+    /// Returns an unused watch id. The hub keeps the id of a compacted watch until the client cancels the watch.
     fn next_id(&mut self) -> i64 {
         self.last_id += 1;
         self.last_id

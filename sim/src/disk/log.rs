@@ -22,10 +22,10 @@ pub struct LogWriter {
     segments: Vec<(u64, String)>,
     segment_bytes: usize,
     offset: usize,
-    /// Offset of the newest frame whose header proves that everything before it is durable. The frame
-    /// itself may not be durable yet.
+    /// Offset of the newest frame whose header records that all earlier frames were synced. The frame itself may not be
+    /// durable yet.
     proving: usize,
-    /// The same for a frame that is durable itself.
+    /// Value of `proving` at the last sync, so the frame at this offset is durable too.
     proven: usize,
     size: usize,
     salt: Salt,

@@ -16,8 +16,8 @@ struct File {
     bytes: Vec<u8>,
     /// Durable contents of the sectors that were written and not synced, by offset.
     durable: BTreeMap<usize, [u8; SECTOR_BYTES]>,
-    /// The same for sectors whose sync failed. The system treats them as clean and returns the new contents, another
-    /// sync does not write them, and the next power cut restores the old contents.
+    /// Durable contents of the sectors whose sync failed. The operating system treats them as clean and returns the new
+    /// contents, another sync does not write them, and the next power cut restores the old contents.
     failed_syncs: BTreeMap<usize, [u8; SECTOR_BYTES]>,
 }
 
@@ -25,7 +25,7 @@ struct File {
 #[derive(Default)]
 pub struct SimDisk {
     files: BTreeMap<String, File>,
-    /// Most bytes that all files may have together.
+    /// Maximum total size of all files in bytes.
     pub capacity: usize,
 }
 
@@ -44,7 +44,7 @@ impl SimDisk {
         self.files.iter().map(|(name, file)| (name.clone(), file.bytes.len())).collect()
     }
 
-    /// Returns a whole file as the system shows it, unsynced writes included.
+    /// Returns a whole file as a process would read it, unsynced writes included.
     pub fn read(&self, name: &str) -> Option<&[u8]> {
         self.files.get(name).map(|file| file.bytes.as_slice())
     }
@@ -98,7 +98,8 @@ impl SimDisk {
 
     /// Cuts the power: loses some of the unsynced sectors and returns how many.
     pub fn cut_power(&mut self, random: &mut Random) -> usize {
-        // Losing all or nothing is likelier on real disks than by chance, so both are drawn explicitly.
+        // Real disks often lose all unsynced sectors or none. Deciding per sector would rarely produce these two cases,
+        // so they are drawn explicitly.
         let pattern = random.below(5);
         let mut lost = 0;
         for file in self.files.values_mut() {

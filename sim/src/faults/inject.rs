@@ -86,7 +86,7 @@ impl World {
                 self.begin_cut(at, NetFault::Cut(cut));
             }
             FaultKind::Bridge => {
-                // Two halves that only one member can reach.
+                // Two halves are cut off from each other, and one member stays connected to both.
                 let bridge = self.one(random);
                 let mut others: Vec<HostIndex> = (0..count).filter(|other| *other != bridge).collect();
                 random.shuffle(&mut others);
@@ -108,8 +108,8 @@ impl World {
             FaultKind::Kill | FaultKind::PowerCut => {
                 let victim = self.one(random);
                 if kind == FaultKind::PowerCut && self.plan.learners_stay && random.one_in(2) {
-                    // Cuts the power twice. The log cannot sync in between, so nothing of the process
-                    // between the cuts is durable.
+                    // Cuts the power twice. The log cannot sync in between, so nothing that the process writes between
+                    // the cuts is durable.
                     self.restart(victim, Stop::PowerCut, lasts / 4);
                     self.hosts[victim].disk_faults.stuck_until = self.now + lasts;
                     self.faults.victims.insert(at, vec![victim]);
@@ -147,7 +147,8 @@ impl World {
                 self.met(Situation::Paused);
                 let id = self.hosts[victim].id;
                 self.note(|| format!("member {id} is paused"));
-                // Events that fall due during a pause are postponed to its end, so it must not outlast the faults.
+                // Events that fall due during a pause are postponed to its end, so the pause must not outlast the fault
+                // phase.
                 let until = (self.now + lasts).min(self.plan.fault_time);
                 let host = &mut self.hosts[victim];
                 host.paused_until = host.paused_until.max(until);
@@ -295,7 +296,7 @@ impl World {
         if !self.may_spoil() {
             return;
         }
-        // A member that was down for long needs a snapshot, and must not get one of the wrong state.
+        // A member that was down for long needs a snapshot, and must not receive a snapshot of the corrupt state.
         if random.one_in(2) {
             let others: Vec<HostIndex> =
                 (0..self.hosts.len()).filter(|at| *at != victim && !self.hosts[*at].gone).collect();
@@ -333,7 +334,7 @@ impl World {
         }
     }
 
-    /// Delivers random bytes as messages of a member.
+    /// Delivers random bytes as if they were messages from a member.
     fn deliver_garbage(&mut self, random: &mut Random) {
         let (from, to) = (self.one(random), random.below(self.hosts.len() as u64) as usize);
         if from == to {
@@ -424,7 +425,7 @@ impl World {
         }
     }
 
-    /// Starts a member again that had stopped with an error, now that its disk works.
+    /// Restarts a member that a disk error had stopped, now that its disk works again.
     fn start_after_disk_error(&mut self, at: HostIndex) {
         let host = &mut self.hosts[at];
         if host.running.is_none() && host.fatal.is_some() {

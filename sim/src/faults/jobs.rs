@@ -50,7 +50,7 @@ pub struct Job {
 const PAUSE: Nanos = 400 * MS;
 /// Time after which a job is given up.
 const JOB_TIME: Nanos = 20 * SEC;
-/// Most voters that jobs add to a cluster.
+/// Jobs do not grow a cluster beyond this number of voters.
 const VOTERS_MAX: usize = 5;
 
 impl World {
@@ -81,9 +81,9 @@ impl World {
             FaultKind::RemoveMember if voters.len() > 3 && !replacing && self.may_lose_disk() => {
                 (JobStep::Remove(any(&mut random)), Vec::new())
             }
-            // Of two voters only the follower is removed. The leader could be elected again, commit its own removal
-            // and stop before the follower learns of it. The follower would then wait for the vote of a removed
-            // member for ever (see docs/open.md).
+            // With two voters, only the follower is removed. If the leader were removed, it could be elected again,
+            // commit its own removal and stop before the follower learns of it. The follower would then wait for the
+            // vote of a removed member for ever (see docs/open.md).
             FaultKind::RemoveMember if self.plan.learners_stay && voters.len() == 2 && !replacing => {
                 let other = voters.iter().copied().find(|id| *id != leader);
                 (other.map_or(JobStep::Nothing, JobStep::Remove), Vec::new())
@@ -187,7 +187,7 @@ impl World {
         }
     }
 
-    /// Starts a job that replaces a damaged member: removes it, adds a learner and promotes that.
+    /// Starts a job that replaces a damaged member: removes it, adds a learner and promotes the learner.
     pub(super) fn repair_job(&mut self, at: usize, lost: MemberId, random: Random) {
         let id = self.take_member_id();
         let then = vec![JobStep::Promote(id), JobStep::Add { id, learner: true }];
@@ -199,8 +199,8 @@ impl World {
         self.queue.push(self.now, SimEvent::Job(at));
     }
 
-    /// Starts a job that clears the `CORRUPT` alarm of a member with a wrong state, which is the
-    /// consent to replace the state.
+    /// Starts a job that clears the `CORRUPT` alarm of a member with a corrupt state. Clearing the alarm permits the
+    /// member to replace its state.
     pub(super) fn consent_job(&mut self, at: usize, spoiled: MemberId, random: Random) {
         let step = JobStep::ClearAlarm(Alarm { member: spoiled, kind: AlarmKind::Corrupt });
         let until = self.now + JOB_TIME;
@@ -374,8 +374,9 @@ impl World {
         }
     }
 
-    /// Replaces a member with a wrong state if the cluster cannot repair it: too few voters are up to date to decide
-    /// whose state is wrong, because they lag and need a snapshot, and a leader whose state is in dispute makes none.
+    /// Replaces a member with a corrupt state if the cluster cannot repair it. This happens when too few voters are up
+    /// to date to decide whose state is corrupt: the lagging voters need a snapshot, but a leader makes no snapshot
+    /// while its own state is in dispute.
     fn settle_dispute(&mut self, leader: HostIndex) {
         let Some(spoiled) = self.hosts.iter().position(|host| host.spoiled && !host.gone) else { return };
         let applied = self.hosts[leader].applied();

@@ -106,7 +106,7 @@ kinds! {
 /// One planned fault.
 #[derive(Clone, Debug)]
 pub struct Episode {
-    /// Number in the seed; stays the same when other episodes are left out.
+    /// Number of the episode within its seed; stays the same when other episodes are left out.
     pub number: usize,
     /// Kind of fault.
     pub kind: FaultKind,
@@ -154,7 +154,7 @@ impl ActiveFaults {
 }
 
 impl ActiveFaults {
-    /// Whether snapshots on their way are damaged now.
+    /// Whether an active fault damages snapshots in transit.
     pub fn damages_snapshots(&self) -> bool {
         self.active.values().any(|kind| *kind == FaultKind::BitFlipSnapshot)
     }
@@ -172,8 +172,8 @@ fn duration(random: &mut Random, kind: FaultKind) -> Nanos {
     }
 }
 
-/// Draws the faults of a seed. In half of the seeds some of them come in clusters of up to five that
-/// overlap, each of another class.
+/// Draws the faults of a seed. In half of the seeds some faults come in groups of up to five that overlap in time, each
+/// of a different class.
 pub fn draw_episodes(
     random: &mut Random,
     enabled: &BTreeSet<FaultKind>,
@@ -196,7 +196,7 @@ pub fn draw_episodes(
         let mut kinds = Vec::new();
         for _ in 0..size {
             let kind = *random.pick(&enabled);
-            // A cluster has at most one fault of each class.
+            // A group of overlapping faults has at most one fault of each class.
             if size == 1 || !kinds.iter().any(|other: &FaultKind| other.class() == kind.class()) {
                 kinds.push(kind);
             }

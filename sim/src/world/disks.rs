@@ -32,7 +32,7 @@ pub struct LogBusy {
 }
 
 impl LogBusy {
-    /// Returns since when a sync has been running.
+    /// Returns the start time of the running sync, if there is one.
     pub fn syncing_since(&self) -> Option<Nanos> {
         self.sync.then_some(self.since)
     }

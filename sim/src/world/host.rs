@@ -62,10 +62,10 @@ pub struct Host {
     pub ended_at: Nanos,
     /// The process is paused until this time.
     pub paused_until: Nanos,
-    /// Delay before each turn of the core thread.
+    /// Delay before each iteration of the core thread's loop.
     pub sluggish: Nanos,
     pub disk_faults: DiskFaults,
-    /// Ends the process in the middle of its next outputs.
+    /// Crashes the process after it has carried out only a part of the core's next outputs.
     pub crash_mid_outputs: Option<Stop>,
     /// Cuts the power during the next sync of a log write, for this long.
     pub cut_in_sync: Option<Nanos>,
@@ -85,7 +85,8 @@ pub struct Host {
     pub disk_id: u64,
     /// The part of the log that is certainly on the disk.
     pub durable: LogView,
-    /// The same for lost disks. An entry that a majority had on disk stays committed after such a loss.
+    /// The durable logs on the disks that this member has lost. An entry that a majority had on disk stays committed
+    /// after such a loss.
     pub lost: Vec<LogView>,
 }
 
@@ -113,7 +114,7 @@ pub struct Running {
     pub hub_at: Nanos,
     /// Calls that wait for the core's answer.
     pub waiting: BTreeSet<u64>,
-    /// Copies of the engine, made as snapshots for other members.
+    /// Copies of the engine's rows, made as snapshots for other members.
     pub copies: BTreeMap<SnapshotId, Copied>,
     /// Received snapshots that are not installed yet.
     pub staged: BTreeMap<SnapshotId, Rows>,
@@ -161,7 +162,7 @@ impl Host {
         self.durable.holds(index, stamp) || self.lost.iter().any(|lost| lost.holds(index, stamp))
     }
 
-    /// Whether the member believes to be the leader.
+    /// Whether the member considers itself the leader.
     pub fn leads(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.node.status().leader == Some(self.id))
     }
@@ -441,12 +442,12 @@ impl World {
     }
 }
 
-/// Returns an error text if the log lacks an entry after a restart that was certainly on the disk.
+/// Returns an error message if the log `found` after a restart lacks an entry that was `durable` before.
 fn missing(durable: &LogView, found: &LogView) -> Option<String> {
     let last = durable.last();
     let stamp = durable.get(last)?;
-    // A later leader may have replaced the entry, perhaps with fewer ones. Such a write may survive a crash although
-    // it was not synced and nothing was acknowledged.
+    // A later leader may have overwritten the entry, perhaps leaving a shorter log. Such a write may survive a crash
+    // although it was not synced and nothing was acknowledged.
     let replaced = found.get(found.last()).is_some_and(|other| other.term > stamp.term);
     (!found.holds(last, stamp) && !replaced).then(|| {
         format!("a synced log entry is missing after a restart; index={last} found_last={}", found.last())

@@ -30,8 +30,8 @@ impl World {
         advanced.map(|node| node.status().members.as_ref().clone()).unwrap_or_default()
     }
 
-    /// Whether a member's state may be spoiled. The cluster needs three voters and no other lost or wrong member, or
-    /// it could not decide whose state is wrong.
+    /// Whether a fault may corrupt a member's state now. To decide whose state is corrupt, the cluster needs at least
+    /// three voters, and no other member may be lost or corrupt.
     pub fn may_spoil(&self) -> bool {
         let members = self.members();
         members.iter().filter(|member| !member.learner).count() >= 3
@@ -44,9 +44,9 @@ impl World {
     }
 
     /// Whether one more voter may lose its disk. A majority must keep its disks, not counting members that an
-    /// administrator is about to remove. No state may be wrong, because its detection needs the others. A majority
-    /// that durably knows the current voters must remain, too: if only the lost member knew of the last change, the
-    /// others could wait for ever for the vote of a removed member.
+    /// administrator is about to remove. No member's state may be corrupt, because the other members are needed to
+    /// detect that. A majority that durably knows the current voters must remain, too: if only the lost member knew of
+    /// the last change, the others could wait for ever for the vote of a removed member.
     pub fn may_lose_disk(&self) -> bool {
         if self.hosts.iter().any(|host| host.spoiled && !host.gone) {
             return false;

@@ -125,7 +125,7 @@ pub struct Finding {
 pub enum Phase {
     /// Faults happen.
     Faults,
-    /// Faults have ended, at this time, and the cluster converges.
+    /// Faults ended at the given time, and the cluster is converging.
     Healing(Nanos),
     /// Faults have ended, but one voter stays down for a while.
     VoterDown(VoterDown),
@@ -183,7 +183,7 @@ pub struct World {
     pub faults: ActiveFaults,
     pub finding: Option<Finding>,
     pub phase: Phase,
-    /// Whether it has been decided if a voter stays down after the faults.
+    /// Whether the run has already made its choice about keeping a voter down after the faults.
     voter_down_decided: bool,
     /// When the faults had ended, including hanging syncs and the time in which one voter stayed down.
     pub healed_since: Nanos,
@@ -347,7 +347,7 @@ impl World {
         self.hosts.iter().position(|host| host.id == id)
     }
 
-    /// Returns the leader: of the members that believe to lead, the one with the highest term.
+    /// Returns the leader: of the members that consider themselves leader, the one with the highest term.
     pub fn leader(&self) -> Option<HostIndex> {
         let leads = |host: &Host| {
             let status = host.running.as_ref()?.node.status();
@@ -471,16 +471,16 @@ impl World {
         self.phase = Phase::Healing(self.now);
     }
 
-    /// Whether a voter was added in this period by a request that was already on its way. The others then need it
-    /// for their majority, but it needs a snapshot, and a leader whose state is in dispute sends none until the
-    /// voter that is down returns.
+    /// Whether a voter was added in this period by a request that was already on its way. The running voters then need
+    /// the new voter for a majority. But the new voter needs a snapshot, and a leader whose state is in dispute sends
+    /// no snapshot until the stopped voter returns.
     fn waits_for_new_voter(&self, before: usize) -> bool {
         let voters = |host: &Host| host.status_members().iter().filter(|member| !member.learner).count();
         self.hosts.iter().any(|host| host.spoiled)
             && self.hosts.iter().any(|host| host.running.is_some() && voters(host) > before)
     }
 
-    /// Checks that all leases have expired that are short enough to do so in [`REST`]. The checkers of the history
+    /// Checks that no lease is left whose TTL is short enough to expire within [`REST`]. The checkers of the history
     /// miss leases that appear in no answer.
     fn leases_have_ended(&mut self) {
         let Some(running) = self.leader().and_then(|leader| self.hosts[leader].running.as_ref()) else {

@@ -16,7 +16,7 @@ use crate::time::{MS, Nanos, US};
 
 /// Client number of administrators.
 pub const ADMINISTRATOR: usize = usize::MAX;
-/// Client number of members that publish their name and disk.
+/// Client number for the requests with which members publish their name and disk id.
 pub const ANNOUNCER: usize = usize::MAX - 1;
 
 /// A request to a member.
@@ -111,7 +111,7 @@ impl World {
         }
         let Some(running) = &host.running else { return self.answer(id, Answer::NotConnected) };
         let epoch = host.epoch;
-        // Like a client certificate of this user, with the auth revision that the member knows.
+        // Authenticates the call as a client certificate would: with the member's current auth revision.
         let revision = running.node.auth().revision();
         let caller = Caller::User(Identity { name: ROOT.into(), revision });
         let input = match &call.body {

@@ -34,7 +34,7 @@ impl World {
         self.schedule_turn(at, when);
     }
 
-    /// Schedules the next turn of a member's core thread for `when`, unless an earlier one is scheduled.
+    /// Schedules the next loop iteration of a member's core thread for `when`, unless an earlier one is scheduled.
     pub fn schedule_turn(&mut self, at: HostIndex, when: Nanos) {
         let host = &mut self.hosts[at];
         let Some(running) = &mut host.running else { return };

@@ -10,8 +10,8 @@
 //! padding   zeros up to a multiple of 512 bytes
 //! ```
 //!
-//! All numbers are little-endian. The checksums of blocks and trailer start from the header's, so that a block of
-//! another archive is rejected. Families and keys are in ascending order.
+//! All numbers are little-endian. The checksums of blocks and trailer are seeded with the header's checksum, so that a
+//! block of another archive is rejected. Families and keys are in ascending order.
 //!
 //! The server appends the SHA-256 digest of the archive to the stream; `etcdctl snapshot save` checks only that the
 //! size is 32 above a multiple of 512. [`verify_archive`] and [`restore()`] check the digest if it is there.
@@ -124,7 +124,7 @@ fn encode_header(header: &ArchiveHeader) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// Returns the checksum at the end of an encoded header, from which all others start.
+/// Returns the checksum at the end of an encoded header. It seeds all other checksums of the archive.
 fn header_crc(header: &[u8; HEADER_BYTES]) -> u32 {
     crc32c::crc32c(&header[..HEADER_BYTES - 4])
 }

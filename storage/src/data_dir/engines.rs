@@ -173,8 +173,8 @@ fn sync_all(dir: &Path) -> Result<(), StorageError> {
     files::sync_dir(dir)
 }
 
-/// Removes what [`install`] left when it failed before the pointer was replaced, to free the space. The next start
-/// removes what is left.
+/// Frees the space of the files that [`install`] left behind when it failed before replacing the pointer. If this fails
+/// too, the next start removes them.
 pub(super) fn discard(dir: &Path, staged: &Path, number: EngineNumber) {
     for path in [staged, &dir.join(number.to_string()), &dir.join(POINTER_BESIDE)] {
         // Errors are ignored: the caller reports why the installation failed.

@@ -1,8 +1,8 @@
 //! The `meta` file: format of the directory, its cluster and member, and the disk id.
 //!
-//! Format 1 had no disk id (`incarnation`) and no pointer to an engine; such a file is rewritten when the directory
-//! is opened. A version that supports only format 1 would open `db` whatever the pointer names: the new number makes
-//! it refuse the directory.
+//! Format 1 had no disk id (`incarnation`) and no pointer to an engine; such a file is rewritten when the directory is
+//! opened. A version that supports only format 1 would open `db` whatever the pointer names: the new format number
+//! makes it refuse the directory.
 
 use std::path::Path;
 

@@ -77,8 +77,8 @@ pub struct OpenOptions<'a> {
     pub expect_cluster: Option<ClusterId>,
     /// Refuse the directory of another member.
     pub expect_member: Option<MemberId>,
-    /// Directory for the write-ahead log, in which the member gets a folder of its own. `None`: where the log is, and
-    /// in the data directory for a new member.
+    /// Directory for the write-ahead log, in which the member gets a folder of its own. With `None`, an existing log
+    /// stays where it is, and a new one is created in the data directory.
     pub wal_dir: Option<&'a Path>,
 }
 
@@ -192,8 +192,8 @@ impl DataDir {
     }
 
     /// Returns the number of this start and stores it durably: `at_least`, or the previous number plus one if that is
-    /// larger. So the number grows even if the clock it comes from went back. The other members refuse a process with
-    /// a smaller number as outdated.
+    /// larger. So the number grows even if the clock that `at_least` comes from went back. The other members refuse a
+    /// process with a smaller number as outdated.
     pub fn next_boot(&self, at_least: u64) -> Result<u64, StorageError> {
         let path = self.path.join(BOOT);
         let last = match path.exists() {
@@ -381,7 +381,8 @@ fn lock(dir: &Path) -> Result<File, StorageError> {
     let note = format!("pid {}\n", std::process::id());
     let written = file.write_all(note.as_bytes()).and_then(|()| file.set_len(note.len() as u64));
     match written.context("write the lock file", &path) {
-        // The note is used only in messages, and a start on a full disk frees space right after this.
+        // A full disk is not an error here: the note is used only in error messages, and the start frees space right
+        // after this.
         Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(file),
         Err(error) => Err(error),
     }

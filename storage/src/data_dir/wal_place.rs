@@ -1,4 +1,4 @@
-//! The place of the write-ahead log: a directory inside the data directory, or a link to one on another disk.
+//! The location of the write-ahead log: a directory inside the data directory, or a link to one on another disk.
 //!
 //! Outside of the data directory each member has a folder named by its id. So several members can share a volume, and
 //! other files there, such as `lost+found`, are not taken for a log.
@@ -53,7 +53,7 @@ pub fn prepare(
 }
 
 /// Returns the directory for the log of a member in `wal_dir`, which is created if it is missing. `None` if it lies
-/// inside of the data directory: the log has its own place there.
+/// inside of the data directory: the log then uses its default location.
 fn folder_of(member: MemberId, wal_dir: &Path, data_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let resolve = |path: &Path| fs::canonicalize(path).context("find the directory", path);
     let absolute = std::path::absolute(wal_dir).context("find the directory", wal_dir)?;
@@ -71,7 +71,7 @@ fn link(place: &Path, dir: &Path) -> Result<(), StorageError> {
         return Err(StorageError::WalInUse { dir: dir.to_owned() });
     }
     files::create_dir(dir)?;
-    // Empty, because the member is new: a directory, or a link of an earlier attempt.
+    // The member is new, so `place` holds no log: it is an empty directory, or a link from an earlier attempt.
     files::remove(place)?;
     symlink(dir, place).context("create a link", place)?;
     files::sync_parent(place)
@@ -137,7 +137,7 @@ mod tests {
             matches!(&error, StorageError::WalElsewhere { found, .. } if *found == data.join("wal")),
             "{error}"
         );
-        // As the error advises.
+        // Move the log, as the error message advises.
         fs::rename(data.join("wal"), wal.join("3e")).expect("rename");
         symlink(fs::canonicalize(wal.join("3e")).expect("is there"), data.join("wal")).expect("link");
         assert!(!open(&data, Some(&wal)).expect("open").is_new());

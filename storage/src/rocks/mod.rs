@@ -280,7 +280,7 @@ impl Engine for RocksEngine {
 
     fn usage(&self) -> EngineUsage {
         let memory = self.property("rocksdb.cur-size-all-mem-tables");
-        // Without tables that were replaced and exist only until their readers have finished.
+        // Excludes tables that were replaced and exist only until their readers have finished.
         let tables = self.property("rocksdb.live-sst-files-size");
         let total_bytes = EMPTY_BYTES + memory + tables;
         let live = EMPTY_BYTES + memory + self.property("rocksdb.estimate-live-data-size");
@@ -292,7 +292,7 @@ fn read_error(error: rocksdb::Error) -> EngineError {
     EngineError(error.into_string())
 }
 
-/// Converts an error of RocksDB into the one that tells an operator what to do.
+/// Converts an error of RocksDB into a [`StorageError`], whose message advises the operator.
 fn engine_error(path: &Path, error: &rocksdb::Error) -> StorageError {
     let is_damage = error.kind() == ErrorKind::Corruption;
     if is_damage {

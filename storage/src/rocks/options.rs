@@ -16,7 +16,7 @@ pub struct RocksOptions {
     pub write_buffer_bytes: usize,
     /// Bytes of the block cache, which also contains the indexes.
     pub block_cache_bytes: usize,
-    /// Table files that are kept open.
+    /// Largest number of table files that are kept open.
     pub open_files_max: i32,
     /// Threads that flush and compact.
     pub background_jobs: i32,
@@ -33,11 +33,11 @@ impl Default for RocksOptions {
     }
 }
 
-/// Table files that are kept open if the process's limit allows it: opening one costs more than a read.
+/// Number of table files that are kept open if the process's limit allows it: opening one costs more than a read.
 const OPEN_TABLES_MAX: usize = 8192;
-/// Open tables may take one part in this many of the process's file descriptors.
+/// Open tables may use at most the process's file descriptor limit divided by this number.
 const OPEN_TABLES_SHARE: usize = 4;
-/// The block cache gets one part in this many of the memory, within `CACHE_BYTES`.
+/// The size of the block cache is the available memory divided by this number, clamped to `CACHE_BYTES`.
 const CACHE_SHARE: u64 = 16;
 const CACHE_BYTES: std::ops::RangeInclusive<u64> = 32 << 20..=512 << 20;
 

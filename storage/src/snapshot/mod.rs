@@ -59,7 +59,7 @@ pub struct SnapshotFiles {
 pub fn make(engine: &RocksEngine, dir: &Path) -> Result<SnapshotFiles, StorageError> {
     engine.checkpoint(dir)?;
     list(dir).inspect_err(|_| {
-        // Errors are ignored: the directory above is emptied at every start.
+        // Errors are ignored: the parent directory is emptied at every start.
         let _ = files::remove(dir);
     })
 }

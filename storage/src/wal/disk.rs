@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use crate::disk_room::DiskRoom;
 
-/// Attempts to reserve space for a new segment on a full disk. The engine may fill a small disk for a moment, until
-/// it removes the tables that it has merged.
+/// Number of attempts to reserve space for a new segment on a full disk. The engine may fill a small disk for a moment,
+/// until it removes the tables that it has merged.
 const ROOM_TRIES: u32 = 100;
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,7 +42,8 @@ pub trait Disk: Clone + Send + 'static {
     fn sync_dir(&self) -> io::Result<()>;
     /// Returns an unpredictable number.
     fn nonce(&self) -> u64;
-    /// Returns whether this many bytes can be reserved while enough space remains for required writes.
+    /// Returns whether `bytes` can be allocated in advance and still leave enough free space for the ongoing writes of
+    /// the log and the engine.
     fn has_room(&self, _bytes: u64) -> bool {
         true
     }
@@ -124,7 +125,8 @@ impl Disk for RealDisk {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        // If the free space is unknown, there is no room for spares, and the log continues in small segments.
+        // If the free space is unknown, report that there is none: no spare segments are prepared, and the log
+        // continues in small segments.
         DiskRoom::of(&self.dir)
             .is_ok_and(|room| room.free_bytes.saturating_sub(bytes) >= room.reserved_bytes() / 2)
     }
@@ -138,7 +140,7 @@ impl WalFile for File {
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         for _ in 0..ROOM_TRIES {
             match rustix::fs::fallocate(self, FallocateFlags::empty(), 0, bytes) {
-                // Nothing was written yet, so that a retry is safe.
+                // Nothing was written yet, so a retry is safe.
                 Err(Errno::NOSPC) => std::thread::sleep(ROOM_PAUSE),
                 Err(Errno::OPNOTSUPP) => return self.set_len(bytes),
                 other => return Ok(other?),

@@ -2,8 +2,8 @@
 //! and keeps the chain of segments.
 //!
 //! A directory contains segments (`<number>.wal`, or `<number>.first.wal` if the log starts there and older ones are
-//! obsolete), spares that can become segments (`<number>.spare`) and unfinished spares (`<number>.new`), with
-//! hexadecimal numbers.
+//! obsolete), preallocated spare files that can become segments (`<number>.spare`) and unfinished spares
+//! (`<number>.new`), with hexadecimal numbers.
 //!
 //! Invariants:
 //! - [`Wal::append`] with `sync` returns `Ok` only after `fdatasync`.
@@ -46,7 +46,8 @@ const PAGE_BYTES: usize = 4096;
 const FRAME_BYTES_TARGET: usize = 16 << 20;
 /// The write buffer is released above this capacity.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
-/// Size of a segment, if its frame fits, while the disk has no space for a full one.
+/// Size of a new segment while the disk has no space for a full-sized one. A segment is larger if its first frame needs
+/// it.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const SEGMENT_SUFFIX: &str = ".wal";
 const FIRST_SUFFIX: &str = ".first";
@@ -127,7 +128,8 @@ impl Wal {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Opens a log on any [`Disk`], without a thread for spares: the caller calls [`Self::prepare_spare`].
+    /// Opens a log on any [`Disk`], without a thread that prepares spare segments: the caller calls
+    /// [`Self::prepare_spare`].
     pub fn open_on(
         disk: D,
         identity: Identity,
@@ -196,9 +198,9 @@ impl<D: Disk> Wal<D> {
         Ok((wal, recovered))
     }
 
-    /// Writes the batches, merged into one frame and one write; only more than 16 MiB are split. With `sync`, they
-    /// and everything before them are durable when it returns `Ok`. Without it a power failure may lose them: this is
-    /// for records that no response depends on, such as a lone commit index.
+    /// Writes the batches, merged into one frame and one write; above 16 MiB they are split into several frames. With
+    /// `sync`, they and everything before them are durable when it returns `Ok`. Without it a power failure may lose
+    /// them: this is for records that no response depends on, such as a lone commit index.
     ///
     /// With no batches and `sync`, makes earlier writes durable.
     pub fn append<'a>(
@@ -297,7 +299,8 @@ impl<D: Disk> Wal<D> {
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
-        // Early enough to be ready in time, late enough that a mostly idle member never prepares one.
+        // Request a spare segment once the current one is half full: early enough to have it ready in time, and late
+        // enough that a mostly idle member never prepares one.
         if current.offset > current.bytes / 2
             && let Some(thread) = &self.spare_thread
             && self.spares.is_empty()
@@ -341,10 +344,10 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Removes the segments before this one.
+    /// Removes the segments before segment `first`.
     ///
-    /// The removal takes several steps, and the log could not start at every segment between. So the new start is
-    /// marked first, with a single rename; from then on older segments are obsolete.
+    /// The removal takes several steps, and a crash between them could leave an oldest segment at which recovery cannot
+    /// start. So the new start is marked first, with a single rename; from then on older segments are obsolete.
     fn start_with(&mut self, first: u64) -> Result<(), StorageError> {
         let segment = self.segments.get_mut(&first).expect("the chain lists the same segments");
         let name = segment_name(first, true);
@@ -444,8 +447,8 @@ fn start_segment<D: Disk>(
     Ok(Current { file, path, bytes: spare.bytes, offset, salt: header.salt() })
 }
 
-/// Writes the frames again that may exist only in a cache, and zeros over the remains of an interrupted write after
-/// the end.
+/// Rewrites the frames that may exist only in the page cache, and zeroes the remains of an interrupted write after the
+/// end of the log.
 ///
 /// After a failed sync the system may drop the data and still treat it as clean: reading it back and syncing would
 /// prove nothing.

@@ -25,9 +25,9 @@ pub(super) struct DiskState {
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
     next_file: u64,
-    /// Operations until the machine or the process stops; all later ones fail.
+    /// Number of operations until the machine or the process stops; all later ones fail.
     pub operations_left: Option<u64>,
-    /// File syncs until one fails.
+    /// Number of file syncs until one fails.
     pub syncs_until_failure: Option<u64>,
     /// Limit on the total size of all files, in bytes.
     pub capacity: usize,
@@ -84,7 +84,7 @@ impl Contents {
         }
     }
 
-    /// Writes the dirty sectors to the disk for which `reaches` returns true, and forgets the others.
+    /// Writes each dirty sector to the disk if `reaches` returns true, and discards it otherwise.
     fn write_back(&mut self, mut reaches: impl FnMut() -> bool) {
         for sector in std::mem::take(&mut self.dirty) {
             if reaches() {

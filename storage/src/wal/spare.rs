@@ -14,7 +14,7 @@ use super::disk::{Disk, WalFile};
 use crate::error::{IoContext, StorageError};
 use crate::thread::lower_current_thread;
 
-/// Spares that are kept; further obsolete segments are removed.
+/// Largest number of spare segments kept; further obsolete segments are removed.
 const SPARES_KEPT: usize = 2;
 /// Zeros written between two syncs, in bytes: little, so that a concurrent log sync waits only briefly.
 const FILL_BYTES: usize = 1 << 20;
@@ -198,7 +198,8 @@ impl SpareThread {
             lower_current_thread();
             for () in requests {
                 if let Err(error) = pool.prepare() {
-                    // The log continues with reserved files, and fails if it cannot create them.
+                    // Without spares, the log creates its segments with reserved space, and fails only if that is
+                    // impossible too.
                     tracing::warn!(%error, "cannot prepare a spare log segment");
                 }
             }
@@ -211,7 +212,7 @@ impl SpareThread {
     pub fn request(&self) {
         match self.wanted.as_ref().map(|wanted| wanted.try_send(())) {
             // Full: an earlier request is still pending. Disconnected: the thread panicked, and the log continues
-            // with reserved files.
+            // without spare segments.
             Some(Ok(()) | Err(TrySendError::Full(()) | TrySendError::Disconnected(()))) | None => {}
         }
     }

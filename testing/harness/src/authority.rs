@@ -16,7 +16,8 @@ pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     /// Serial number of its own certificate.
     serial: u64,
-    /// Certificates that belong behind each issued one: that of this authority, unless it signed itself.
+    /// PEM chain that is appended to each issued certificate: the certificates of this authority and its parents,
+    /// without the self-signed root.
     chain: String,
 }
 

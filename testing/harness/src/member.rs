@@ -28,7 +28,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the name for reports, which is also the parsed one.
+    /// Returns the name that reports show and that the parser accepts.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Etcd => "etcd",
@@ -136,7 +136,7 @@ impl Settings {
         if self.program.kind == Kind::Folkmoot {
             command.arg("serve");
         }
-        // Variables for a server of the caller must not configure this one.
+        // The member must not inherit `ETCD_*` environment variables that are meant for another server.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"))
         {
             command.env_remove(name);
@@ -171,7 +171,7 @@ pub struct Member {
     started: Instant,
     /// Size of the log at the last start.
     log_start: usize,
-    /// Reserved also while there is no process.
+    /// The client and peer ports, which stay reserved while the member is stopped.
     _ports: Option<[Port; 2]>,
 }
 
@@ -235,7 +235,7 @@ impl Member {
         Ok(())
     }
 
-    /// Checks between two attempts to reach the member whether to wait any longer.
+    /// Checks whether it still makes sense to wait for the member. Call it between two attempts to connect.
     ///
     /// # Errors
     /// The process has ended, or was started more than `patience` ago. The message contains the end of its log.
@@ -274,7 +274,7 @@ impl Member {
 
     /// Sends a signal. Returns false if there is no process.
     pub fn signal(&mut self, signal: Signal) -> bool {
-        // The id of a process that has been waited for may belong to another one.
+        // Check for an exit first: once a process has been reaped, its id may be reused by another process.
         self.exit_status();
         self.process.as_ref().is_some_and(|process| kill_process(Pid::from_child(process), signal).is_ok())
     }
@@ -355,7 +355,7 @@ mod tests {
     #[test]
     fn a_process_that_ends_early_is_reported_with_its_log() {
         let dir = tempfile::tempdir().unwrap();
-        // It rejects the flags of a member.
+        // `ls` rejects the flags of a member and exits.
         let mut member = member("/bin/ls", dir.path());
         member.start().unwrap();
         let error = member.wait_until_listening(Duration::from_secs(60)).unwrap_err();

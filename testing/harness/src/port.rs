@@ -19,7 +19,8 @@ const TRIES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// Bound to a name that contains the port. The kernel frees the name when the process ends.
+    /// A Unix socket bound to an abstract name that contains the port number. The kernel frees the name when the
+    /// process ends.
     reservation: UnixDatagram,
 }
 
@@ -54,8 +55,8 @@ impl Port {
     }
 }
 
-/// Returns whether a server could listen on this port. The socket does not listen itself: a process that is just being
-/// started inherits it for a moment, and would keep the port occupied.
+/// Returns whether a server could listen on this port. The test socket only binds and does not listen: a child process
+/// started at the same time inherits it for a moment, and a listening socket would keep the port occupied.
 fn is_free(number: u16) -> bool {
     let bind = |socket: TcpSocket| {
         socket.set_reuseaddr(true)?;

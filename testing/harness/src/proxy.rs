@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::Port;
 
 const CHUNK_BYTES: usize = 16 << 10;
-/// Maximum of chunks in flight in each direction; beyond it, no more data is read from the sender.
+/// Maximum number of chunks in flight in each direction; beyond it, no more data is read from the sender.
 const CHUNKS_MAX: usize = 64;
 /// Size of the preface of an HTTP/2 connection.
 const PREFACE_BYTES: usize = 24;
@@ -220,7 +220,7 @@ async fn listen(route: Route, address: SocketAddr, mut listener: TcpListener, is
         listener = loop {
             match TcpListener::bind(address).await {
                 Ok(listener) => break listener,
-                // A program that does not reserve its ports uses this one.
+                // Another program, which ignores port reservations, has taken the port meanwhile.
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         };
@@ -234,7 +234,7 @@ fn reset(stream: &TcpStream) {
     let _ = stream.set_zero_linger();
 }
 
-/// The way from a proxy to its target.
+/// The target of a proxy, and the state that its connections share.
 #[derive(Clone)]
 struct Route {
     target: SocketAddr,
@@ -243,14 +243,14 @@ struct Route {
 }
 
 impl Route {
-    /// Waits for this state. Returns false if the proxy was dropped.
+    /// Waits until `is_reached` is true for the proxy's state. Returns false if the proxy was dropped.
     async fn until(&self, is_reached: impl Fn(&State) -> bool) -> bool {
         self.state.clone().wait_for(is_reached).await.is_ok()
     }
 
     async fn accept(&self, listener: &TcpListener) {
         loop {
-            // Accepting fails if the client has left or no descriptor is free. Both pass.
+            // Accepting fails if the client has disconnected or no file descriptor is free. Both errors are temporary.
             let Ok((client, _)) = listener.accept().await else {
                 tokio::task::yield_now().await;
                 continue;
@@ -308,7 +308,7 @@ impl Route {
         }
     }
 
-    /// Carries one direction until a side closes it. Returns whether that was the receiver.
+    /// Forwards data in one direction until one side closes the connection. Returns true if the receiver closed it.
     async fn pump(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, direction: Direction) -> bool {
         let (queue, mut chunks) = mpsc::channel::<(Instant, Duration, Vec<u8>)>(CHUNKS_MAX);
         let take = async move {
@@ -337,7 +337,7 @@ impl Route {
                     sleep_until(due).await;
                 }
                 let is_free = self.until(|state| !state.faults.holds(direction)).await;
-                // Before the delivery, so that the receiver finds its data counted.
+                // Count before delivering, so that the counter is up to date when the receiver has the data.
                 self.counts.carried_bytes.fetch_add(chunk.len() as u64, SeqCst);
                 if !is_free || to.write_all(&chunk).await.is_err() {
                     return true;

@@ -1,5 +1,5 @@
 // Command apiserver stores Pods with the storage layer of the Kubernetes API server: it creates and updates them, lists
-// them in pages, and watches them with progress.
+// them in pages, and watches them with progress notifications.
 //
 //	apiserver URL,URL,URL
 package main
@@ -104,7 +104,7 @@ func list(ctx context.Context, store storage.Interface) {
 	check(found == pods, "the number of listed pods is", found)
 }
 
-// update lets several writers count in one label. Lost updates would make the sum too small.
+// update lets several writers increment a counter in one label. Lost updates would make the sum too small.
 func update(ctx context.Context, store storage.Interface) {
 	var running sync.WaitGroup
 	for range writers {

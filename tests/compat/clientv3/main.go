@@ -60,7 +60,7 @@ func connect() *clientv3.Client {
 	return client
 }
 
-// locks lets several sessions count under a lock, with a read and a write that are not atomic.
+// locks lets several sessions increment a counter under a lock, with a read and a write that are not atomic.
 func locks(ctx context.Context, client *clientv3.Client) {
 	each(func(int) {
 		session, err := concurrency.NewSession(client)
@@ -196,7 +196,7 @@ func each(run func(worker int)) {
 	running.Wait()
 }
 
-// number returns the value of a key, or 0 without one.
+// number returns the value of a key, or 0 if the key does not exist.
 func number(ctx context.Context, client *clientv3.Client, key string) int {
 	response, err := client.Get(ctx, key)
 	must(err)

@@ -42,7 +42,7 @@ def locks(client):
 
 def watches(client):
     events, cancel = client.watch_prefix(PREFIX + "watched/")
-    # Another connection writes, because the watch occupies the one of this client.
+    # Write through a second client, because the watch occupies this client's connection.
     other = Etcd3Client(client.host, client.port)
     writer = threading.Thread(target=lambda: (other.put(PREFIX + "watched/a", "1"), other.delete(PREFIX + "watched/a")))
     writer.start()

@@ -1,5 +1,5 @@
 // Command kubernetes runs the API server and the controller manager of Kubernetes on a store, creates a Deployment, and
-// prints all that they write for it.
+// prints every write that they make for the Deployment.
 //
 //	kubernetes URL,URL,URL
 //	kubernetes apiserver|controller-manager [FLAG...]      runs only this part
@@ -95,7 +95,7 @@ func run(dir, endpoints string) {
 	fmt.Printf("API server and controllers created a Deployment with %d pods\n", replicas)
 }
 
-// printWrites prints each write as a transaction, until there is none for a while after the pods.
+// printWrites prints each write as a transaction, until all pods exist and no write has arrived for a while.
 func printWrites(ctx context.Context, writes clientv3.WatchChan, prefix string) {
 	pods := 0
 	for {
@@ -167,7 +167,7 @@ func apiserverFlags(dir, address, prefix, endpoints string) []string {
 		"--service-account-signing-key-file=" + key, "--service-account-key-file=" + key,
 		"--token-auth-file=" + write(dir, "tokens.csv", token+",admin,1,system:masters\n"),
 		"--authorization-mode=AlwaysAllow", "--service-cluster-ip-range=10.0.0.0/24",
-		// It needs a controller for accounts.
+		// This admission plugin would need the service account controller.
 		"--disable-admission-plugins=ServiceAccount",
 	}
 }

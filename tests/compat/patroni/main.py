@@ -123,7 +123,7 @@ def main():
     assert leader.name == replica.name, leader
     print(f"primary elected, kept while the leader of the store was killed, replaced {took:.1f} s after its death")
     sys.stdout.flush()
-    # The watcher threads of Patroni have no end.
+    # Exit at once: Patroni's watcher threads never stop.
     os._exit(0)
 
 

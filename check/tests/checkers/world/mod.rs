@@ -228,7 +228,7 @@ impl World {
 
     /// Decides whether the bug occurs here.
     fn strikes(&mut self, bug: Bug) -> bool {
-        // Some bugs have few opportunities.
+        // Bugs that can occur only in rare situations get a higher probability.
         let percent = match bug {
             Bug::LeaseLeavesKey | Bug::RenewAfterEnd => 100,
             Bug::FalseCompacted => 50,

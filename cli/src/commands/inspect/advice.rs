@@ -1,4 +1,4 @@
-//! Rules that find problems in the responses of the members, each with a command.
+//! Rules that find problems in the members' responses, and suggest a command for each problem.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,13 @@ use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Statu
 use super::members::MemberReport;
 use crate::output::plain;
 
-/// Share of the quota, in percent, from which on the database needs attention.
+/// Database size, in percent of the quota, at which a problem is reported.
 const QUOTA_PERCENT: i64 = 80;
 /// Smallest database that is worth defragmenting.
 const DEFRAGMENT_BYTES_MIN: i64 = 100 << 20;
-/// Log entries by which a healthy member lags at most; a leader keeps about as many in memory.
+/// Maximum lag of a healthy member, in log entries. A leader keeps about this many entries in memory.
 const LAG_MAX: u64 = 5_000;
-/// Revisions of history that a cluster with regular compaction does not reach.
+/// Length of the history, in revisions, beyond which the cluster seems to lack regular compaction.
 const HISTORY_MAX: i64 = 1_000_000;
 
 /// A problem, and the command that solves it or shows more.
@@ -110,7 +110,7 @@ fn hash(member: &MemberReport) -> Option<&HashKvResponse> {
     member.hash.as_ref()?.as_ref().ok()
 }
 
-/// Compares the members. Hashes depend on the compacted revision, so only those with the same one are comparable.
+/// Compares the members. Two hashes are comparable only if both members have the same compacted revision.
 fn different(members: &[MemberReport], revision: i64) -> Option<Advice> {
     let hashes: BTreeSet<_> =
         members.iter().filter_map(hash).map(|hash| (hash.compact_revision, hash.hash)).collect();
@@ -253,7 +253,7 @@ mod tests {
         of(members, 10, alarms)
     }
 
-    /// Returns the only piece of advice for a cluster whose second member has this status.
+    /// Applies `change` to the status of the second member, and returns the one piece of advice that results.
     fn only(change: impl FnOnce(&mut StatusResponse)) -> Advice {
         let mut members = cluster();
         let mut status = status(2);

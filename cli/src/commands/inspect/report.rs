@@ -46,7 +46,7 @@ impl Report {
         out
     }
 
-    /// Returns the same as a document.
+    /// Returns the findings as a JSON document.
     pub fn document(&self, top: usize) -> Value {
         let last = last_index(&self.members);
         let advice =

@@ -1,4 +1,4 @@
-//! The space that keys use: a bounded number of them is read in pages.
+//! Measures the space that keys use, by reading a bounded number of keys in pages.
 
 use std::collections::HashMap;
 use std::ops::{AddAssign, Bound};
@@ -8,9 +8,9 @@ use folkmoot_client::{Client, Get, KeyValue, Keys};
 
 use crate::failure::Result;
 
-/// Keys per read. A key may have more than a megabyte.
+/// Keys per range request. Kept small, because a single value may exceed a megabyte.
 const PAGE_KEYS: u64 = 256;
-/// Names in a prefix, such as `registry` and `pods` in `/registry/pods/`.
+/// Maximum number of path segments in a prefix. `/registry/pods/` has two.
 const NAMES_MAX: usize = 2;
 
 /// Limits of a sample.
@@ -50,25 +50,25 @@ pub struct Sample {
     pub total: u64,
     /// The keys that were read.
     pub read: Usage,
-    /// The same by prefix.
+    /// Usage of the keys that were read, grouped by prefix.
     pub prefixes: HashMap<Vec<u8>, Usage>,
-    /// Size of the value and key, largest first.
+    /// The largest values as pairs of value size and key, largest first.
     pub largest: Vec<(u64, Vec<u8>)>,
 }
 
 impl Sample {
-    /// Returns the prefixes with the most bytes, or the most of another measure.
+    /// Returns the `count` prefixes that rank highest by `measure`.
     pub fn top(&self, count: usize, measure: impl Fn(&Usage) -> u64) -> Vec<(&[u8], Usage)> {
         let mut all: Vec<_> =
             self.prefixes.iter().map(|(prefix, usage)| (prefix.as_slice(), *usage)).collect();
-        // Equal ones in the order of their names, so that the result does not depend on the hash map.
+        // Break ties by name, so that the result does not depend on the order of the hash map.
         all.sort_unstable_by(|one, other| measure(&other.1).cmp(&measure(&one.1)).then(one.0.cmp(other.0)));
         all.truncate(count);
         all
     }
 
-    /// Adds keys that were read without their common prefix. Copies all that it keeps: a slice of a response would keep
-    /// all of it in memory.
+    /// Adds `kvs`, whose keys lack the prefix `common`. Copies the bytes that it keeps, because a slice would keep the
+    /// whole response in memory.
     fn add(&mut self, common: &[u8], kvs: &[KeyValue], largest: usize) {
         for kv in kvs {
             let value_bytes = kv.value.len() as u64;
@@ -84,11 +84,11 @@ impl Sample {
     }
 }
 
-/// Returns the directory of a key, at most two names deep. It ends with a slash, and is empty if the key has none.
+/// Returns the directory of `key`, at most two segments deep, with a trailing slash. Empty if there is none.
 fn directory(key: &[u8]) -> &[u8] {
     let (mut end, mut names) = (0, 0);
     for at in (0..key.len()).filter(|at| key[*at] == b'/') {
-        // A slash at the beginning, or after another one, ends no name.
+        // A leading or repeated slash does not end a segment.
         names += usize::from(at > end);
         end = at + 1;
         if names == NAMES_MAX {

@@ -42,7 +42,7 @@ pub async fn run(context: &Context) -> Result<()> {
             () = stop_requests.next() => break,
         }
     }
-    // The watches have received the same request, and stop their commands.
+    // Each watch has received the stop request too. Wait while they stop their child processes.
     while let Some(end) = watches.next().await {
         report(&end);
     }

@@ -38,7 +38,7 @@ pub struct Chosen {
     pub file: Option<String>,
     /// Settings that are deprecated or have no effect, with an explanation.
     pub warnings: Vec<(String, String)>,
-    /// Variables with the prefix of a setting that belong to none, in alphabetical order.
+    /// Environment variables that begin with `ETCD_` or `FOLKMOOT_` but match no setting, in alphabetical order.
     pub unknown_variables: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub struct Chosen {
 pub fn choose(flags: Vec<Given>, environment: Vec<(String, String)>) -> Result<Chosen, String> {
     let (variables, unknown_variables) = read_variables(environment);
     let is_file = |given: &&Given| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
-    // As in etcd, the flag counts more here.
+    // As in etcd, `--config-file` takes precedence over its environment variable.
     if let Some(path) = flags.iter().chain(&variables).find(is_file).map(|given| given.value.clone()) {
         let text = fs::read_to_string(&path)
             .map_err(|error| format!("cannot read the configuration file: {error}; path={path}"))?;
@@ -60,7 +60,7 @@ pub fn choose(flags: Vec<Given>, environment: Vec<(String, String)>) -> Result<C
     Ok(Chosen { unknown_variables, ..apply(flags.into_iter().chain(variables).collect())? })
 }
 
-/// Separates the variables of settings from others with their prefixes.
+/// Returns the environment variables that match a setting, and the names of unknown ones with the same prefixes.
 fn read_variables(environment: Vec<(String, String)>) -> (Vec<Given>, Vec<String>) {
     let (mut variables, mut unknown) = (Vec::new(), Vec::new());
     for (name, value) in environment {
@@ -104,7 +104,7 @@ fn apply(values: Vec<Given>) -> Result<Chosen, String> {
     Ok(Chosen { config, file: None, warnings, unknown_variables: Vec::new() })
 }
 
-/// Only the same flag may be repeated: its last value counts.
+/// Rejects a setting that is given twice, unless the same flag is repeated: then the last value wins.
 fn check_repetition(one: &Given, other: &Given) -> Result<(), String> {
     let is_flag = |given: &Given| given.source.starts_with("--");
     match (is_flag(one), is_flag(other)) {

@@ -44,7 +44,7 @@ impl<'de> Visitor<'de> for Section<'_> {
         f.write_str("settings with their values")
     }
 
-    /// No key at all.
+    /// Accepts an empty file or section.
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())
     }
@@ -60,7 +60,7 @@ impl<'de> Visitor<'de> for Section<'_> {
             } else if SETTINGS.iter().any(|setting| is_below(setting.path(), &path)) {
                 entries.next_value_seed(Section { path: &path, found: &mut *self.found })?;
             } else {
-                // Only this kind of error has the line of the key.
+                // `unknown_field` is the only kind of error that reports the line number of the key.
                 return Err(de::Error::unknown_field(&path, &["the keys in docs/configuration.md"]));
             }
         }
@@ -68,7 +68,7 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 }
 
-/// Returns the setting with this path, or with this path without the prefix that it had before etcd 3.6.
+/// Returns the setting at `path`. Also accepts the `experimental-` prefix used before etcd 3.6.
 fn find(path: &str) -> Option<&'static Setting> {
     let by_path = |path: &str| SETTINGS.iter().find(|setting| setting.path() == path);
     by_path(path).or_else(|| by_path(path.strip_prefix(EXPERIMENTAL)?))

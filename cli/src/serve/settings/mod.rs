@@ -50,7 +50,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// Returns the setting with this flag, or with this flag without the prefix that it had before etcd 3.6.
+    /// Returns the setting for `flag`. Also accepts the `experimental-` prefix used before etcd 3.6.
     pub fn find(flag: &str) -> Option<&'static Self> {
         let by_name = |name: &str| SETTINGS.iter().find(|setting| setting.flag == name);
         by_name(flag).or_else(|| by_name(flag.strip_prefix(EXPERIMENTAL)?))

@@ -1,8 +1,8 @@
 //! The table of all settings.
 //!
-//! A row: the flag, a placeholder for its value, its default, its help, and how its value is set. Optional are `in`,
-//! the path in etcd's configuration file if it is not the name of the flag; `differs`, where the setting is not as in
-//! etcd; and `warns`, the same, which is also logged when the setting is used.
+//! Each row has the flag, a placeholder for its value, its default, its help, and the code that sets the value. Three
+//! parts are optional. `in` is the path in etcd's configuration file, if that differs from the flag name. `differs`
+//! describes a difference from etcd. `warns` is like `differs`, but is also logged when the setting is used.
 //!
 //! A setting may only be ignored, with `warns`, if that changes neither data, identity, addresses nor security.
 //! Otherwise it is obeyed, or its value is rejected.

@@ -1,4 +1,5 @@
-//! Conversion of the values of settings. A message says what is allowed; the caller adds setting and value.
+//! Parses the values of settings. An error message states what is allowed; the caller adds the setting's name and
+//! value.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -101,7 +102,7 @@ pub fn log_level(target: &mut LogLevel, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Sets the lowest level for `--debug`, which leaves the level as it is when it is false.
+/// Applies `--debug`: true selects the debug log level, false leaves the level unchanged.
 pub fn debug_level(target: &mut LogLevel, text: &str) -> Outcome {
     let mut is_on = false;
     switch_into(&mut is_on, text)?;

@@ -1,4 +1,4 @@
-//! Start lines of etcd as manifests, units and test programs of public projects have them, reduced to the settings.
+//! etcd command lines taken from manifests, systemd units and tests of public projects, reduced to the settings.
 //!
 //! Ports and directories are placeholders: `{client}`, `{peer}`, `{metrics}` and `{dir}`. The expected settings are
 //! those with the ports 2379, 2380 and 2381 and the directory `/etcd`.

@@ -10,7 +10,7 @@ parsed = {}
 
 
 def load(name):
-    """The parsed module; what it was not found as is empty. Stubs say more than sources."""
+    """Returns a module's syntax tree (empty if not found) and whether it is a package. Prefers stubs to sources."""
     if name not in parsed:
         parts = [part for part in name.split(".") if part]
         base = package.joinpath(*parts)
@@ -23,7 +23,7 @@ def load(name):
 
 
 def absolute(name, node):
-    """The module that a relative import names."""
+    """Returns the module that an import refers to, relative to the package; None if it is outside the package."""
     if node.level == 0:
         root = package.name
         target = node.module or ""
@@ -35,7 +35,7 @@ def absolute(name, node):
 
 
 def exported(name):
-    """What a module offers: its __all__, or what is written in it and imported as itself."""
+    """Returns a module's public names: its __all__, or else its classes, functions and imports from the package."""
     tree, _ = load(name)
     listed = None
     here = set()
@@ -53,7 +53,7 @@ def exported(name):
 
 
 def find(name, wanted, depth=0):
-    """Where something is written: a node, or nothing."""
+    """Returns the module and the syntax node that define `wanted`, or None."""
     if depth > 20:
         return None
     tree, _ = load(name)
@@ -62,7 +62,7 @@ def find(name, wanted, depth=0):
             return name, node
     for node in tree.body:
         if isinstance(node, ast.Assign) and isinstance(node.value, ast.Name):
-            # Another name of something that is written here or imported.
+            # An alias of a name that this module defines or imports.
             if any(isinstance(at, ast.Name) and at.id == wanted for at in node.targets):
                 return find(name, node.value.id, depth + 1)
     for node in tree.body:

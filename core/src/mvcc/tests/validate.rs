@@ -85,7 +85,7 @@ fn nesting_is_bounded() {
         |depth: usize| (1..depth).fold(TxnRequest::default(), |inner, _| then(vec![RequestOp::Txn(inner)]));
     assert_eq!(check_txn(&nested(TXN_DEPTH_MAX), 128), Ok(()));
     assert_eq!(check_txn(&nested(TXN_DEPTH_MAX + 1), 128), Err(Error::TooManyOps));
-    // The quota is checked before the request, so its cost must be computed for any nesting.
+    // The quota is checked before the request is validated, so the cost must be computable at any nesting depth.
     assert_eq!(quota_cost_txn(&nested(40)), 0);
 }
 

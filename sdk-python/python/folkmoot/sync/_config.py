@@ -26,11 +26,11 @@ raises an exception or returns ``False``. Its timeout is five seconds."""
 
 
 class ConfigEvents(Stream[Union[ConfigChange[T], ConfigRejected, ConfigHeard]], Generic[T]):
-    """Events of a configuration: its current value, changes and rejections, and the contact to the store."""
+    """Events of a configuration: its current value, changes and rejections, and the store's reachability."""
 
 
 class ConfigWatch(Generic[T]):
-    """The current configuration, then the later ones. It may skip some, but never the last one."""
+    """Yields the current configuration, then each new one. It may skip some, but never the latest."""
 
     def __init__(self, events: ConfigEvents[T]) -> None:
         self._events = events
@@ -91,7 +91,7 @@ class TypedConfig(Held, Generic[T]):
         return ConfigWatch(self.events())
 
     def events(self) -> ConfigEvents[T]:
-        """Watch the changes, the rejected configurations, and the contact to the store."""
+        """Watch the changes, the rejected configurations, and the store's reachability."""
         return ConfigEvents(self._native.watch(), conv.config_event)
 
     def stop(self) -> None:

@@ -116,7 +116,7 @@ impl Cache {
 
     /// Returns the newest valid file of this configuration.
     ///
-    /// If there are several, only those written by a client with one of the same endpoints count.
+    /// If there are several files, considers only those written by a client that shared an endpoint with this client.
     pub fn read(&self) -> Option<Cached> {
         let name = self.file_name();
         let mut found: Vec<_> = fs::read_dir(&self.dir)
@@ -134,8 +134,8 @@ impl Cache {
         found.into_iter().max_by_key(|(written, ..)| *written).map(|(_, cached, _)| cached)
     }
 
-    /// Decodes a file, if it is valid and of this configuration. Also returns whether it was written by a client with
-    /// one of the same endpoints.
+    /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the client that
+    /// wrote it shared an endpoint with this client.
     fn decode(&self, bytes: &[u8]) -> Option<(Cached, bool)> {
         let File { format, cluster_id, revision, sha256, content } = serde_json::from_slice(bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
@@ -229,7 +229,8 @@ mod tests {
         assert_eq!(over("us").read(), None);
         assert_eq!(tenant.read().map(|cached| cached.revision), Some(8));
         assert_eq!(plain.read(), Some(cached()));
-        // With files of two clusters, a client reads that of its own, or none if it has the endpoints of neither.
+        // With files from two clusters, a client reads the file that matches its endpoints, and none if neither
+        // matches.
         let other = Cached { cluster_id: 0xdef, revision: 9, ..cached() };
         moved.write(&other).unwrap();
         assert_eq!((plain.read(), moved.read()), (Some(cached()), Some(other)));

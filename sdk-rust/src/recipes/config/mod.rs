@@ -35,7 +35,7 @@ use crate::runtime;
 
 const ITEM_BYTES_MAX: usize = 1 << 20;
 const ITEMS_MAX: usize = 128;
-/// Attempts of a publication. Each one checks the changes against the current items again.
+/// Maximum number of attempts to publish. Each attempt checks the changes against the current items again.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// A configuration namespace.

@@ -98,7 +98,7 @@ impl<T> ConfigWatch<T> {
 
     /// Waits for the next event. The first one is the current configuration.
     ///
-    /// Configurations in between may be skipped, the latest one never.
+    /// Intermediate configurations may be skipped, but the latest is always delivered.
     ///
     /// # Errors
     /// [`Closed`](crate::ErrorKind::Closed) if the client was closed; [`Forked`](crate::ErrorKind::Forked) in a

@@ -118,7 +118,7 @@ pub struct ConfigOptions {
     pub cache_dir: Option<PathBuf>,
     /// Time to wait for the store before the cache is used; 5 s by default.
     pub initial_timeout: Option<Duration>,
-    /// Time for which changes must pause before they are applied together; 50 ms by default.
+    /// Quiet period after which pending changes are applied together; 50 ms by default.
     pub debounce: Option<Duration>,
 }
 
@@ -218,7 +218,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// the store rejects the credentials or permissions of the client.
     ///
     /// Several programs may share the directory: a file is used only for the same namespaces and key prefix. If the
-    /// directory has files of several clusters, only those written by a client with one of the same endpoints count.
+    /// directory has files of several clusters, a file is used only if the client that wrote it shared an endpoint with
+    /// this client.
     pub fn cache_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.options.cache_dir = Some(dir.into());
         self
@@ -230,9 +231,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Sets how long changes must pause before they are applied together; 50 ms by default.
+    /// Sets the quiet period after which pending changes are applied together; 50 ms by default.
     ///
-    /// Changes that do not pause are applied after ten times this duration.
+    /// If changes keep arriving, they are applied after ten times this duration.
     pub fn debounce(mut self, pause: Duration) -> Self {
         self.options.debounce = Some(pause);
         self
@@ -335,7 +336,7 @@ fn tell_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
 /// The task that follows the namespaces.
 struct Driver<T> {
     client: Client,
-    /// Those of lowest precedence first.
+    /// Namespaces, ordered from lowest to highest precedence.
     namespaces: Vec<String>,
     validate: Option<Validate<T>>,
     cache: Option<Cache>,
@@ -505,7 +506,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.kind() == ErrorKind::Closed => return,
                     Err(error) => {
-                        // Also if the store rejects the request: its current configuration is then unknown.
+                        // This includes a request that the store rejects: the current configuration is then unknown,
+                        // too.
                         tracing::debug!(%error, "configuration could not be read, will retry");
                         tell_stale(&state, true);
                         self.views.clear();

@@ -37,9 +37,9 @@ pub enum Outcome {
 }
 
 const FAILURES_MAX: u32 = 5;
-/// Factor by which each failure since the last success increases the load that an instance counts with.
+/// Each failure since the last success multiplies an instance's estimated load by this factor.
 const FAILURE_WEIGHT: u32 = 10;
-/// Time without a call after which a measured latency counts for about a third.
+/// Idle time after which a measured latency has decayed to about a third.
 const FADES_IN: Duration = Duration::from_secs(3);
 const EJECTION_FIRST: Duration = Duration::from_secs(30);
 const EJECTION_MAX: Duration = Duration::from_secs(300);
@@ -86,7 +86,7 @@ impl Host {
         self.ejected_until.is_some_and(|until| now < until)
     }
 
-    /// Returns the factor by which the last measured latency still counts, from 1 down to 0.
+    /// Returns the weight of the last measured latency, which decays from 1 to 0.
     fn freshness(&self, now: BootInstant) -> f64 {
         let since = self.heard.map_or(0.0, |heard| now.since(heard).as_secs_f64());
         (-since / FADES_IN.as_secs_f64()).exp()
@@ -127,7 +127,7 @@ impl Engine {
                 _ => Host::new(instance),
             })
             .collect();
-        // The order determines the turn, so it must not depend on the source of the list.
+        // Round robin follows this order, so it must not depend on the order of the input.
         self.hosts.sort_by(|a, b| a.instance.id.cmp(&b.instance.id));
     }
 

@@ -31,7 +31,7 @@ pub(super) enum Who {
     Operator,
 }
 
-/// Reports a change only after several equal results in a row.
+/// Reports a health change only after several consecutive good results, or several consecutive bad ones.
 #[derive(Debug)]
 struct Hysteresis {
     shown: Health,
@@ -65,7 +65,7 @@ where
     let mut hysteresis = Hysteresis { shown: health.borrow().health, bad: 0, good: 0 };
     while !health.is_closed() {
         let answer = tokio::time::timeout(HEALTH_MAX, check()).await.unwrap_or(Health::Down);
-        // The process or an operator has set another health in the meantime: earlier results do not count against it.
+        // If the process or an operator has changed the health meanwhile, start counting results again.
         let shown = health.borrow().health;
         if shown != hysteresis.shown {
             hysteresis = Hysteresis { shown, bad: 0, good: 0 };

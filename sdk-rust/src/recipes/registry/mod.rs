@@ -141,8 +141,8 @@ impl Registry {
 
     /// Follows the instances of a service that the filter accepts.
     ///
-    /// An instance that the filter no longer accepts after a change is reported as removed, and one that it accepts
-    /// only then as added.
+    /// An instance that stops matching the filter is reported as removed; one that starts to match is reported as
+    /// added.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.

@@ -88,9 +88,9 @@ impl RegisterBuilder {
 
     /// Registers the instance, and runs the health check `check` every 5 s.
     ///
-    /// The health changes after three results in a row other than [`Health::Up`], or after two that are. A check that
-    /// takes longer than 3 s counts as [`Health::Down`]. Checks run on the caller's tokio runtime, or without one on
-    /// a thread that they may block.
+    /// The health changes after three consecutive results other than [`Health::Up`], or after two consecutive `Up`
+    /// results. A check that takes longer than 3 s counts as [`Health::Down`]. Checks run on the caller's tokio
+    /// runtime, or without one on a thread that they may block.
     ///
     /// # Errors
     /// As for [`RegisterBuilder::open`].
@@ -254,7 +254,7 @@ impl Keeper {
                         return;
                     }
                 }
-                // If the queue is full, it contains earlier events of this kind.
+                // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
                 None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
             }
             match self.keep(&session, revision, &mut stop).await {
@@ -479,7 +479,7 @@ impl Registration {
         self.events.recv().await
     }
 
-    /// Returns the receiver of the events, for another task than the one that drains and deregisters.
+    /// Takes the event receiver, so that one task can read events while another drains and deregisters.
     ///
     /// Afterwards, [`Registration::event`] returns `None`.
     pub fn events(&mut self) -> RegistrationEvents {

@@ -1,7 +1,7 @@
 //! Counts gRPC calls, their messages and their statuses.
 //!
-//! A [`Call`] exists from the arrival of the request until its status is known, which for streams is at their end.
-//! Dropped before, the call counts as cancelled, as in etcd.
+//! A [`Call`] exists from the arrival of the request until its status is known, which for streams is at their end. If
+//! it is dropped earlier, the call counts as cancelled, as in etcd.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::methods::{CODE_COUNT, CallType, METHOD_COUNT, METHODS, find};
 use super::runtime::RuntimeMetrics;
 use crate::http::PREFIX_BYTES;
 
-/// Trailer, or header of a failed call, with the number of the status.
+/// Carries the gRPC status code: as a trailer, or as a header if the call fails at once.
 const GRPC_STATUS: &str = "grpc-status";
 /// Bounds of the buckets for the duration of calls, in nanoseconds, as in etcd.
 const HANDLING_BOUNDS: &[u64] = &[
@@ -56,7 +56,7 @@ pub struct MethodMetrics {
     pub received: Counter,
     /// Messages sent.
     pub sent: Counter,
-    /// Calls that ended, by the number of their status.
+    /// Finished calls, indexed by status code.
     pub handled: [Counter; CODE_COUNT],
 }
 
@@ -76,7 +76,7 @@ impl CallMetrics {
 /// A running call. A request to any other path than those in [`METHODS`] is not counted.
 pub struct Call {
     metrics: Arc<RuntimeMetrics>,
-    /// Number of the call in [`METHODS`], until it has ended.
+    /// Index of the method in [`METHODS`]; `None` once the call has ended.
     method: Option<usize>,
     /// Start of the call, if its duration is recorded.
     start: Option<Instant>,
@@ -119,7 +119,8 @@ impl Drop for Call {
 
 fn code_of(headers: &HeaderMap) -> Code {
     let status = match headers.len() {
-        // The trailers of nearly all calls. A look-up by name would cost more than all other accounting.
+        // Nearly all calls have the status as their only trailer. A lookup by name would cost more than all other
+        // accounting.
         1 => headers.values().next(),
         _ => headers.get(GRPC_STATUS),
     };

@@ -27,7 +27,7 @@ fn find(name: &str) -> Option<&'static Metric> {
     METRICS.iter().find(|metric| metric.name == name)
 }
 
-/// Returns the missing metrics that the runbook lists. A star at the end stands for any rest.
+/// Returns the missing metrics that the runbook lists. A trailing `*` matches any suffix.
 fn missing_by_runbook() -> Vec<String> {
     let runbook = runbook();
     let (_, section) = runbook.split_once(MISSING_HEADING).expect("the runbook lists missing metrics");

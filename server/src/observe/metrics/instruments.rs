@@ -79,7 +79,7 @@ impl Drop for Entered<'_> {
 /// Upper bounds of the buckets of a histogram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bounds {
-    /// The first one; each further one is twice as large.
+    /// The first bound. Each further bound is twice the previous one.
     Doubling(u64),
     /// All of them, ascending.
     Listed(&'static [u64]),
@@ -89,10 +89,10 @@ enum Bounds {
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Bounds,
-    /// Numbers in each bucket. The last bucket has no upper bound.
+    /// Number of observations in each bucket. The last bucket has no upper bound.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
-    /// Counted units in one unit of the metric.
+    /// Recorded units per exported unit, such as nanoseconds per second.
     per_unit: u64,
 }
 
@@ -132,7 +132,7 @@ impl Histogram {
         self.add(nanos(duration), count);
     }
 
-    /// Records `count` equal numbers.
+    /// Records `count` observations of `number`.
     pub fn add(&self, number: u64, count: u64) {
         let bucket = match self.bounds {
             Bounds::Doubling(first) => {
@@ -147,7 +147,7 @@ impl Histogram {
         self.sum.fetch_add(number.wrapping_mul(count), Ordering::Relaxed);
     }
 
-    /// Returns how many numbers were recorded.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
@@ -182,9 +182,9 @@ impl Histogram {
 pub struct Distribution {
     /// Upper bounds of all buckets but the last, which has none.
     pub bounds: Vec<f64>,
-    /// Numbers in each bucket.
+    /// Number of observations in each bucket.
     pub counts: Vec<u64>,
-    /// Sum of all numbers.
+    /// Sum of all observations.
     pub sum: f64,
 }
 

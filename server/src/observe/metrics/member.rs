@@ -14,7 +14,7 @@ use super::instruments::{Counter, Gauge, Histogram, InProgress};
 use super::operations::{Durations, Operation};
 
 const MS: Duration = Duration::from_millis(1);
-/// Duration of a log sync from which on it is logged.
+/// A sync of the write-ahead log that takes at least this long is logged as slow.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 /// Counters of the log thread.
@@ -150,7 +150,7 @@ pub struct ApplyTimer {
     metrics: Arc<Metrics>,
     warning: Duration,
     start: Instant,
-    /// Commands of the current entry with their results; equal ones in a row are counted.
+    /// Kind and success of the commands in the current entry, run-length encoded.
     commands: Vec<((Kind, bool), u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! The calls of the gRPC API and their statuses, by number.
+//! Tables of the gRPC methods and status codes.
 
 /// Direction in which a call may carry several messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,8 @@ impl Method {
         self.path[1..].split_once('/').expect("the table has paths of two parts")
     }
 
-    /// Returns whether the call is listed before it was used. As in etcd, locks and elections are not.
+    /// Returns whether the method's metrics are exported before its first call. As in etcd, those of locks and
+    /// elections are not.
     pub fn is_always_listed(&self) -> bool {
         !self.path.starts_with("/v3")
     }
@@ -54,12 +55,12 @@ const fn bidi_stream(path: &'static str) -> Method {
     Method { path, call_type: CallType::BidiStream }
 }
 
-/// Number of calls.
+/// Number of gRPC methods.
 pub const METHOD_COUNT: usize = 51;
 /// Number of statuses.
 pub const CODE_COUNT: usize = 17;
 
-/// All calls, the most frequent ones first: [`find`] compares one by one.
+/// All methods, the most frequent first, because [`find`] searches linearly.
 pub static METHODS: [Method; METHOD_COUNT] = [
     unary("/etcdserverpb.KV/Put"),
     unary("/etcdserverpb.KV/Range"),
@@ -114,7 +115,7 @@ pub static METHODS: [Method; METHOD_COUNT] = [
     unary("/v3electionpb.Election/Resign"),
 ];
 
-/// Returns the number of a call in [`METHODS`]; `None` for any other path.
+/// Returns the index of a method in [`METHODS`]; `None` for any other path.
 pub fn find(path: &str) -> Option<usize> {
     METHODS.iter().position(|method| method.path == path)
 }

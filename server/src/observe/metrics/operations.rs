@@ -18,9 +18,9 @@ pub enum Operation {
     Command(Kind),
 }
 
-/// Numbers before those of the commands.
+/// Number of read operations. Their indexes come before those of the commands.
 const READS: usize = 2;
-/// Size of the tables. The number of a command that does not fit is not recorded.
+/// Size of the tables. A command whose index does not fit is not recorded.
 const OPERATIONS_MAX: usize = 64;
 
 impl Operation {
@@ -50,7 +50,7 @@ impl Operation {
     }
 }
 
-/// A histogram for each operation that occurred, apart for success and failure.
+/// A histogram for each operation that occurred, separately for success and failure.
 pub struct Durations {
     /// By number of the operation; in each pair, failures are first.
     histograms: [[OnceLock<Histogram>; 2]; OPERATIONS_MAX],
@@ -65,8 +65,8 @@ impl Durations {
         Self { histograms, first, buckets }
     }
 
-    /// Returns the histogram of an operation with this result, and creates it if it is the first one. `None` if the
-    /// table is too small.
+    /// Returns the histogram of an operation with this result, and creates it on first use. `None` if the table is too
+    /// small.
     pub fn of(&self, operation: Operation, success: bool) -> Option<&Histogram> {
         let histogram = &self.histograms.get(operation.index())?[usize::from(success)];
         Some(histogram.get_or_init(|| Histogram::in_seconds(self.first, self.buckets)))

@@ -15,7 +15,7 @@ pub struct PeerMetrics {
     pub sent_bytes: Counter,
     /// Bytes of messages received from it.
     pub received_bytes: Counter,
-    /// Reports that messages to it were dropped or may have been lost.
+    /// Number of times that messages to it were dropped or may have been lost.
     pub send_failures: Counter,
     /// Connections to it that were lost.
     pub disconnects: Counter,
@@ -56,7 +56,8 @@ impl Default for PeerMetrics {
 }
 
 impl PeerMetrics {
-    /// Counts a snapshot that is being sent. A later one replaces it, but both end with [`Self::snapshot_ended`].
+    /// Counts the start of a snapshot transfer. Call [`Self::snapshot_ended`] for each, even if a later transfer
+    /// replaces it.
     pub fn snapshot_begins(&self) {
         self.snapshots_sending.begin();
         *self.sending_since.lock() = Some(Instant::now());

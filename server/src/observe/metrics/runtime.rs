@@ -12,7 +12,7 @@ use super::methods::{CallType, METHODS, find};
 use super::operations::{Durations, Operation};
 use crate::watch::WakeQueue;
 
-/// Minor versions of the client API that are counted apart.
+/// Number of minor versions of the client API that have their own counter.
 const CLIENT_MINORS: usize = 16;
 /// Time after which a read-index request counts as slow. etcd repeats it then.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub struct RuntimeMetrics {
     pub leases_renewed: Counter,
     /// Open connections of clients.
     pub connections: InProgress,
-    /// Calls by API version of the client: unary ones first, streams second; the last version is any other.
+    /// Call counts by call type (unary, stream) and client API version. The last slot counts all other versions.
     clients: [[Counter; CLIENT_MINORS + 1]; 2],
     wake_queue: Arc<WakeQueue>,
 }

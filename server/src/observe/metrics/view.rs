@@ -95,8 +95,8 @@ impl<'a> View<'a> {
         ids.into_iter()
     }
 
-    /// Returns the active alarms by type and member. Alarms of other ids than members' count as one of `unknown`,
-    /// because a client can raise them for any number.
+    /// Returns the active alarms by type and member. Ids that belong to no member share the label `unknown`, because a
+    /// client can raise an alarm for any id.
     pub fn alarms(&self) -> BTreeSet<(&'static str, String)> {
         let members = self.status.members();
         let labels = |alarm: &Alarm| {

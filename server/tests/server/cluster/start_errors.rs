@@ -37,7 +37,7 @@ async fn an_initial_cluster_that_makes_no_sense_is_refused_before_anything_is_wr
     );
     assert_says(&with(format!("a={elsewhere}")), &["--initial-cluster has", "--initial-advertise-peer-urls"]);
     assert_says(&with(format!("a={url},b={url}")), &["has duplicate url"]);
-    // One name with two URLs is one member, which does not advertise one of them.
+    // Two URLs under one name belong to one member, but this member advertises only one of them.
     assert_says(&with(format!("a={url},a={elsewhere}")), &["missing from --initial-advertise-peer-urls"]);
     assert_says(&with("a=nonsense".into()), &["error setting up initial cluster"]);
     assert!(!dir.path().join("a").exists());
