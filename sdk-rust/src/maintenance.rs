@@ -100,6 +100,22 @@ impl Messages {
         connections.unary(call, pb::StatusRequest {}, rpc).await
     }
 
+    /// Returns the busiest clients of a member as a JSON array; `None` from etcd, which does not count them.
+    pub async fn busiest_clients(&self, endpoint: &str) -> Result<Option<Bytes>> {
+        const CLIENTS: &str = "folkmoot-clients-bin";
+        let connections = self.connections()?;
+        let call = Call { only: Some(index_of(&connections, endpoint)?), ..Call::read() };
+        let clients = &std::sync::OnceLock::new();
+        let rpc = |channel, mut request: tonic::Request<_>| async move {
+            request.metadata_mut().insert_bin(CLIENTS, tonic::metadata::MetadataValue::from_bytes(b"1"));
+            let response = stub(channel).status(request).await?;
+            clients.get_or_init(|| response.metadata().get_bin(CLIENTS)?.to_bytes().ok());
+            Ok(response)
+        };
+        connections.unary(call, pb::StatusRequest {}, rpc).await?;
+        Ok(clients.get().cloned().flatten())
+    }
+
     /// See [`Client::alarms`] and [`Client::alarm_disarm`].
     pub async fn alarm(&self, message: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
         let rpc = |channel, request| async move { stub(channel).alarm(request).await };

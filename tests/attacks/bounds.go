@@ -222,7 +222,7 @@ func logins(endpoint string) {
 	defer cancel()
 	var running sync.WaitGroup
 	for tick := time.NewTicker(time.Second / loginsPerSecond); ctx.Err() == nil; <-tick.C {
-		running.Go(func() { client.Authenticate(ctx, "root", "wrong") })
+		running.Go(func() { client.Authenticate(ctx, "admin", "wrong") })
 	}
 	running.Wait()
 }

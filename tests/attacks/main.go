@@ -1,5 +1,6 @@
 // Command attacks runs a server, sends it the requests of careless or hostile clients, and measures how long other
-// clients wait in the meantime. It fails if the server exits, or if a call of another client takes more than 5 s.
+// clients wait in the meantime. It fails if the server exits, if a call of another client fails or takes more than 5 s,
+// or if the server exceeds the memory of a container with 1 GiB.
 //
 //	attacks PROGRAM [ATTACK...]
 //
@@ -20,6 +21,9 @@ import (
 // Longest time that a call of another client may take.
 const waitMax = 5 * time.Second
 
+// Highest resident memory of the server, in bytes. Folkmoot gets the limit that it would choose in such a container.
+const memoryMax = 1 << 30
+
 type attack struct {
 	name string
 	// Whether it goes to the port for TLS.
@@ -29,7 +33,7 @@ type attack struct {
 	run   func(endpoint string)
 }
 
-var attacks = slices.Concat(bounds, loads)
+var attacks = slices.Concat(bounds, hoards, loads)
 
 func main() {
 	if len(os.Args) < 2 {
@@ -71,12 +75,18 @@ func main() {
 		if wait > waitMax {
 			verdict, failed = "TOO LONG", true
 		}
+		if others.failure != nil {
+			verdict, failed = fmt.Sprint("FAILED: ", others.failure), true
+		}
 		memory := server.memory()
-		if memory == "" {
+		if memory > memoryMax {
+			verdict, failed = "TOO MUCH MEMORY", true
+		}
+		if memory == 0 {
 			verdict, failed = "THE SERVER ENDED", true
 		}
-		fmt.Printf("%-24s others wait at most %-8v (%s), memory %s: %s\n", a.name, wait.Round(time.Millisecond), slowest, memory, verdict)
-		if memory == "" {
+		fmt.Printf("%-24s others wait at most %-8v (%s), memory %d MiB: %s\n", a.name, wait.Round(time.Millisecond), slowest, memory>>20, verdict)
+		if memory == 0 {
 			break
 		}
 	}
@@ -123,7 +133,7 @@ func start(program string) (*server, error) {
 		"--cert-file", certificate, "--key-file", key,
 	}
 	if !strings.Contains(filepath.Base(program), "etcd") {
-		args = append([]string{"serve"}, args...)
+		args = append([]string{"serve", fmt.Sprint("--max-memory-bytes=", memoryMax/5*4), fmt.Sprint("--block-cache-bytes=", memoryMax/16)}, args...)
 	}
 	s := &server{program: program, args: args, endpoint: client, tlsEndpoint: secure, dir: dir}
 	return s, s.run()
@@ -166,15 +176,15 @@ func freePort() string {
 	return listener.Addr().String()
 }
 
-// memory returns the peak memory of the process, or an empty string if it has exited.
-func (s *server) memory() string {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.process.Process.Pid))
-	for line := range strings.Lines(string(status)) {
-		if peak, ok := strings.CutPrefix(line, "VmHWM:"); ok {
-			return strings.TrimSpace(peak)
-		}
-	}
-	return ""
+// memory returns the peak memory of the process since the last call, in bytes; 0 if it has exited.
+func (s *server) memory() (bytes int) {
+	proc := fmt.Sprintf("/proc/%d/", s.process.Process.Pid)
+	status, _ := os.ReadFile(proc + "status")
+	_, peak, _ := strings.Cut(string(status), "VmHWM:")
+	fmt.Sscan(peak, &bytes)
+	// 5 resets the peak, see proc(5).
+	os.WriteFile(proc+"clear_refs", []byte("5"), 0)
+	return bytes << 10
 }
 
 func (s *server) stop() {

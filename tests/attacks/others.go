@@ -18,6 +18,8 @@ type others struct {
 	lock     sync.Mutex
 	slowest  string
 	wait     time.Duration
+	// The last error of a call.
+	failure error
 }
 
 // login is the name and the password of all clients while the server requires a login.
@@ -106,11 +108,11 @@ func (o *others) repeat(endpoint, name string, call func(context.Context, *clien
 			err := call(ctx, client)
 			cancel()
 			o.lock.Lock()
+			if err != nil {
+				o.failure = fmt.Errorf("%s: %w", name, err)
+			}
 			if wait := time.Since(begun); wait > o.wait {
 				o.wait, o.slowest = wait, name
-				if err != nil {
-					o.slowest = fmt.Sprintf("%s: %v", name, err)
-				}
 			}
 			o.lock.Unlock()
 		}

@@ -24,6 +24,11 @@ fn a_healthy_member_needs_no_attention() {
     assert_eq!((&busiest["prefix"], &busiest["puts"]), (&"jobs/".into(), &300.into()));
     assert_eq!(keys["largestValues"][0]["bytes"], 5_000);
 
+    let client = &document["busiestClients"][0];
+    assert_eq!(client["address"], "127.0.0.1", "{document}");
+    assert!(client["calls"].as_u64() > Some(4) && client["receivedBytes"].as_u64() > Some(5_000), "{client}");
+    assert!(shown.contains("Busiest clients"), "{shown}");
+
     let bounded = server.json(["inspect", "--prefix", "jobs/", "--max-keys", "260", "--no-hash"]);
     let keys = &bounded["keys"];
     assert_eq!((&keys["total"], &keys["read"]), (&300.into(), &260.into()), "{bounded}");

@@ -8,6 +8,7 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_server;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::caller::caller_of;
@@ -17,6 +18,9 @@ use super::{snapshot, status};
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::node::{CallError, NodeHandle};
 use crate::version::{ETCD_VERSION, major_minor, storage_version};
+
+/// gRPC metadata key. If a `Status` request has it, the response lists the busiest clients under the same key.
+const CLIENTS: &str = "folkmoot-clients-bin";
 
 /// The `Maintenance` service.
 pub struct Maintenance {
@@ -46,6 +50,26 @@ impl Maintenance {
             }),
             other => unreachable!("unexpected reply to an alarm request: {other:?}"),
         }
+    }
+
+    /// Returns the clients with the most calls as a JSON array, short enough for gRPC metadata.
+    fn busiest_clients(&self) -> String {
+        const CLIENTS_MAX: usize = 20;
+        const USER_CHARS_MAX: usize = 40;
+        let clients = self.node.shared().connections.busiest(CLIENTS_MAX).into_iter().map(
+            |((address, user), traffic)| {
+                serde_json::json!({
+                    "address": address.map(|address| address.to_string()),
+                    "user": user.map(|user| user.chars().take(USER_CHARS_MAX).collect::<String>()),
+                    "calls": traffic.calls,
+                    "receivedBytes": traffic.received_bytes,
+                    "sentBytes": traffic.sent_bytes,
+                    "connections": traffic.connections,
+                    "watches": traffic.watches,
+                })
+            },
+        );
+        clients.collect::<serde_json::Value>().to_string()
     }
 
     fn status_now(&self) -> pb::StatusResponse {
@@ -128,7 +152,14 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
-        Ok(Response::new(self.status_now()))
+        let mut response = Response::new(self.status_now());
+        if request.metadata().contains_key(CLIENTS) {
+            self.check_root("Status", &request)?;
+            response
+                .metadata_mut()
+                .insert_bin(CLIENTS, MetadataValue::from_bytes(self.busiest_clients().as_bytes()));
+        }
+        Ok(response)
     }
 
     async fn defragment(

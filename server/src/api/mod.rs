@@ -34,5 +34,6 @@ pub use lease::Lease;
 pub use lock::Lock;
 pub use maintenance::Maintenance;
 pub use response_stream::ResponseStream;
+pub use snapshot::hash_kv;
 pub use status::{status, stream_status};
 pub use watch::{Watch, WatchCodec};

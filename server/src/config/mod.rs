@@ -11,6 +11,7 @@ mod gates;
 mod initial_cluster;
 mod listeners;
 mod log_rotation;
+mod traces;
 mod url;
 mod validate;
 
@@ -26,6 +27,7 @@ pub use duration::parse_duration;
 pub use gates::{FeatureGates, Gate, parse_bool};
 pub use initial_cluster::{InitialCluster, InitialMember};
 pub use log_rotation::LogRotation;
+pub use traces::Tracing;
 pub use url::{Scheme, ServiceUrl, UrlError};
 pub use validate::ConfigError;
 pub(crate) use validate::STREAM_OUTPUTS;
@@ -110,6 +112,10 @@ pub struct Config {
     pub feature_gates: FeatureGates,
     /// `--auto-repair`: replace a store that is found corrupt by the leader's state.
     pub auto_repair: bool,
+    /// `--corrupt-check-time`: interval at which the leader compares the stored keys of all members. Zero disables it.
+    pub corrupt_check_time: Duration,
+    /// `--compact-hash-check-time`: shortest interval of the same check after compactions.
+    pub compact_hash_check_time: Duration,
     /// `--quota-backend-bytes`: quota in bytes. 0 means 2 GiB, a negative value no quota.
     pub quota_backend_bytes: i64,
     /// `--max-txn-ops`: most operations in a transaction.
@@ -169,6 +175,10 @@ pub struct Config {
     pub listen_metrics_urls: Vec<String>,
     /// `--metrics`: whether to include histograms of gRPC calls (`extensive`).
     pub extensive_metrics: bool,
+    /// `--enable-pprof`: serve profiles under `/debug/pprof/`.
+    pub enable_pprof: bool,
+    /// Export of traces.
+    pub tracing: Tracing,
     /// `--enable-grpc-gateway`: serve the API as JSON over HTTP.
     pub enable_grpc_gateway: bool,
     /// `--cors`: origins that browsers may send requests from; `*` for all.
@@ -214,6 +224,8 @@ impl Default for Config {
             snapshot_catchup_entries: 5_000,
             feature_gates: FeatureGates::default(),
             auto_repair: false,
+            corrupt_check_time: Duration::ZERO,
+            compact_hash_check_time: Duration::from_secs(60),
             quota_backend_bytes: 0,
             max_txn_ops: limits::TXN_OPS_MAX_DEFAULT,
             max_request_bytes: limits::REQUEST_BYTES_MAX_DEFAULT,
@@ -243,6 +255,8 @@ impl Default for Config {
             listen_client_http_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             extensive_metrics: false,
+            enable_pprof: false,
+            tracing: Tracing::default(),
             enable_grpc_gateway: true,
             cors: vec!["*".into()],
             host_whitelist: vec!["*".into()],

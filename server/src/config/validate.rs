@@ -51,6 +51,7 @@ impl Config {
         self.tls_protocol.check().map_err(|error| ConfigError(error.to_string()))?;
         self.check_bounds()?;
         self.limits.check()?;
+        self.tracing.check()?;
         let settings = Settings {
             listen_client,
             listen_client_http,

@@ -8,13 +8,18 @@ use serde_json::json;
 
 use super::body::ResponseBody;
 use crate::node::NodeHandle;
-use crate::observe::metrics;
+use crate::observe::{metrics, profiles};
 use crate::version::{ETCD_VERSION, storage_version};
 
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
 /// Answers a request that is not gRPC, on a listener for clients.
 pub async fn answer(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
+    if let Some(name) =
+        uri.path().strip_prefix("/debug/pprof/").filter(|_| node.settings().config.enable_pprof)
+    {
+        return profiles::respond(node, name, uri.query().unwrap_or("")).await;
+    }
     match uri.path() {
         "/version" if *method == Method::GET => version(node),
         "/version" => not_allowed(),

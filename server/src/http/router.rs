@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
@@ -34,7 +34,7 @@ use crate::api;
 use crate::gateway::{self, AccessRules, FromGateway, JsonBody, Security, WebSocket};
 use crate::node::{CallError, NodeHandle};
 use crate::observe::metrics::{Call, CountedResponse, Limit, limited_for};
-use crate::observe::slow;
+use crate::observe::request::ObservedRequest;
 use crate::read::RangeAnswer;
 use crate::work::{self, Client, Length, OngoingCall, Usage, in_background};
 
@@ -227,9 +227,9 @@ impl Services {
             }
             Err(error) => return failed(api::status(error)),
         };
-        let started = Instant::now();
         let uri = request.uri().clone();
-        let response = match uri.path() {
+        let observed = ObservedRequest::begin(&self.node, uri.path(), request.headers(), &caller, self.slow);
+        let mut response = match uri.path() {
             "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(&caller, message)).await,
             "/etcdserverpb.KV/Range" => self.range(&caller, request).await,
             "/etcdserverpb.KV/RangeStream" => self.range_stream(&caller, request).await,
@@ -238,15 +238,11 @@ impl Services {
                 self.unary(request, |message| self.kv.delete_range(&caller, message)).await
             }
             _ => {
-                request.extensions_mut().insert(caller);
+                request.extensions_mut().insert(caller.clone());
                 self.by_tonic(request).await
             }
         };
-        // For streaming calls, this covers the start only.
-        let took = started.elapsed();
-        if took >= self.slow {
-            slow::log_request(uri.path(), took, &response);
-        }
+        observed.answered(&mut response);
         response
     }
 

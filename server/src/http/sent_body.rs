@@ -1,6 +1,7 @@
 //! The body of a response on its way to the client: counts its unsent bytes as memory of the connection.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
@@ -10,6 +11,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tonic::Status;
 
 use super::body::ResponseBody;
+use crate::observe::request::RequestReport;
 use crate::work::{Charge, OpenCall};
 
 /// A response that begins with fewer bytes than this is covered by the estimate for an open call.
@@ -21,13 +23,16 @@ pub struct SentBody {
     call: OpenCall,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
+    /// Written when this body and all its bytes have been dropped.
+    report: Option<Arc<RequestReport>>,
 }
 
 impl SentBody {
     /// Wraps the body of the response to `call`.
-    pub fn wrap(response: Response<ResponseBody>, call: OpenCall) -> Response<Self> {
+    pub fn wrap(mut response: Response<ResponseBody>, call: OpenCall) -> Response<Self> {
         call.usage().answered.fetch_add(1, Relaxed);
-        response.map(|body| Self { body, call, sent_bytes: 0 })
+        let report = response.extensions_mut().remove();
+        response.map(|body| Self { body, call, report, sent_bytes: 0 })
     }
 
     fn track(&mut self, bytes: Bytes) -> Bytes {
@@ -35,7 +40,11 @@ impl SentBody {
         if self.sent_bytes < FREE_BYTES {
             return bytes;
         }
-        Bytes::from_owner(Unsent { _charge: self.call.usage().charge(bytes.len()), bytes })
+        Bytes::from_owner(Unsent {
+            _charge: self.call.usage().charge(bytes.len()),
+            _report: self.report.clone(),
+            bytes,
+        })
     }
 }
 
@@ -43,6 +52,7 @@ impl SentBody {
 struct Unsent {
     bytes: Bytes,
     _charge: Charge,
+    _report: Option<Arc<RequestReport>>,
 }
 
 impl AsRef<[u8]> for Unsent {

@@ -16,6 +16,7 @@ use super::body::ResponseBody;
 use super::request_body::RequestBody;
 use crate::api::ResponseStream;
 use crate::observe::metrics::{Limit, limited};
+use crate::observe::stages::StageTimer;
 use crate::read::Pieces;
 use crate::work::{OngoingCall, part_until_sent, remember_request};
 
@@ -121,8 +122,17 @@ fn cut_short() -> Status {
 
 /// Returns the next bytes of a body; `None` at its end.
 async fn next_data(body: &mut RequestBody) -> Result<Option<Bytes>, Status> {
+    // Most messages arrive with their headers, and need no timer.
+    let mut timer = None;
     loop {
-        let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *body).poll_frame(cx)).await;
+        let poll = |cx: &mut std::task::Context<'_>| {
+            let frame = std::pin::Pin::new(&mut *body).poll_frame(cx);
+            if frame.is_pending() {
+                timer.get_or_insert_with(|| StageTimer::start(|stages| &mut stages.receive));
+            }
+            frame
+        };
+        let frame = std::future::poll_fn(poll).await;
         match frame {
             None => return Ok(None),
             Some(Ok(frame)) => {

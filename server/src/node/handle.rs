@@ -23,6 +23,8 @@ use super::timeout::Wait;
 use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
 use crate::observe::metrics::{Limit, Metrics, RuntimeMetrics, limited};
+use crate::observe::stages::{CommitTimer, StageTimer};
+use crate::observe::traces::Traces;
 use crate::peer::Peers;
 use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
@@ -53,6 +55,8 @@ pub struct Shared {
     pub engine: Arc<EngineSlot>,
     /// Counters for metrics.
     pub metrics: Arc<Metrics>,
+    /// Exporter of traces, if it is enabled.
+    pub traces: Option<Traces>,
     /// Handle of the storage thread.
     pub storage: StorageHandle,
     /// Handle of the watch hub's thread.
@@ -269,6 +273,7 @@ impl NodeHandle {
         }
         let _room = self.room_for(command.body.len()).await?;
         let since = Instant::now();
+        let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);
         let result = self.ask(|slot| Input::Propose { slot, command }).await;
         if !matches!(result, Err(WaitEnd::Expired)) {
@@ -338,6 +343,7 @@ impl NodeHandle {
         if self.status().sole_leader() {
             return Ok(());
         }
+        let _timer = StageTimer::start(|stages| &mut stages.quorum);
         in_time(self.reads.wait().await).map(|_| ())
     }
 

@@ -74,14 +74,19 @@ pub fn run(
 /// Appends the batches, then syncs them. Both are measured, because only a sync depends on the disk.
 fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics) -> Result<(), StorageError> {
     let start = Instant::now();
+    metrics.writing.start(start);
     wal.append(batches, false)?;
     let written = Instant::now();
+    metrics.writing.stop(written);
     metrics.writes.observe(written - start);
     metrics.written_bytes.add(batches.iter().map(|batch| batch.bytes.len() as u64).sum());
     metrics.size_bytes.set(wal.size_bytes());
     if sync {
+        metrics.syncing.start(written);
         wal.append([], true)?;
-        metrics.synced(written.elapsed());
+        let synced = Instant::now();
+        metrics.syncing.stop(synced);
+        metrics.synced(synced - written);
     }
     Ok(())
 }

@@ -1,9 +1,13 @@
 //! Output for operators: the log, its lines about slow requests, and metrics.
 
+mod describe;
 pub mod log;
 mod log_file;
 pub mod metrics;
-pub mod slow;
+pub mod profiles;
+pub mod request;
+pub mod stages;
+pub mod traces;
 
 pub use log_file::RotatedFile;
 mod throttle;

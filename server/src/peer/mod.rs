@@ -24,13 +24,14 @@ use folkmoot_storage::DataDir;
 use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::node::{Inbox, Published};
 use crate::config::ServiceUrl;
 use crate::listener::acceptor_for;
 use crate::observe::metrics::Metrics;
 use crate::tasks::{FatalHandler, spawn_thread};
+use crate::upkeep::HashMessage;
 
 use introductions::Contacts;
 pub use introductions::contacts;
@@ -92,6 +93,8 @@ pub struct PeersSetup {
     pub snapshots: Arc<SnapshotTable>,
     /// Inbox of the core thread.
     pub inbox: Arc<Inbox>,
+    /// Receives the messages of the periodic corruption check.
+    pub hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     /// Status of this member.
     pub published: Arc<Published>,
     /// The engine, which holds the cluster token.
@@ -147,6 +150,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         engine,
         snapshot_rate,
         metrics,
+        hash_messages,
     } = setup;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -157,6 +161,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     let (strangers, strangers_heard) = watch::channel(None);
     let events = Events {
         strangers,
+        hash_messages,
         cluster_id: identity.cluster,
         inbox,
         snapshots: Arc::clone(&snapshots),
@@ -239,6 +244,7 @@ fn describe(cluster_id: ClusterId, published: &Published, token: String) -> Clus
 }
 
 struct Events {
+    hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     strangers: watch::Sender<Option<MemberId>>,
     cluster_id: ClusterId,
     inbox: Arc<Inbox>,
@@ -253,6 +259,11 @@ impl Events {
         match event {
             Event::Message { from, bytes } => {
                 self.metrics.peers.of(from).received_bytes.add(bytes.len() as u64);
+                if let Some(message) = HashMessage::decode(&bytes) {
+                    // Like any message between members, it may be lost.
+                    let _ = self.hash_messages.try_send((from, message));
+                    return Flow::Continue;
+                }
                 return match self.inbox.peer(from, bytes) {
                     true => Flow::Continue,
                     false => Flow::Pause,

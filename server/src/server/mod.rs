@@ -81,6 +81,9 @@ pub enum StartError {
     /// The operating system refused a thread.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// The exporter of traces could not be started.
+    #[error("cannot export traces: {0}")]
+    Traces(Box<dyn std::error::Error + Send + Sync>),
     /// The member failed before it could serve.
     #[error("member failed while it started: {0}")]
     Failed(String),
@@ -265,6 +268,9 @@ impl Server {
         self.threads.stop_watching();
         runtimes.join();
         self.threads.stop();
+        if let Some(traces) = &self.node.shared().traces {
+            traces.stop();
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use crate::node::{
     storage_thread,
 };
 use crate::observe::metrics::{ApplyTimer, Metrics};
+use crate::observe::traces::Traces;
 use crate::peer::{self, PeerSocket, PeersSetup, PeersThread, SnapshotTable};
 use crate::runtimes::{self, RuntimeParts, Runtimes};
 use crate::tasks::{FatalHandler, spawn_thread};
@@ -31,6 +32,8 @@ use crate::work::{ConnectionTable, Copies};
 /// Limit for sending a snapshot: ten gigabytes take less than two minutes, and disk and network have capacity
 /// left for the leader's other work.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 96 << 20;
+/// Messages of the corruption check that may wait. Further ones are dropped, and the check omits their senders.
+const HASH_MESSAGES_MAX: usize = 16;
 
 /// The member's threads, and the handles that stop them.
 pub struct Threads {
@@ -80,6 +83,12 @@ pub fn start(
 ) -> Result<Server, StartError> {
     let Opened { dir, engine, wal, recovered, identity, boot, contacts } = opened;
     let config = &settings.config;
+    let traces = config
+        .tracing
+        .enabled
+        .then(|| Traces::new(&config.tracing))
+        .transpose()
+        .map_err(StartError::Traces)?;
     let node_config = NodeConfig {
         tick: Duration::from_millis(config.heartbeat_ms),
         election_ticks: usize::try_from(config.election_ms / config.heartbeat_ms).unwrap_or(usize::MAX),
@@ -115,7 +124,9 @@ pub fn start(
         (0..settings.runtime_threads).map(|index| Arc::new(ReplyQueue::new(index as u8))).collect();
     let fatal_handler = FatalHandler::default();
     let snapshots = Arc::new(SnapshotTable::default());
+    let (hash_messages, received_hash_messages) = tokio::sync::mpsc::channel(HASH_MESSAGES_MAX);
     let setup = PeersSetup {
+        hash_messages,
         identity: folkmoot_peer::Identity {
             cluster: identity.cluster_id,
             member: identity.member_id,
@@ -150,6 +161,7 @@ pub fn start(
         room: tokio::sync::Semaphore::new(settings.config.limits.pending_bytes),
         proposals: tokio::sync::Semaphore::new(settings.config.limits.pending_proposals),
         settings,
+        traces,
         published: Arc::clone(&published),
         reader,
         authenticator: Arc::clone(&authenticator),
@@ -245,6 +257,7 @@ pub fn start(
     runtimes.spawn(upkeep::watch_the_quota(node.clone()));
     runtimes.spawn(upkeep::watch_the_disk(node.clone()));
     runtimes.spawn(upkeep::watch_the_memory(node.clone()));
+    runtimes.spawn(upkeep::check_for_corruption(node.clone(), received_hash_messages));
     Ok(Server {
         addresses: Vec::new(),
         metrics_addresses: Vec::new(),

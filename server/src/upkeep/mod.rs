@@ -1,12 +1,14 @@
 //! Periodic tasks of a member.
 
 mod compactor;
+mod corruption;
 mod disk;
 mod leader_monitor;
 mod memory;
 mod quota;
 
 pub use compactor::compact_from_time_to_time;
+pub use corruption::{HashMessage, check_for_corruption};
 pub use disk::watch_the_disk;
 pub use leader_monitor::watch_for_a_leader;
 pub use memory::watch_the_memory;

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::client;
+use crate::observe::stages::StageTimer;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +48,7 @@ pub async fn in_background<T: Send + 'static>(
             Some(LONG_PERMITS.with(Arc::clone).acquire_owned().await.expect("the semaphore is never closed"))
         }
     };
+    let _timer = StageTimer::start(|stages| &mut stages.read);
     let mut task = Task(tokio::task::spawn_blocking(move || {
         // Held until the work ends, even if the caller is dropped before.
         let _held = (turn, permit);

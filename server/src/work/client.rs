@@ -15,6 +15,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use super::Length;
 use super::usage::{Charge, Usage};
 use crate::observe::metrics::{Limit, limited};
+use crate::observe::stages::Stages;
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
@@ -22,9 +23,6 @@ const LONG_CALL_BYTES: usize = 4 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Responses below this size are not counted: the connection's number of streams bounds them.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
-
-/// Largest request that is remembered for log lines.
-const REMEMBERED_BYTES_MAX: usize = 4 << 10;
 
 /// Unread bytes of all connections, without the responses of long-running calls.
 static UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -58,23 +56,22 @@ pub type Turn = Arc<(OwnedSemaphorePermit, Charge)>;
 struct Call {
     client: Arc<Client>,
     turn: RefCell<Option<Turn>>,
-    request: RefCell<RememberedRequest>,
+    /// The encoded request, for log lines.
+    request: RefCell<Bytes>,
+    stages: RefCell<Stages>,
     charge: RefCell<Option<Charge>>,
 }
 
 impl Call {
     fn new(client: Arc<Client>, turn: Option<Turn>) -> Self {
-        Self { client, turn: RefCell::new(turn), request: RefCell::default(), charge: RefCell::default() }
+        Self {
+            client,
+            turn: RefCell::new(turn),
+            request: RefCell::default(),
+            stages: RefCell::default(),
+            charge: RefCell::default(),
+        }
     }
-}
-
-/// The request of a call, for log lines.
-#[derive(Clone, Debug, Default)]
-pub struct RememberedRequest {
-    /// Size of the message in bytes.
-    pub size_bytes: usize,
-    /// The encoded message; empty if it is large.
-    pub encoded: Bytes,
 }
 
 impl Client {
@@ -238,11 +235,8 @@ pub fn unread_bytes() -> usize {
 
 /// Keeps the encoded request of the running call for [`current_request`].
 pub fn remember_request(encoded: &Bytes) {
-    // A large message would stay in memory until the call ends.
-    let kept = if encoded.len() <= REMEMBERED_BYTES_MAX { encoded.clone() } else { Bytes::new() };
-    let request = RememberedRequest { size_bytes: encoded.len(), encoded: kept };
     // Fails for the member's own work.
-    let _ = CALL.try_with(|call| call.request.replace(request));
+    let _ = CALL.try_with(|call| call.request.replace(encoded.clone()));
 }
 
 /// Returns the counters of the running call's connection. For the member's own work, they belong to no connection.
@@ -256,9 +250,14 @@ pub fn charge_call(bytes: usize) {
     let _ = CALL.try_with(|call| call.charge.replace(Some(call.client.usage.charge(bytes))));
 }
 
-/// Returns the request of the running call, if it was remembered.
-pub fn current_request() -> RememberedRequest {
-    CALL.try_with(|call| call.request.borrow().clone()).unwrap_or_default()
+/// Returns the encoded request of the running call, which is empty unless it was remembered, and its stages so far.
+pub fn current_request() -> (Bytes, Stages) {
+    CALL.try_with(|call| (call.request.borrow().clone(), *call.stages.borrow())).unwrap_or_default()
+}
+
+/// Adds to the stages of the running call. Does nothing for the member's own work.
+pub fn record_stages(record: impl FnOnce(&mut Stages)) {
+    let _ = CALL.try_with(|call| record(&mut call.stages.borrow_mut()));
 }
 
 impl Client {

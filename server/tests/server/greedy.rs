@@ -1,7 +1,7 @@
 //! Memory cost of clients that request much data and read nothing.
 
 use crate::common::{bytes, put_request};
-use crate::process::{FILES_MAX, Process};
+use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
 use ::bytes::{BufMut as _, BytesMut};
 use folkmoot_core::limits::SNAPSHOT_COPIES_MAX;
 use folkmoot_proto::etcdserverpb as pb;
@@ -103,4 +103,33 @@ async fn long_lists_that_nobody_takes_cost_little_memory() {
     drop(untaken);
     process.signal(Signal::KILL);
     process.wait();
+}
+
+#[tokio::test]
+async fn a_connection_whose_incomplete_requests_exceed_the_memory_limit_is_closed() {
+    const LIMIT_BYTES: usize = 256 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
+    let mut kv = process.kv().await;
+    let stream = tokio::net::TcpStream::connect(process.address().unwrap()).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    // Announces 1.5 MiB and sends less.
+    let part = ::bytes::Bytes::from([&[0, 0, 0x18, 0, 0][..], &vec![1; VALUE_BYTES]].concat());
+    let mut calls = Vec::new();
+    for _ in 0..4 * LIMIT_BYTES / VALUE_BYTES {
+        let call =
+            http::Request::post("http://a/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        let _ = std::future::poll_fn(|cx| client.poll_ready(cx)).await;
+        let Ok((response, mut send)) = client.send_request(call.body(()).unwrap(), false) else { break };
+        let _ = send.send_data(part.clone(), false);
+        calls.push((response, send));
+    }
+    let closed = tokio::time::timeout(std::time::Duration::from_secs(60), connection).await;
+    kv.put(put_request("others", "go on")).await.unwrap();
+    let peak = peak_bytes(&process);
+    process.signal(Signal::KILL);
+    let (_, log) = process.wait();
+    assert!(closed.is_ok() && log.contains(r#""limit":"memory""#), "{log}");
+    assert!(peak < 2 * LIMIT_BYTES, "{} MiB", peak >> 20);
 }

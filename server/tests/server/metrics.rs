@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Sends a request and returns the head and the body of the response.
-async fn request(address: SocketAddr, line: &str) -> (String, String) {
+pub async fn request(address: SocketAddr, line: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -19,13 +19,13 @@ async fn request(address: SocketAddr, line: &str) -> (String, String) {
     (head.to_owned(), body.to_owned())
 }
 
-async fn metrics(server: &TestServer) -> String {
+pub async fn metrics(server: &TestServer) -> String {
     let (head, body) = request(server.addr(), "GET /metrics").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("version=0.0.4"), "{head}");
     body
 }
 
-fn value(text: &str, series: &str) -> f64 {
+pub fn value(text: &str, series: &str) -> f64 {
     let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("{series} is missing in\n{text}")).parse().expect("a number")
 }

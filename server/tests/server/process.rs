@@ -18,6 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 const DIR: &str = "FOLKMOOT_TEST_DIR";
 const FILE_BYTES_MAX: &str = "FOLKMOOT_TEST_FILE_BYTES_MAX";
 pub const FILES_MAX: &str = "FOLKMOOT_TEST_FILES_MAX";
+pub const MEMORY_BYTES_MAX: &str = "FOLKMOOT_TEST_MEMORY_BYTES_MAX";
+/// If it is set, every request is logged as slow.
+pub const ALL_ARE_SLOW: &str = "FOLKMOOT_TEST_ALL_ARE_SLOW";
 /// Port for other members. If it is set, the member belongs to a cluster of two.
 const PEER_PORT: &str = "FOLKMOOT_TEST_PEER_PORT";
 
@@ -38,6 +41,11 @@ fn serve_as_a_child() {
     }
     folkmoot_server::observe::log::init(&Config::default()).unwrap();
     let mut config = Config::alone_in(dir);
+    config.enable_pprof = true;
+    config.limits.memory_bytes = std::env::var(MEMORY_BYTES_MAX).map_or(0, |bytes| bytes.parse().unwrap());
+    if std::env::var(ALL_ARE_SLOW).is_ok() {
+        config.warning_unary_request_duration = Duration::from_nanos(1);
+    }
     if let Ok(port) = std::env::var(PEER_PORT) {
         let url = format!("http://127.0.0.1:{port}");
         config.initial_cluster = format!("{}={url},other=http://127.0.0.1:1", config.name);

@@ -23,6 +23,8 @@ pub struct MemberReport {
     pub keys: Finding<i64>,
     /// Hash of the history up to the common revision. `None` if it was not requested.
     pub hash: Option<Finding<HashKvResponse>>,
+    /// Its busiest clients. Empty for etcd, and for a user without the role `root`.
+    pub clients: Vec<serde_json::Value>,
 }
 
 /// A member that responds.
@@ -35,7 +37,7 @@ struct Reached {
 
 impl MemberReport {
     fn new(member: Member, reached: Finding<Reached>) -> Self {
-        Self { member, reached, keys: Err("not requested".into()), hash: None }
+        Self { member, reached, keys: Err("not requested".into()), hash: None, clients: Vec::new() }
     }
 
     /// Returns the status of the member, or the reason why it does not respond.
@@ -117,7 +119,10 @@ impl MemberReport {
             }
             Some(client.messages().hash_kv(endpoint, HashKvRequest { revision }).await)
         };
-        let (keys, hash) = tokio::join!(keys, hash);
+        let clients =
+            async { serde_json::from_slice(&client.messages().busiest_clients(endpoint).await.ok()??).ok() };
+        let (keys, hash, clients) = tokio::join!(keys, hash, clients);
+        self.clients = clients.unwrap_or_default();
         self.keys = keys.map_err(|error| reason(error.into()));
         self.hash = hash.map(|hash| hash.map_err(|error| reason(error.into())));
     }

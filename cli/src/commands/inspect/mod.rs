@@ -20,7 +20,7 @@ use advice::Advice;
 use members::MemberReport;
 use sample::Sample;
 
-/// Show the state of all members, the largest keys, and what needs attention
+/// Show the state of all members, the busiest clients, the largest keys, and what needs attention
 ///
 /// Compares revision, number of keys and hash of all members, and reads keys in pages to find the prefixes
 /// and values that use most space. Changes nothing. The hash reads the whole store of each member: raise
@@ -42,7 +42,7 @@ pub struct InspectArgs {
     /// Stop to read keys after this time
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     max_time: Duration,
-    /// Number of prefixes and values to show
+    /// Number of clients, prefixes and values to show
     #[arg(long, value_name = "N", default_value_t = 10)]
     top: usize,
     /// Do not compare the hashes of the members

@@ -14,6 +14,8 @@ const MEMBER_TITLES: [&str; 12] = [
     "NAME", "ENDPOINT", "ROLE", "VERSION", "REVISION", "KEYS", "HASH", "DB SIZE", "IN USE", "QUOTA", "TERM",
     "LAG",
 ];
+const CLIENT_TITLES: [&str; 8] =
+    ["MEMBER", "ADDRESS", "USER", "CALLS", "RECEIVED", "SENT", "CONNECTIONS", "WATCHES"];
 const PREFIX_TITLES: [&str; 4] = ["PREFIX", "KEYS", "SIZE", "PUTS"];
 const VALUE_TITLES: [&str; 2] = ["KEY", "VALUE SIZE"];
 /// Longest key in a table, in characters.
@@ -26,6 +28,11 @@ impl Report {
         let rows: Vec<_> = self.members.iter().map(|member| member_row(member, last)).collect();
         let mut out = plain::lines([format!("Members, with keys and hashes at revision {}:", self.revision)]);
         out.extend(table::draw(&MEMBER_TITLES, &rows));
+        let clients: Vec<_> = self.busiest_clients(top).iter().map(client_row).collect();
+        if !clients.is_empty() {
+            out.extend(plain::lines(["", "Busiest clients, by calls since their member started:"]));
+            out.extend(table::draw(&CLIENT_TITLES, &clients));
+        }
         match &self.sample {
             Ok(sample) => out.extend(sample_text(sample, top)),
             Err(reason) => out.extend(plain::lines(["", &format!("Keys were not read: {reason}")])),
@@ -55,11 +62,42 @@ impl Report {
         value!({
             "revision": self.revision,
             "members": self.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
+            "busiestClients": self.busiest_clients(top),
             "alarms": alarms.unwrap_or_else(error_document),
             "keys": self.sample.as_ref().map_or_else(error_document, |sample| sample_document(sample, top)),
             "attention": self.advice.iter().map(advice).collect::<Vec<_>>(),
         })
     }
+
+    /// Returns the `top` clients of all members with the most calls.
+    fn busiest_clients(&self, top: usize) -> Vec<Value> {
+        let mut all = Vec::new();
+        for member in &self.members {
+            for mut client in member.clients.iter().filter(|client| client.is_object()).cloned() {
+                client["member"] = member.label().into();
+                all.push(client);
+            }
+        }
+        all.sort_by_key(|client| std::cmp::Reverse(client["calls"].as_u64()));
+        all.truncate(top);
+        all
+    }
+}
+
+fn client_row(client: &Value) -> Vec<String> {
+    let text = |field: &str| short_name(client[field].as_str().unwrap_or("-").as_bytes());
+    let count = |field: &str| client[field].to_string();
+    let size = |field: &str| plain::size(client[field].as_u64().unwrap_or(0));
+    vec![
+        text("member"),
+        text("address"),
+        text("user"),
+        count("calls"),
+        size("receivedBytes"),
+        size("sentBytes"),
+        count("connections"),
+        count("watches"),
+    ]
 }
 
 fn error_document(reason: impl AsRef<str>) -> Value {

@@ -10,9 +10,9 @@
 use folkmoot_server::config::{Gate, LogRotation};
 
 use super::value::{
-    any_duration, any_number, any_switch, any_text, any_time_above_zero, debug_level, duration_into,
-    former_gate, list_into, list_or_all_into, log_format, log_level, none, number_into, only, path_into,
-    seconds_into, switch_into, text_into, time_above_zero_into, urls_into,
+    any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_gate, list_into,
+    list_or_all_into, log_format, log_level, none, number_into, only, path_into, seconds_into, switch_into,
+    text_into, time_above_zero_into, urls_into,
 };
 use super::{DURATION, FORMER, SWITCH, Setting};
 
@@ -304,16 +304,19 @@ settings! {
             |config, text| only(&["basic", "extensive"], text).map(|()| config.extensive_metrics = text == "extensive");
         "enable-grpc-gateway" SWITCH "true" "Serve the API as JSON over HTTP" =>
             |config, text| switch_into(&mut config.enable_grpc_gateway, text);
-        "enable-pprof" SWITCH "false" "Serve profiles under /debug/pprof" warns "no effect: use perf to profile this process" =>
-            any_switch;
-        "enable-distributed-tracing" SWITCH "false" "Export traces" warns "no effect: traces are not exported" => any_switch;
-        "distributed-tracing-address" "HOST:PORT" "localhost:4317" "Collector of the traces" warns "no effect: traces are not exported" =>
-            any_text;
-        "distributed-tracing-service-name" "NAME" "etcd" "Service name in the traces" warns "no effect: traces are not exported" =>
-            any_text;
-        "distributed-tracing-instance-id" "ID" "" "Instance in the traces" warns "no effect: traces are not exported" => any_text;
-        "distributed-tracing-sampling-rate" "N" "0" "Traces per million requests" warns "no effect: traces are not exported" =>
-            any_number;
+        "enable-pprof" SWITCH "false" "Serve profiles under /debug/pprof/"
+            differs "only the profiles of processor time and of memory by part of the server" =>
+            |config, text| switch_into(&mut config.enable_pprof, text);
+        "enable-distributed-tracing" SWITCH "false" "Export a span for each sampled request, by OTLP over gRPC" =>
+            |config, text| switch_into(&mut config.tracing.enabled, text);
+        "distributed-tracing-address" "HOST:PORT" "localhost:4317" "Collector of the traces" =>
+            |config, text| text_into(&mut config.tracing.address, text);
+        "distributed-tracing-service-name" "NAME" "etcd" "Service name in the traces" =>
+            |config, text| text_into(&mut config.tracing.service_name, text);
+        "distributed-tracing-instance-id" "ID" "" "Instance in the traces" =>
+            |config, text| text_into(&mut config.tracing.instance_id, text);
+        "distributed-tracing-sampling-rate" "N" "0" "Traces per million requests; a traceparent header overrides it" =>
+            |config, text| number_into(&mut config.tracing.sampling_rate, text);
     }
     "Logs" {
         "logger" "zap" "zap" "Kind of logger" => |_, text| only(&["zap"], text);
@@ -328,7 +331,7 @@ settings! {
         "log-rotation-config-json" "JSON" r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#
             "Rotation: size in MiB, age in days and number of old files; 0 is no limit" =>
             |config, text| { config.log_rotation = LogRotation::parse(text)?; Ok(()) };
-        "disable-log-sampling" SWITCH "false" "Log all of many equal lines" warns "no effect: every line is logged" => any_switch;
+        "disable-log-sampling" SWITCH "false" "Log all of many equal lines" warns "no effect: only warnings that clients can cause are sampled" => any_switch;
         "warning-unary-request-duration" DURATION "0" "Log requests that take longer; 0 is 300ms" =>
             |config, text| duration_into(&mut config.warning_unary_request_duration, text);
         "warning-apply-duration" DURATION "0" "Log writes that take longer to apply; 0 is 100ms" =>
@@ -336,14 +339,14 @@ settings! {
     }
     "Checks" {
         "feature-gates" "NAME=BOOL,..." "" "Feature gates, with etcd's names, such as InitialCorruptCheck=true"
-            differs "only InitialCorruptCheck and LeaseCheckpoint have an effect" =>
+            differs "only InitialCorruptCheck, CompactHashCheck and LeaseCheckpoint have an effect" =>
             |config, text| config.feature_gates.set_from(text);
         "auto-repair" SWITCH "false" "Replace a corrupt state with the leader's automatically, without an alarm" differs "not in etcd" =>
             |config, text| switch_into(&mut config.auto_repair, text);
-        "corrupt-check-time" DURATION "0" "Interval at which members compare their states"
-            warns "no effect: members compare their states every second" => any_duration;
-        "compact-hash-check-time" DURATION "1m" "Interval at which members compare compacted states"
-            warns "no effect: members compare their states every second" => any_time_above_zero;
+        "corrupt-check-time" DURATION "0" "Interval at which the leader compares the stored keys of all members; 0 disables it" =>
+            |config, text| duration_into(&mut config.corrupt_check_time, text);
+        "compact-hash-check-time" DURATION "1m" "Shortest interval of the same check after compactions, with the feature gate CompactHashCheck" =>
+            |config, text| time_above_zero_into(&mut config.compact_hash_check_time, text);
         "downgrade-check-time" DURATION "5s" "Interval of checks during a downgrade" warns "no effect: downgrades are not supported" =>
             any_duration;
     }

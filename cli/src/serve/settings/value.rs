@@ -144,12 +144,6 @@ pub fn any_duration(_: &mut Config, text: &str) -> Outcome {
     duration_into(&mut ignored, text)
 }
 
-pub fn any_time_above_zero(_: &mut Config, text: &str) -> Outcome {
-    let mut time = Duration::ZERO;
-    duration_into(&mut time, text)?;
-    if time.is_zero() { Err("must be >0".into()) } else { Ok(()) }
-}
-
 pub fn any_switch(_: &mut Config, text: &str) -> Outcome {
     switch_into(&mut false, text)
 }

@@ -117,7 +117,8 @@ impl Drop for Call {
     }
 }
 
-fn code_of(headers: &HeaderMap) -> Code {
+/// Returns the gRPC status in the trailers of a response, or in the headers of a failed one.
+pub fn code_of(headers: &HeaderMap) -> Code {
     let status = match headers.len() {
         // Nearly all calls have the status as their only trailer. A lookup by name would cost more than all other
         // accounting.

@@ -12,6 +12,7 @@ use folkmoot_core::types::{LogIndex, MemberId};
 use super::Metrics;
 use super::instruments::{Counter, Gauge, Histogram, InProgress};
 use super::operations::{Durations, Operation};
+use crate::observe::stages::BusyClock;
 
 const MS: Duration = Duration::from_millis(1);
 /// A sync of the write-ahead log that takes at least this long is logged as slow.
@@ -28,6 +29,10 @@ pub struct LogMetrics {
     pub written_bytes: Counter,
     /// Size of the log files.
     pub size_bytes: Gauge,
+    /// Runs during writes.
+    pub writing: BusyClock,
+    /// Runs during syncs.
+    pub syncing: BusyClock,
 }
 
 impl Default for LogMetrics {
@@ -37,6 +42,8 @@ impl Default for LogMetrics {
             syncs: Histogram::in_seconds(MS, 14),
             written_bytes: Counter::default(),
             size_bytes: Gauge::default(),
+            writing: BusyClock::default(),
+            syncing: BusyClock::default(),
         }
     }
 }
@@ -122,6 +129,8 @@ pub struct CoreMetrics {
     pub lease_ttls: Histogram,
     /// Heartbeats that this member sent late while it led.
     pub late_heartbeats: Counter,
+    /// Runs while an entry is applied.
+    pub applying: BusyClock,
 }
 
 impl CoreMetrics {
@@ -134,6 +143,7 @@ impl CoreMetrics {
             slow_applies: Counter::default(),
             lease_ttls: Histogram::of_numbers(1, 24),
             late_heartbeats: Counter::default(),
+            applying: BusyClock::default(),
         }
     }
 
@@ -164,6 +174,7 @@ impl ApplyTimer {
 impl ApplyObserver for ApplyTimer {
     fn begins(&mut self) {
         self.start = Instant::now();
+        self.metrics.core.applying.start(self.start);
     }
 
     fn executed(&mut self, kind: Kind, result: &Result<Reply, Error>) {
@@ -179,9 +190,11 @@ impl ApplyObserver for ApplyTimer {
     }
 
     fn applied(&mut self, index: LogIndex) {
+        let now = Instant::now();
+        self.metrics.core.applying.stop(now);
         let count: u64 = self.commands.iter().map(|(_, count)| count).sum();
         let Some(((first, _), _)) = self.commands.first().copied() else { return };
-        let took = self.start.elapsed();
+        let took = now - self.start;
         let each = took / u32::try_from(count).unwrap_or(u32::MAX);
         for ((kind, success), count) in self.commands.drain(..) {
             if let Some(histogram) = self.metrics.core.applies.of(Operation::Command(kind), success) {

@@ -34,14 +34,16 @@ use folkmoot_core::types::MemberId;
 use folkmoot_tls::Acceptor;
 use parking_lot::Mutex;
 
-pub use calls::{Call, CountedRequest, CountedResponse};
+pub use calls::{Call, CountedRequest, CountedResponse, code_of};
 pub use endpoint::respond;
 pub use limits::{Limit, limited, limited_for};
 pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
+pub use methods::{CODES, METHODS, find as find_method};
 pub use operations::Operation;
 pub use process::resident_bytes;
 pub use runtime::RuntimeMetrics;
 pub use table::{METRICS, Metric};
+pub use view::memory_parts;
 
 use health::HealthMetrics;
 use instruments::{Counter, InProgress};

@@ -17,7 +17,6 @@ use super::text::{Samples, Type};
 use super::view::View;
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::version::{ETCD_VERSION, major_minor};
-use crate::work::unread_bytes;
 
 /// A metric.
 pub struct Metric {
@@ -281,15 +280,7 @@ metrics! {
     "folkmoot_log_size_bytes" Gauge [] "Size of the log files." =>
         |view, out| out.value(view.metrics.log.size_bytes.get());
     "folkmoot_memory_bytes" Gauge ["part"] "Memory by part of the server. Index and calls are estimated; buffers of connections are not included." =>
-        |view, out| for (part, bytes) in [
-            ("log", view.counts.log_bytes as u64),
-            ("index", view.store.index_bytes as u64),
-            ("values", view.store.value_bytes as u64),
-            ("engine", view.engine.memory_bytes),
-            ("watches", (view.watches.ring_bytes + view.watches.outbox_bytes + view.watch_backlog_bytes) as u64),
-            ("answers", unread_bytes() as u64),
-            ("calls", view.node.shared().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
-        ] {
+        |view, out| for (part, bytes) in view.memory_parts() {
             out.labelled(&[part], bytes);
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>

@@ -17,6 +17,7 @@ use super::runtime::RuntimeMetrics;
 use super::table::METRICS;
 use super::text::write_metric;
 use crate::node::{NodeHandle, Published};
+use crate::work::unread_bytes;
 
 /// Initial size of the text in bytes.
 const TEXT_BYTES: usize = 192 << 10;
@@ -110,6 +111,22 @@ impl<'a> View<'a> {
         self.status.alarms().iter().map(labels).collect()
     }
 
+    /// Returns the memory of each part of the server, in bytes.
+    pub fn memory_parts(&self) -> [(&'static str, u64); 7] {
+        [
+            ("log", self.counts.log_bytes as u64),
+            ("index", self.store.index_bytes as u64),
+            ("values", self.store.value_bytes as u64),
+            ("engine", self.engine.memory_bytes),
+            (
+                "watches",
+                (self.watches.ring_bytes + self.watches.outbox_bytes + self.watch_backlog_bytes) as u64,
+            ),
+            ("answers", unread_bytes() as u64),
+            ("calls", self.node.shared().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
+        ]
+    }
+
     /// Returns the sum of a number over all runtimes.
     pub fn sum(&self, number: impl Fn(&RuntimeMetrics) -> u64) -> u64 {
         self.runtimes.iter().map(|runtime| number(runtime)).sum()
@@ -125,4 +142,9 @@ pub fn render(node: &NodeHandle) -> String {
         write_metric(&mut text, name_and_type, metric.labels, metric.help, |out| (metric.write)(&view, out));
     }
     text
+}
+
+/// Returns the memory of each part of a member, in bytes. Blocks for some milliseconds.
+pub fn memory_parts(node: &NodeHandle) -> [(&'static str, u64); 7] {
+    View::of(node).memory_parts()
 }

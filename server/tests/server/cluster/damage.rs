@@ -3,9 +3,10 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::env::{Engine as _, WriteBatch};
+use folkmoot_core::env::{Engine as _, Family, ScanStep, WriteBatch};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_server::Server;
 use folkmoot_storage::{DataDir, RocksEngine, RocksOptions};
@@ -58,11 +59,16 @@ async fn a_leader_with_a_damaged_table_stops_and_the_next_one_brings_a_newcomer_
     .await;
 }
 
-/// Stops a member and changes one bit of the state hash that it has stored.
-async fn falsify(cluster: &mut Cluster, at: usize) {
+/// Stops a member and opens its engine.
+async fn stopped_engine(cluster: &mut Cluster, at: usize) -> RocksEngine {
     cluster.stop(at).await;
     let dir = DataDir::open(&cluster.nodes[at].config.data_dir, folkmoot_storage::OpenOptions::default());
-    let engine = RocksEngine::open(&dir.unwrap().db_dir(), RocksOptions::default()).unwrap();
+    RocksEngine::open(&dir.unwrap().db_dir(), RocksOptions::default()).unwrap()
+}
+
+/// Stops a member and changes one bit of the state hash that it has stored.
+async fn falsify(cluster: &mut Cluster, at: usize) {
+    let engine = stopped_engine(cluster, at).await;
     let mut applied = Applied::load(&engine).unwrap().expect("it has applied something");
     applied.chain_hash ^= 1;
     let mut rows = WriteBatch::new();
@@ -104,5 +110,37 @@ async fn a_member_whose_state_differs_stops_serving_until_it_has_taken_anothers(
     cluster.start_again(&[wrong]);
     assert_eq!(cluster.get(wrong, "a").await.as_deref(), Some("2"));
     eventually("a write without a word of the operator", async || cluster.try_put(wrong, "a").await.ok())
+        .await;
+}
+
+#[tokio::test]
+async fn the_periodic_check_finds_a_value_that_changed_on_disk() {
+    let mut cluster =
+        Cluster::start_with(3, |_, config| config.corrupt_check_time = Duration::from_millis(5));
+    let wrong = cluster.follower().await;
+    let other = (wrong + 1) % 3;
+    // A false alarm would make one of these writes fail.
+    for number in 0..200 {
+        cluster.put(other, "a", &number.to_string()).await;
+        let revision = cluster.status(other).await.header.unwrap().revision - number % 2;
+        let _ = cluster.kv(other).await.compact(pb::CompactionRequest { revision, physical: false }).await;
+    }
+    cluster.put(wrong, "b", "right").await;
+    let id = cluster.id(wrong);
+    let engine = stopped_engine(&mut cluster, wrong).await;
+    let mut rows = WriteBatch::new();
+    let mut change = |key: &[u8], row: &[u8]| {
+        if let Some(head) = row.strip_suffix(b"right") {
+            rows.put_parts(Family::Rev, key, &[head, b"wrong"]);
+        }
+        ScanStep::Next
+    };
+    engine.scan(Family::Rev, b"", None, &mut change).unwrap();
+    engine.write(&rows).unwrap();
+    engine.flush().unwrap();
+    drop(engine);
+    cluster.start_again(&[wrong]);
+    let raised = format!("memberID:{id} alarm:CORRUPT ");
+    eventually("the alarm", async || cluster.status(other).await.errors.contains(&raised).then_some(()))
         .await;
 }

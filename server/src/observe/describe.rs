@@ -1,51 +1,21 @@
-//! The log line about a slow request, with etcd's fields. It contains keys, but never values.
+//! Describes requests and responses for log lines, in etcd's notation. A description contains keys, but never values.
 
 use std::fmt::Write as _;
-use std::time::{Duration, SystemTime};
 
 use folkmoot_proto::etcdserverpb as pb;
-use http::Response;
 use pb::request_op::Request as Op;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-
-use super::log::timestamp;
-use crate::http::{PREFIX_BYTES, ResponseBody};
-use crate::work::{Client, current_request};
 
 /// Bytes after which the description of a request is cut.
 const CONTENT_BYTES_MAX: usize = 1024;
 /// Bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 128;
 /// Stands for a number that is not known for this call, as in etcd.
-const UNKNOWN: i64 = -1;
-
-/// Logs that the running call took long. `response` is its response, or the start of it.
-pub fn log_request(path: &str, took: Duration, response: &Response<ResponseBody>) {
-    let request = current_request();
-    let answer = match response.body() {
-        ResponseBody::Message(framed) => framed.get(PREFIX_BYTES..),
-        _ => None,
-    };
-    let remote = Client::current().and_then(|client| client.peer());
-    let is_known = request.size_bytes > 0;
-    let size = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
-    tracing::warn!(
-        "start time" = timestamp(SystemTime::now() - took),
-        "time spent" = format!("{took:?}"),
-        remote = remote.map_or_else(String::new, |remote| remote.to_string()),
-        "response type" = path,
-        "request count" = request_count(path),
-        "request size" = if is_known { size(request.size_bytes) } else { UNKNOWN },
-        "response count" = answer.map_or(UNKNOWN, |answer| response_count(path, answer)),
-        "response size" = answer.map_or(UNKNOWN, |answer| size(answer.len())),
-        "request content" = content(path, &request.encoded),
-        "request stats"
-    );
-}
+pub const UNKNOWN: i64 = -1;
 
 /// Returns the number of keys that a request writes.
-fn request_count(path: &str) -> i64 {
+pub fn request_count(path: &str) -> i64 {
     match path {
         "/etcdserverpb.KV/Put" => 1,
         "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/DeleteRange" => 0,
@@ -54,7 +24,7 @@ fn request_count(path: &str) -> i64 {
 }
 
 /// Returns the number of keys that a response is about.
-fn response_count(path: &str, answer: &[u8]) -> i64 {
+pub fn response_count(path: &str, answer: &[u8]) -> i64 {
     match path {
         "/etcdserverpb.KV/Range" => number_field(answer, 4),
         "/etcdserverpb.KV/DeleteRange" => number_field(answer, 2),
@@ -77,8 +47,8 @@ fn number_field(mut message: &[u8], number: u32) -> i64 {
     0
 }
 
-/// Describes a request in the notation of etcd. Empty if the request is large or of another type.
-fn content(path: &str, encoded: &[u8]) -> String {
+/// Describes a request in the notation of etcd. Empty if the request is of another type.
+pub fn content(path: &str, encoded: &[u8]) -> String {
     let mut text = String::new();
     match path {
         "/etcdserverpb.KV/Put" => {

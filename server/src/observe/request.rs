@@ -1,0 +1,168 @@
+//! Reports of requests: a warning about each slow one, a line about each one at debug level, and spans for traces.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use folkmoot_core::auth::Caller;
+use http::{HeaderMap, Response};
+use tonic::Code;
+use tracing::Level;
+
+use super::log::timestamp;
+use super::metrics::{CODES, METHODS, code_of, find_method};
+use super::stages::Stages;
+use super::traces::RequestSpan;
+use super::{LogThrottle, describe};
+use crate::http::{PREFIX_BYTES, ResponseBody};
+use crate::node::NodeHandle;
+use crate::work::{Charge, current_request, current_usage};
+
+/// Size of a response from which on the time to send it is measured. Smaller ones fit into the client's window.
+const TIMED_BYTES_MIN: usize = 64 << 10;
+
+/// On an overloaded member all requests are slow, and a line for each would add to the load.
+static WARNINGS: LogThrottle = LogThrottle::new(100, Duration::from_secs(1));
+
+/// A request in progress. If it is dropped before [`Self::answered`], it is reported as cancelled.
+pub struct ObservedRequest<'a> {
+    path: &'a str,
+    caller: &'a Caller,
+    started: Instant,
+    slow: Duration,
+    span: Option<Box<RequestSpan>>,
+    is_answered: bool,
+}
+
+impl<'a> ObservedRequest<'a> {
+    /// Starts to observe the running call, which is slow if it takes at least `slow`.
+    pub fn begin(
+        node: &NodeHandle,
+        path: &'a str,
+        headers: &HeaderMap,
+        caller: &'a Caller,
+        slow: Duration,
+    ) -> Self {
+        let span = node.shared().traces.as_ref().and_then(|traces| traces.start(known_path(path)?, headers));
+        Self { path, caller, started: Instant::now(), slow, span, is_answered: false }
+    }
+
+    /// Reports the request. For a large response, the report goes into its extensions, and is written when the
+    /// response has been sent. Of a stream, only the start is covered.
+    pub fn answered(mut self, response: &mut Response<ResponseBody>) {
+        self.is_answered = true;
+        let (answer, is_large) = match response.body() {
+            ResponseBody::Message(framed) => (Some(framed), framed.len() >= TIMED_BYTES_MIN),
+            body => (None, matches!(body, ResponseBody::Pieces(_))),
+        };
+        let Some(mut report) = self.report(is_large) else { return };
+        report.answer = answer.map(|framed| framed.slice(PREFIX_BYTES..));
+        let has_failed = response.headers().contains_key("grpc-status");
+        report.code = if has_failed { code_of(response.headers()) } else { Code::Ok };
+        if is_large {
+            response.extensions_mut().insert(Arc::new(report));
+        }
+    }
+
+    /// Returns `None` if neither the log nor a trace needs the report.
+    fn report(&mut self, may_become_slow: bool) -> Option<RequestReport> {
+        let answered = Instant::now();
+        let is_slow = answered - self.started >= self.slow;
+        if !(is_slow || may_become_slow || self.span.is_some() || tracing::enabled!(Level::DEBUG)) {
+            return None;
+        }
+        let (request, stages) = current_request();
+        Some(RequestReport {
+            path: known_path(self.path)?,
+            user: match self.caller {
+                Caller::User(identity) => Some(Arc::clone(&identity.name)),
+                _ => None,
+            },
+            charge: current_usage().charge(request.len()),
+            request,
+            answer: None,
+            code: Code::Cancelled,
+            stages,
+            started: self.started,
+            answered,
+            slow: self.slow,
+            span: self.span.take(),
+        })
+    }
+}
+
+impl Drop for ObservedRequest<'_> {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            drop(self.report(false));
+        }
+    }
+}
+
+fn known_path(path: &str) -> Option<&'static str> {
+    find_method(path).map(|method| METHODS[method].path)
+}
+
+/// The facts about an answered request. Dropping them writes the log line and ends the span.
+pub struct RequestReport {
+    path: &'static str,
+    user: Option<Arc<str>>,
+    /// The encoded request; empty unless it belongs to the `KV` service.
+    request: Bytes,
+    charge: Charge,
+    /// The encoded response, if it was encoded at once.
+    answer: Option<Bytes>,
+    code: Code,
+    stages: Stages,
+    started: Instant,
+    answered: Instant,
+    slow: Duration,
+    span: Option<Box<RequestSpan>>,
+}
+
+impl Drop for RequestReport {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        let (took, stages) = (now - self.started, Stages { send: now - self.answered, ..self.stages });
+        let peer = self.charge.usage().peer;
+        if let Some(span) = self.span.take() {
+            span.end(self.code, peer, &stages, took);
+        }
+        let size = |bytes: &Bytes| if bytes.is_empty() { describe::UNKNOWN } else { bytes.len() as i64 };
+        let answer = self.answer.as_ref();
+        // The level of an event must be a constant. The fields up to the content have etcd's names.
+        macro_rules! log {
+            ($level:expr, $suppressed:expr) => {
+                tracing::event!(
+                    $level,
+                    "start time" = timestamp(SystemTime::now() - took),
+                    "time spent" = ?took,
+                    remote = peer.map_or_else(String::new, |peer| peer.to_string()),
+                    "response type" = self.path,
+                    "request count" = describe::request_count(self.path),
+                    "request size" = size(&self.request),
+                    "response count" =
+                        answer.map_or(describe::UNKNOWN, |answer| describe::response_count(self.path, answer)),
+                    "response size" = answer.map_or(describe::UNKNOWN, size),
+                    "request content" = describe::content(self.path, &self.request),
+                    user = self.user.as_deref(),
+                    status = CODES[self.code as usize],
+                    receive = ?stages.receive,
+                    queue = ?stages.queue(took),
+                    log = ?stages.log,
+                    sync = ?stages.sync,
+                    quorum = ?stages.quorum,
+                    apply = ?stages.apply,
+                    read = ?stages.read,
+                    send = ?stages.send,
+                    suppressed = $suppressed,
+                    "request stats"
+                )
+            };
+        }
+        match (took >= self.slow).then(|| WARNINGS.admit()).flatten() {
+            Some(suppressed) => log!(Level::WARN, suppressed),
+            None => log!(Level::DEBUG, 0),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Clients that exceed a limit: each is stopped and counted, and other clients are still served.
+
+use std::time::{Duration, Instant};
+
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_server::config::ClientLimits;
+use futures_util::future::join_all;
+use pb::request_op::Request as Op;
+use pb::watch_request::RequestUnion;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tonic::Code;
+
+use crate::auth::{add_user, cheap_hashes};
+use crate::common::{TestServer, assert_status, bytes, put, put_request, watch_key};
+use crate::metrics::{metrics, value};
+
+/// The preface of HTTP/2 and an empty SETTINGS frame.
+const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The fields of a put in HPACK.
+const PUT_FIELDS: &[u8] = b"\x83\x86\x01\x01a\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const END_HEADERS: u8 = 4;
+
+fn with_limits(change: impl FnOnce(&mut ClientLimits)) -> TestServer {
+    TestServer::start_with(|config| {
+        cheap_hashes(config);
+        change(&mut config.limits);
+    })
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Sends bytes on a new connection, and returns all that the server sends until it closes the connection.
+async fn until_closed(server: &TestServer, sent: &[u8]) -> String {
+    let mut stream = TcpStream::connect(server.addr()).await.unwrap();
+    let mut received = Vec::new();
+    // Both fail if the server resets the connection.
+    let _ = stream.write_all(sent).await;
+    let _ = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut received))
+        .await
+        .expect("is closed");
+    String::from_utf8_lossy(&received).into_owned()
+}
+
+async fn assert_counted(server: &TestServer, limits: &[&str]) {
+    server.assert_serves().await;
+    let text = metrics(server).await;
+    for limit in limits {
+        assert!(value(&text, &format!("folkmoot_limited_total{{limit=\"{limit}\"}}")) > 0.0, "{limit}");
+    }
+}
+
+fn exceeds(setting: &str) -> String {
+    format!("folkmoot: request exceeds a limit of the member, use less or raise it: {setting}")
+}
+
+#[tokio::test]
+async fn floods_of_pings_settings_and_resets_end_their_connection() {
+    let server = with_limits(|limits| limits.stream_resets = 50);
+    let reset = |number: u32| {
+        let stream = 2 * number + 1;
+        [frame(HEADERS, END_HEADERS, stream, PUT_FIELDS), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])]
+            .concat()
+    };
+    for flood in [
+        frame(PING, 0, 0, &[0; 8]).repeat(1000),
+        frame(SETTINGS, 0, 0, &[]).repeat(1000),
+        (0..1000).flat_map(reset).collect(),
+    ] {
+        until_closed(&server, &[GREETING, &flood].concat()).await;
+    }
+    assert_counted(&server, &["pings", "stream_resets"]).await;
+}
+
+#[tokio::test]
+async fn incomplete_requests_time_out_and_idle_watches_do_not() {
+    let timeout = Duration::from_secs(2);
+    let server = with_limits(|limits| (limits.header_timeout, limits.idle_timeout) = (timeout, timeout));
+    let mut watcher = server.watcher().await;
+    watcher.create(watch_key("still")).await;
+    let open_headers = [GREETING, &frame(HEADERS, 0, 1, PUT_FIELDS)].concat();
+    let beginnings: [&[u8]; 4] = [
+        b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n{",
+        b"POST /v3/kv/put HTTP/1.1\r\nHost: a",
+        &open_headers,
+        b"",
+    ];
+    let without_message = async {
+        let (mut client, connection) =
+            h2::client::handshake(TcpStream::connect(server.addr()).await.unwrap()).await.unwrap();
+        tokio::spawn(connection);
+        let call = http::Request::post("http://a/etcdserverpb.Lease/LeaseGrant")
+            .header("content-type", "application/grpc");
+        let (response, _open) = client.send_request(call.body(()).unwrap(), false).unwrap();
+        assert_eq!(response.await.unwrap().headers()["grpc-status"], "4");
+    };
+    let (answers, ()) =
+        tokio::join!(join_all(beginnings.map(|sent| until_closed(&server, sent))), without_message);
+    assert!(answers[0].contains("request is incomplete"), "{answers:?}");
+    assert_counted(&server, &["slow_headers", "slow_bodies"]).await;
+    assert_eq!(watcher.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn large_headers_are_rejected() {
+    let server = with_limits(|limits| limits.header_bytes = 8192);
+    let filler = "x".repeat(12_000);
+    let answer =
+        until_closed(&server, format!("GET /version HTTP/1.1\r\nHost: a\r\nX: {filler}\r\n\r\n").as_bytes())
+            .await;
+    assert!(!answer.contains("200 OK"), "{answer}");
+    server.kv().await.put(crate::auth::by(&filler, put_request("a", "1"))).await.unwrap_err();
+    assert_counted(&server, &["header_bytes"]).await;
+}
+
+#[tokio::test]
+async fn idle_connections_are_closed_in_favour_of_new_ones() {
+    let server =
+        with_limits(|limits| (limits.connections, limits.header_timeout) = (8, Duration::from_secs(3600)));
+    let mut watcher = server.watcher().await;
+    watcher.create(watch_key("still")).await;
+    let _idle = join_all((0..30).map(|_| TcpStream::connect(server.addr()))).await;
+    assert_counted(&server, &["connections"]).await;
+    assert!(value(&metrics(&server).await, "folkmoot_connections") <= 8.0);
+    assert_eq!(watcher.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn connections_are_limited_by_address_and_by_rate() {
+    let start = Instant::now();
+    let server = with_limits(|limits| (limits.connections_per_address, limits.connection_rate) = (2, 1));
+    let mut admitted = [server.kv().await, server.kv().await];
+    for kv in &mut admitted {
+        put(kv, "a", "1").await;
+    }
+    assert!(start.elapsed() >= Duration::from_secs(1), "the second connection waits");
+    assert_eq!(until_closed(&server, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n").await, "");
+}
+
+#[tokio::test]
+async fn watches_are_limited_and_a_cancelled_one_frees_its_place() {
+    let server = with_limits(|limits| (limits.watches, limits.watches_per_connection) = (3, 2));
+    let (mut one, mut other) = (server.watcher().await, server.watcher().await);
+    let invalid = pb::WatchCreateRequest { range_end: bytes("a"), ..watch_key("b") };
+    assert!(one.create(invalid).await.canceled);
+    for _ in 0..2 {
+        assert!(!one.create(watch_key("a")).await.canceled);
+    }
+    assert!(
+        one.create(watch_key("a")).await.cancel_reason.ends_with(&exceeds("--max-watches-per-connection=2"))
+    );
+    assert!(!other.create(watch_key("a")).await.canceled);
+    assert!(other.create(watch_key("a")).await.cancel_reason.ends_with(&exceeds("--max-watches=3")));
+    one.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await;
+    assert!(one.next().await.canceled);
+    assert!(!other.create(watch_key("a")).await.canceled);
+    assert_counted(&server, &["watches", "watches_per_connection"]).await;
+}
+
+#[tokio::test]
+async fn leases_users_and_roles_are_limited() {
+    let server = with_limits(|limits| (limits.leases, limits.users, limits.roles) = (1, 1, 1));
+    let (mut lease, mut auth) = (server.lease().await, server.auth().await);
+    let grant = |id| pb::LeaseGrantRequest { id, ttl: 3600 };
+    lease.lease_grant(grant(1)).await.unwrap();
+    assert_status(lease.lease_grant(grant(2)).await, Code::ResourceExhausted, &exceeds("--max-leases=1"));
+    lease.lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.unwrap();
+    lease.lease_grant(grant(2)).await.unwrap();
+    add_user(&mut auth, "ann", &[]).await;
+    let user = auth.user_add(pb::AuthUserAddRequest { name: "bob".into(), ..Default::default() }).await;
+    assert_status(user, Code::ResourceExhausted, &exceeds("--max-users=1"));
+    let role = auth.role_add(pb::AuthRoleAddRequest { name: "bob".into() }).await;
+    assert_status(role, Code::ResourceExhausted, &exceeds("--max-roles=1"));
+    assert_counted(&server, &["leases", "users", "roles"]).await;
+}
+
+#[tokio::test]
+async fn ranges_and_transactions_are_limited() {
+    let server = with_limits(|limits| (limits.range_bytes, limits.txn_depth) = (15_000, 1));
+    let mut kv = server.kv().await;
+    for key in ["a", "b"] {
+        put(&mut kv, key, &"x".repeat(10_000)).await;
+    }
+    let both = pb::RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() };
+    let txn =
+        |op| pb::TxnRequest { success: vec![pb::RequestOp { request: Some(op) }], ..Default::default() };
+    let too_large = exceeds("--max-range-bytes=15000");
+    assert_status(kv.range(both.clone()).await, Code::ResourceExhausted, &too_large);
+    assert_status(kv.txn(txn(Op::RequestRange(both.clone()))).await, Code::ResourceExhausted, &too_large);
+    kv.range(pb::RangeRequest { limit: 1, ..both }).await.unwrap();
+    let nested = kv.txn(txn(Op::RequestTxn(pb::TxnRequest::default()))).await;
+    assert_status(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
+    assert_counted(&server, &["range_bytes", "txn_depth"]).await;
+}
+
+#[tokio::test]
+async fn writes_above_the_limit_of_pending_ones_are_rejected_without_an_effect() {
+    let server = with_limits(|limits| limits.pending_proposals = 1);
+    let mut kv = server.kv().await;
+    let results = join_all((0..1000).map(async |_| kv.clone().put(put_request("a", "1")).await)).await;
+    let (done, rejected): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+    assert!(!rejected.is_empty());
+    rejected
+        .into_iter()
+        .for_each(|result| assert_status(result, Code::Unknown, "etcdserver: too many requests"));
+    assert_eq!(put(&mut kv, "a", "1").await, done.len() as i64 + 2);
+    assert_counted(&server, &["pending_requests"]).await;
+}
