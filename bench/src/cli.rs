@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::compare::Group;
 use crate::load::{Spec, Workload};
+use crate::wire::Access;
 
 /// Load generator for etcd v3 servers, and comparison of Folkmoot with etcd.
 #[derive(Debug, Parser)]
@@ -44,6 +45,12 @@ pub enum Command {
         folkmoot-bench catch-up --folkmoot target/dist/folkmoot\n  \
         folkmoot-bench catch-up --folkmoot target/dist/folkmoot --etcd /usr/bin/etcd --gib 10")]
     CatchUp(CatchUpArgs),
+    /// Replace the certificate for clients every second under load, and count failed calls.
+    Certificates(CertificatesArgs),
+    /// Measure the latency of puts alone and during a flood of logins.
+    Logins(LoginsArgs),
+    /// Measure the latency of puts and the memory beside idle connections and stalled readers.
+    Connections(ConnectionsArgs),
 }
 
 /// Settings of one run.
@@ -55,11 +62,11 @@ pub struct RunArgs {
     /// Servers as host:port, without TLS; connections are distributed round-robin.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoint: Vec<String>,
-    /// Number of HTTP/2 connections.
+    /// Number of connections.
     #[arg(long, default_value_t = Spec::default().connections)]
     connections: usize,
     /// Maximum of calls in flight per connection (watch-fanout: of puts that not all watchers have
-    /// received) [default: 32; 1 for prefix and watch-fanout]
+    /// received) [default: 32; 1 for prefix, watch-fanout and the gateway]
     #[arg(long)]
     in_flight: Option<usize>,
     /// Number of load threads; the connections are distributed among them.
@@ -117,6 +124,7 @@ impl RunArgs {
             // One call of these workloads costs the server as much as thousands of simple calls. With more in
             // flight, the latency would mostly be queueing.
             Workload::WatchFanout | Workload::Prefix => 1,
+            workload if workload.uses_gateway() => 1,
             _ => Spec::default().in_flight,
         };
         Spec {
@@ -126,6 +134,7 @@ impl RunArgs {
                 .iter()
                 .map(|url| url.trim_start_matches("http://").trim_end_matches('/').to_owned())
                 .collect(),
+            access: Access::default(),
             connections: self.connections,
             in_flight: self.in_flight.unwrap_or(in_flight),
             threads: self.threads,
@@ -269,6 +278,68 @@ pub struct CatchUpArgs {
     /// Add the new member as a learner, and promote it.
     #[arg(long)]
     pub learner: bool,
+}
+
+/// Settings of the certificate measurement.
+#[derive(Debug, Args)]
+pub struct CertificatesArgs {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Length of the load.
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    pub duration: Duration,
+}
+
+/// Settings of the puts that are measured alone and during a flood.
+#[derive(Debug, Args)]
+pub struct SlowdownArgs {
+    /// Puts per second to the leader.
+    #[arg(long, default_value_t = 1000.0)]
+    pub rate: f64,
+    /// Length of each measured window.
+    #[arg(long, default_value = "3s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// Number of windows alone, and of windows during the flood; each figure is their median.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    pub rounds: u32,
+}
+
+/// Settings of the login measurement.
+#[derive(Debug, Args)]
+pub struct LoginsArgs {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// The measured puts.
+    #[command(flatten)]
+    pub puts: SlowdownArgs,
+    /// Logins to start per second; half of them have a wrong password.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub login_rate: u32,
+    /// Number of users that log in.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    pub users: u32,
+    /// Number of loopback addresses from which the logins come.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..))]
+    pub addresses: u8,
+}
+
+/// Settings of the connection measurement.
+#[derive(Debug, Args)]
+pub struct ConnectionsArgs {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// The measured puts.
+    #[command(flatten)]
+    pub puts: SlowdownArgs,
+    /// Number of connections that send nothing after the HTTP/2 preface.
+    #[arg(long, default_value_t = 10_000)]
+    pub idle: usize,
+    /// Number of connections that start a list or a watch of 100 MB and never read it.
+    #[arg(long, default_value_t = 100)]
+    pub stalled: usize,
 }
 
 /// Parses a value size that fits into one put: 1 byte to 1 MiB.

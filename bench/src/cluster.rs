@@ -4,6 +4,7 @@
 //! the load generator, equally on both sides of a comparison.
 
 mod member;
+mod security;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 pub use member::{Member, Program, ServerError};
+pub use security::{PASSWORD, issue_certificate};
 
 /// Longest wait for a started member to answer a linearizable read.
 const START_MAX: Duration = Duration::from_secs(120);

@@ -15,14 +15,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 pub use figures::Group;
-use figures::Values;
+use figures::{Setup, Values};
 use output::{Comparison, Setting};
 
 use crate::cli::CompareArgs;
 use crate::cluster::{Cluster, Leader, Member, Program, ServerError, Side, program_version, quota_flag};
 use crate::load::{LoadError, Spec, Workload, count_keys, prepare, run};
 use crate::report::Report;
-use crate::scenario::{Error, still_leads, within};
+use crate::scenario::{Error, sound, still_leads, within};
+use crate::wire::Access;
 
 /// Timeout of a single load.
 const RUN_MAX: Duration = Duration::from_secs(900);
@@ -114,7 +115,9 @@ async fn measure(args: &CompareArgs) -> Result<Comparison, CompareError> {
         let sides = if round % 2 == 0 { [Side::Etcd, Side::Folkmoot] } else { [Side::Folkmoot, Side::Etcd] };
         for side in sides {
             println!("round {}/{}: {}", round + 1, bench.plan.rounds, side.name());
-            bench.steady(side).await;
+            for setup in [Setup::Shared, Setup::Secure, Setup::LargeValues] {
+                bench.steady(side, setup).await;
+            }
             bench.big(side).await;
         }
     }
@@ -178,33 +181,33 @@ impl Bench<'_> {
         self.problems.push(problem);
     }
 
-    /// Measures all groups except memory and restart, in a new cluster with few keys.
-    async fn steady(&mut self, side: Side) {
-        let groups: Vec<Group> = self
-            .plan
-            .groups
-            .iter()
-            .copied()
-            .filter(|group| !matches!(group, Group::Memory | Group::Restart))
-            .collect();
+    /// Measures the groups with this setup in a new cluster.
+    async fn steady(&mut self, side: Side, setup: Setup) {
+        let groups: Vec<Group> =
+            self.plan.groups.iter().copied().filter(|group| group.setup() == setup).collect();
         if groups.is_empty() {
             return;
         }
         let started = async {
             let mut cluster = self.cluster(side)?;
+            if setup == Setup::Secure {
+                cluster.require_tls()?;
+            }
             cluster.start().await?;
+            let access =
+                if setup == Setup::Secure { cluster.enable_auth(&[]).await? } else { Access::default() };
             let version = cluster.members()[0].status().await?.version;
-            Ok::<_, ServerError>((cluster, version))
+            Ok::<_, ServerError>((cluster, access, version))
         };
-        let mut cluster = match started.await {
-            Ok((cluster, version)) => {
+        let (mut cluster, access) = match started.await {
+            Ok((cluster, access, version)) => {
                 self.versions[side as usize] = Some(version);
-                cluster
+                (cluster, access)
             }
             Err(error) => return self.problem(side, "start", &error),
         };
         for group in groups {
-            match self.steady_group(&cluster, group).await {
+            match self.steady_group(&cluster, &access, group).await {
                 Ok(report) => {
                     println!("  {}: {}", name(group), one_line(&report));
                     if self.args.by_thread {
@@ -223,15 +226,18 @@ impl Bench<'_> {
         rustix::fs::sync();
     }
 
-    async fn steady_group(&self, cluster: &Cluster, group: Group) -> Result<Report, Error> {
+    async fn steady_group(&self, cluster: &Cluster, access: &Access, group: Group) -> Result<Report, Error> {
         let leader = cluster.leader().await?;
         let mut spec = self.spec(cluster, leader);
         spec.workload = match group {
-            Group::Put | Group::PutSingle => Workload::Put,
+            Group::Put | Group::PutSingle | Group::PutSecure => Workload::Put,
             Group::Range | Group::RangeAfterWrites => Workload::Range,
             Group::RangeSerializable => Workload::RangeSerializable,
             Group::Prefix => Workload::Prefix,
             Group::Txn => Workload::Txn,
+            Group::Kubernetes => Workload::Kubernetes,
+            Group::GatewayPut => Workload::GatewayPut,
+            Group::GatewayRange => Workload::GatewayRange,
             Group::WatchFanout => Workload::WatchFanout,
             Group::LeaseKeepalive => Workload::LeaseKeepalive,
             Group::Memory | Group::Restart => {
@@ -247,9 +253,12 @@ impl Bench<'_> {
             // Each list reads thousands of keys; more calls in flight would measure queueing.
             Group::Prefix => (spec.connections, spec.in_flight) = (2, 2),
             Group::WatchFanout => spec.in_flight = 1,
+            Group::PutSecure => (spec.access, spec.preload) = (access.clone(), false),
+            // As many calls in flight as with gRPC.
+            Group::GatewayPut | Group::GatewayRange => (spec.connections, spec.in_flight) = (256, 1),
             _ => {}
         }
-        if matches!(group, Group::Range | Group::RangeSerializable | Group::Prefix) {
+        if matches!(group, Group::Range | Group::RangeSerializable | Group::Prefix | Group::GatewayRange) {
             within(RUN_MAX, prepare(&spec)).await?;
             cluster.members()[leader.index].rest().await?;
         }
@@ -309,6 +318,10 @@ impl Bench<'_> {
             Group::Txn => vec![("txn.ops", ops), ("txn.server_cpu", cpu)],
             Group::WatchFanout => vec![("watch.events", ops), ("watch.p99", p99), ("watch.server_cpu", cpu)],
             Group::LeaseKeepalive => vec![("lease.ops", ops), ("lease.p99", p99), ("lease.server_cpu", cpu)],
+            Group::PutSecure => vec![("put_secure.ops", ops), ("put_secure.server_cpu", cpu)],
+            Group::Kubernetes => vec![("kubernetes.ops", ops), ("kubernetes.server_cpu", cpu)],
+            Group::GatewayPut => vec![("gateway_put.ops", ops), ("gateway_put.server_cpu", cpu)],
+            Group::GatewayRange => vec![("gateway_range.ops", ops), ("gateway_range.server_cpu", cpu)],
             Group::Memory | Group::Restart => vec![],
         };
         for (id, value) in figures {
@@ -417,19 +430,6 @@ fn by_thread(report: &Report) {
         let role = if index == 0 { "leader" } else { "follower" };
         println!("    {role}: {:.1} us/op: {}", report.us_per_op(server.cpu), report.threads_line(server));
     }
-}
-
-/// Returns an error if calls failed, because the figures would not be comparable.
-fn sound(report: Report) -> Result<Report, Error> {
-    if report.errors + report.unfinished == 0 {
-        return Ok(report);
-    }
-    Err(Error::Spoiled(format!(
-        "calls failed errors={} unfinished={} first_error={}",
-        report.errors,
-        report.unfinished,
-        report.first_error.as_deref().unwrap_or("none")
-    )))
 }
 
 fn one_line(report: &Report) -> String {

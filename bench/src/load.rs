@@ -6,6 +6,8 @@
 
 mod calls;
 mod fill;
+mod gateway;
+mod kubernetes;
 mod lease;
 mod unary;
 mod watch;
@@ -21,7 +23,7 @@ use crate::pace::{Queue, Schedule, Starts, pace};
 use crate::procfs::{self, ProcError, ThreadTime};
 use crate::report::{Report, ServerUse, ThreadUse};
 use crate::stats::{Loop, Recorder, Window};
-use crate::wire::CallError;
+use crate::wire::{Access, CallError};
 
 pub use calls::{call_all, connect};
 pub use fill::count_keys;
@@ -47,12 +49,25 @@ pub enum Workload {
     Prefix,
     /// Transactions: if the key exists, put it.
     Txn,
+    /// Transactions of Kubernetes: if the mod revision is unchanged, put 1 to 20 KB, otherwise get.
+    Kubernetes,
+    /// Puts of random keys through the JSON gateway, over HTTP/1.1.
+    GatewayPut,
+    /// Linearizable reads of random keys through the JSON gateway, over HTTP/1.1.
+    GatewayRange,
     /// Many watchers of one key, one writer; the latency is put to event, at each watcher.
     WatchFanout,
     /// Keepalives of many leases, one stream a connection.
     LeaseKeepalive,
     /// Loads --key-count keys and stops.
     Fill,
+}
+
+impl Workload {
+    /// Returns whether the calls use HTTP/1.1, which allows one call in flight on a connection.
+    pub fn uses_gateway(self) -> bool {
+        matches!(self, Workload::GatewayPut | Workload::GatewayRange)
+    }
 }
 
 /// Settings of a run.
@@ -63,7 +78,9 @@ pub struct Spec {
     /// Members as `host:port`; the connections are distributed round-robin. The first also receives all calls
     /// outside the load.
     pub endpoints: Vec<String>,
-    /// HTTP/2 connections.
+    /// TLS and token of the unary gRPC workloads. Preloading does not use them.
+    pub access: Access,
+    /// Number of connections.
     pub connections: usize,
     /// Maximum of unanswered calls on each connection.
     pub in_flight: usize,
@@ -102,6 +119,7 @@ impl Default for Spec {
         Self {
             workload: Workload::Put,
             endpoints: vec!["127.0.0.1:2379".into()],
+            access: Access::default(),
             connections: 8,
             in_flight: 32,
             threads: 1,
@@ -247,10 +265,13 @@ pub async fn prepare(spec: &Spec) -> Result<(), LoadError> {
     check(spec)?;
     match spec.workload {
         Workload::Prefix => fill::ensure_list(spec).await,
-        Workload::Put | Workload::Range | Workload::RangeSerializable | Workload::Txn => {
-            fill::ensure_keys(spec).await
-        }
-        Workload::WatchFanout | Workload::LeaseKeepalive | Workload::Fill => Ok(()),
+        Workload::Put
+        | Workload::Range
+        | Workload::RangeSerializable
+        | Workload::Txn
+        | Workload::GatewayPut
+        | Workload::GatewayRange => fill::ensure_keys(spec).await,
+        Workload::WatchFanout | Workload::LeaseKeepalive | Workload::Kubernetes | Workload::Fill => Ok(()),
     }
 }
 
@@ -349,6 +370,9 @@ fn check(spec: &Spec) -> Result<(), LoadError> {
     }
     if spec.workload == Workload::WatchFanout && spec.threads > 1 {
         return refuse("watch-fanout runs on one thread: omit --threads".into());
+    }
+    if spec.workload.uses_gateway() && spec.in_flight > 1 {
+        return refuse("HTTP/1.1 allows one call in flight: omit --in-flight, raise --connections".into());
     }
     if spec.workload == Workload::Fill && spec.rate.is_some() {
         return refuse("fill has no rate: omit --rate".into());

@@ -1,7 +1,7 @@
 //! `folkmoot-bench`: a load generator for etcd v3 servers, and a runner that compares Folkmoot with a real etcd on
 //! one machine.
 //!
-//! It measures every server in the same way, through the public gRPC API and `/proc` only.
+//! It measures every server in the same way, through the public API and `/proc` only.
 
 // This program prints its results.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
@@ -60,6 +60,9 @@ async fn command(command: Command) -> Result<ExitCode, String> {
         Command::Compare(args) => compare::compare(&args).await.map_err(|error| error.to_string()),
         Command::Leases(args) => scenario::leases::leases(&args).await,
         Command::CatchUp(args) => scenario::catch_up::catch_up(&args).await,
+        Command::Certificates(args) => scenario::certificates::certificates(&args).await,
+        Command::Logins(args) => scenario::logins::logins(&args).await,
+        Command::Connections(args) => scenario::connections::connections(&args).await,
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Report {
     pub looping: Loop,
     /// Requested calls per second, in an open loop.
     pub rate: Option<f64>,
-    /// HTTP/2 connections.
+    /// Number of connections.
     pub connections: usize,
     /// Maximum of unanswered calls on each connection.
     pub in_flight: usize,

@@ -1,10 +1,14 @@
-//! Scenarios on a cluster of their own: many leases kept alive, and a new member that catches up.
+//! Scenarios on a cluster of their own: many leases, a new member, replaced certificates and floods.
 //!
 //! Each scenario prints its results as a table, writes them as JSON on request, and compares those of Folkmoot with
-//! targets. A scenario during which the leader changed or a call failed has no result.
+//! targets. A scenario during which the leader changed or a call failed has no result, unless it counts failed calls.
 
 pub mod catch_up;
+pub mod certificates;
+pub mod connections;
 pub mod leases;
+pub mod logins;
+mod slowdown;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,7 +20,7 @@ use crate::cli::ClusterArgs;
 use crate::cluster::{Cluster, Leader, Program, ServerError, Side, quota_flag};
 use crate::load::LoadError;
 use crate::procfs::ProcError;
-use crate::report::{ServerUse, ThreadUse};
+use crate::report::{Report, ServerUse, ThreadUse};
 use crate::stats::Latency;
 use crate::wire::CallError;
 
@@ -58,6 +62,19 @@ pub async fn still_leads(cluster: &Cluster, leader: Leader) -> Result<(), Error>
         return Ok(());
     }
     Err(Error::Spoiled(format!("leader changed term_before={} term_after={}", leader.term, now.term)))
+}
+
+/// Returns an error if calls failed, because the figures would not be comparable.
+pub fn sound(report: Report) -> Result<Report, Error> {
+    if report.errors + report.unfinished == 0 {
+        return Ok(report);
+    }
+    Err(Error::Spoiled(format!(
+        "calls failed errors={} unfinished={} first_error={}",
+        report.errors,
+        report.unfinished,
+        report.first_error.as_deref().unwrap_or("none")
+    )))
 }
 
 /// Results of a scenario.

@@ -2,17 +2,20 @@
 //!
 //! The load generator shares the machine with the measured server, so all CPU time that it uses is taken from the
 //! server. This module therefore omits most features of a general gRPC client: name resolution, load balancing,
-//! interceptors, compression, timeouts in headers, reconnects and TLS. The protocol is ordinary gRPC over HTTP/2:
+//! interceptors, compression, timeouts in headers, and reconnects. The protocol is ordinary gRPC over HTTP/2:
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>. Compressed messages are rejected.
 //!
-//! Unary calls are most of the load, and [`UnaryChannel`] omits even more.
+//! Unary calls are most of the load, and [`UnaryChannel`] omits even more. Only it supports TLS and tokens.
 
+mod access;
 mod unary;
 
-pub use unary::UnaryChannel;
+pub use access::Access;
+pub use unary::{SilentConnection, UnaryChannel};
 
 use std::future::poll_fn;
 use std::io;
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::task::{Context, Poll};
@@ -24,7 +27,7 @@ use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// Size of the header of each gRPC message: a compression flag and a big-endian length.
 pub const FRAME_HEADER_BYTES: usize = 5;
@@ -61,6 +64,12 @@ impl CallError {
 
 impl From<h2::Error> for CallError {
     fn from(error: h2::Error) -> Self {
+        CallError::Transport(error.to_string())
+    }
+}
+
+impl From<io::Error> for CallError {
+    fn from(error: io::Error) -> Self {
         CallError::Transport(error.to_string())
     }
 }
@@ -130,7 +139,7 @@ impl Channel {
     /// Connects to `host:port`. The connection closes when the last clone and the last call are dropped.
     pub async fn connect(endpoint: &str) -> Result<Self, CallError> {
         let authority = Authority::from_str(endpoint).map_err(|error| failed(endpoint, &error))?;
-        let socket = dial(endpoint).await?;
+        let socket = dial(endpoint, None).await?;
         let (send, connection) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -268,8 +277,15 @@ impl Incoming {
     }
 }
 
-async fn dial(endpoint: &str) -> Result<TcpStream, CallError> {
-    let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint))
+/// Opens a TCP connection to `host:port`. With a `source` address, the host must be an IPv4 address.
+pub async fn dial(endpoint: &str, source: Option<Ipv4Addr>) -> Result<TcpStream, CallError> {
+    let connect = async {
+        let Some(source) = source else { return TcpStream::connect(endpoint).await };
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((source, 0).into())?;
+        socket.connect(endpoint.parse().map_err(io::Error::other)?).await
+    };
+    let socket = tokio::time::timeout(CONNECT_TIMEOUT, connect)
         .await
         .map_err(|_| failed(endpoint, &"connection timed out"))?
         .map_err(|error| failed(endpoint, &error))?;

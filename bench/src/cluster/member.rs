@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::Side;
-use crate::payload::{Arena, get};
-use crate::wire::{CallError, Channel, Method, frame};
+use crate::payload::{KEY_PREFIX, key};
+use crate::wire::{Access, CallError, UnaryChannel, frame};
 
 /// Interval between checks of a starting or ending process.
 const POLL: Duration = Duration::from_millis(2);
@@ -51,8 +51,10 @@ pub struct Program {
 pub struct Member {
     /// The process and its settings.
     pub process: Process,
+    /// Settings for calls outside the load.
+    pub(super) access: Access,
     /// Removed after the process has ended.
-    _dir: TempDir,
+    pub(super) dir: TempDir,
 }
 
 impl Member {
@@ -72,7 +74,7 @@ impl Member {
         let process = Process::alone(executable, name, dir.path().join("data"));
         let mut process = process.map_err(ServerError)?;
         process.settings.flags.clone_from(&program.flags);
-        Ok(Self { process, _dir: dir })
+        Ok(Self { process, access: Access::default(), dir })
     }
 
     /// Returns the client address as `host:port`.
@@ -93,7 +95,8 @@ impl Member {
 
     /// Waits until the server answers a linearizable read.
     pub async fn serving(&mut self, patience: Duration) -> Result<(), ServerError> {
-        while !matches!(timeout(PROBE_MAX, probe(&self.endpoint())).await, Ok(Ok(()))) {
+        let read = pb::RangeRequest { key: key(KEY_PREFIX, 0), ..Default::default() };
+        while self.call::<()>("/etcdserverpb.KV/Range", &read).await.is_err() {
             self.process.check(patience).map_err(ServerError)?;
             sleep(POLL).await;
         }
@@ -145,8 +148,8 @@ impl Member {
     ) -> Result<A, ServerError> {
         let endpoint = self.endpoint();
         let call = async {
-            let mut channel = Channel::connect(&endpoint).await?;
-            let answer = channel.unary(&Method::new(method), frame(request)).await?;
+            let channel = UnaryChannel::connect(&endpoint, method, &self.access).await?;
+            let answer = channel.call(frame(request)).await?;
             Ok::<_, CallError>(A::decode(answer)?)
         };
         match timeout(PROBE_MAX, call).await {
@@ -179,14 +182,6 @@ impl Member {
         let kind = kind.name();
         ServerError(format!("{kind} did not {what} in time, after={after:?}; last log lines:\n{log}"))
     }
-}
-
-/// Sends one linearizable read; the key need not exist.
-async fn probe(endpoint: &str) -> Result<(), CallError> {
-    let method = Method::new("/etcdserverpb.KV/Range");
-    let request = get(false).fill(0, &mut Arena::default());
-    Channel::connect(endpoint).await?.unary(&method, request).await?;
-    Ok(())
 }
 
 fn settled(seen: &[u64]) -> bool {

@@ -30,10 +30,31 @@ pub enum Group {
     WatchFanout,
     /// Lease keepalives.
     LeaseKeepalive,
+    /// Puts through the JSON gateway.
+    GatewayPut,
+    /// Linearizable reads through the JSON gateway.
+    GatewayRange,
+    /// Puts with TLS and a token.
+    PutSecure,
+    /// Writes of a Kubernetes API server.
+    Kubernetes,
     /// Memory with many keys.
     Memory,
     /// Restart with many keys.
     Restart,
+}
+
+/// The cluster that a group needs. Groups with the same setup share one cluster in each round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setup {
+    /// Few keys with small values.
+    Shared,
+    /// TLS for clients, and authentication.
+    Secure,
+    /// Large values; storing them in the background would slow down other groups.
+    LargeValues,
+    /// Many keys, on one member.
+    ManyKeys,
 }
 
 impl Group {
@@ -42,11 +63,21 @@ impl Group {
 
     /// Returns whether the group can be measured on several members.
     pub fn suits_cluster(self) -> bool {
-        !matches!(self, Group::Memory | Group::Restart)
+        self.setup() != Setup::ManyKeys
+    }
+
+    /// Returns the cluster that the group needs.
+    pub fn setup(self) -> Setup {
+        match self {
+            Group::PutSecure => Setup::Secure,
+            Group::Kubernetes => Setup::LargeValues,
+            Group::Memory | Group::Restart => Setup::ManyKeys,
+            _ => Setup::Shared,
+        }
     }
 
     /// All groups, in the order in which they run.
-    pub const ALL: [Group; 11] = [
+    pub const ALL: [Group; 15] = [
         Group::Put,
         Group::RangeAfterWrites,
         Group::PutSingle,
@@ -56,6 +87,10 @@ impl Group {
         Group::Txn,
         Group::WatchFanout,
         Group::LeaseKeepalive,
+        Group::GatewayPut,
+        Group::GatewayRange,
+        Group::PutSecure,
+        Group::Kubernetes,
         Group::Memory,
         Group::Restart,
     ];

@@ -20,7 +20,7 @@ const fn figure(id: &'static str, group: Group, title: &'static str, unit: Unit)
 }
 
 /// Rows for a single member; those with a target come first.
-const SINGLE: [Figure; 29] = [
+const SINGLE: [Figure; 37] = [
     figure("put.ops", G::Put, "put, 8×32: throughput", PerSecond).aim(AtLeast(1.7)),
     figure("put.server_cpu", G::Put, "put, 8×32: server CPU per put", Micros).aim(AtMost(0.45)),
     // Reads have two rows, because etcd 3.4 answers them several times slower right after a burst of puts: it
@@ -37,6 +37,11 @@ const SINGLE: [Figure; 29] = [
     figure("memory.rss", G::Memory, "memory after loading N keys", Bytes).aim(AtMost(0.6)),
     figure("restart.clean", G::Restart, "restart with N keys, after SIGTERM", Seconds).aim(AtMost(0.5)),
     figure("restart.killed", G::Restart, "restart with N keys, after kill -9", Seconds).aim(AtMost(0.5)),
+    figure("put_secure.ops", G::PutSecure, "put with TLS and a token, 8×32: throughput", PerSecond)
+        .aim(AtLeast(2.0)),
+    figure("gateway_put.ops", G::GatewayPut, "gateway put, 256×1: throughput", PerSecond).aim(AtLeast(5.0)),
+    figure("gateway_range.ops", G::GatewayRange, "gateway get, 256×1: throughput", PerSecond)
+        .aim(AtLeast(5.0)),
     figure("put.p99", G::Put, "put, 8×32: p99", Micros),
     figure("put_single.p99", G::PutSingle, "put, one at a time: p99", Micros),
     figure(
@@ -63,10 +68,15 @@ const SINGLE: [Figure; 29] = [
     figure("load.ops", G::Memory, "loading N keys by single puts: throughput", PerSecond),
     figure("memory.rss_anon", G::Memory, "anonymous memory after loading N keys", Bytes),
     figure("restart.rss", G::Restart, "memory after restart with N keys", Bytes),
+    figure("put_secure.server_cpu", G::PutSecure, "put with TLS and a token: server CPU", Micros),
+    figure("kubernetes.ops", G::Kubernetes, "Kubernetes write of 1 to 20 KB, 8×32: throughput", PerSecond),
+    figure("kubernetes.server_cpu", G::Kubernetes, "Kubernetes write of 1 to 20 KB: server CPU", Micros),
+    figure("gateway_put.server_cpu", G::GatewayPut, "gateway put: server CPU", Micros),
+    figure("gateway_range.server_cpu", G::GatewayRange, "gateway get: server CPU", Micros),
 ];
 
 /// Rows for a cluster; those with a target come first. Server CPU is the sum over all members.
-const CLUSTER: [Figure; 29] = [
+const CLUSTER: [Figure; 37] = [
     figure("put.ops", G::Put, "put, 8×32: throughput", PerSecond).aim(AtLeast(2.0)),
     figure(
         "range_after_writes.ops",
@@ -76,6 +86,8 @@ const CLUSTER: [Figure; 29] = [
     )
     .aim(AtLeast(3.0)),
     figure("range.ops", G::Range, "linearizable get at rest, 8×32: throughput", PerSecond).aim(AtLeast(3.0)),
+    figure("kubernetes.ops", G::Kubernetes, "Kubernetes write of 1 to 20 KB, 8×32: throughput", PerSecond)
+        .aim(AtLeast(2.5)),
     figure("put.p50", G::Put, "put, 8×32: p50", Micros),
     figure("put.p99", G::Put, "put, 8×32: p99", Micros),
     figure("put.server_cpu", G::Put, "put: CPU of all members", Micros),
@@ -127,6 +139,18 @@ const CLUSTER: [Figure; 29] = [
     figure("lease.ops", G::LeaseKeepalive, "lease keepalive, 1000 leases, 8×32: throughput", PerSecond),
     figure("lease.p99", G::LeaseKeepalive, "lease keepalive, 8×32: p99", Micros),
     figure("lease.server_cpu", G::LeaseKeepalive, "lease keepalive: CPU of all members", Micros),
+    figure("put_secure.ops", G::PutSecure, "put with TLS and a token, 8×32: throughput", PerSecond),
+    figure("put_secure.server_cpu", G::PutSecure, "put with TLS and a token: CPU of all members", Micros),
+    figure(
+        "kubernetes.server_cpu",
+        G::Kubernetes,
+        "Kubernetes write of 1 to 20 KB: CPU of all members",
+        Micros,
+    ),
+    figure("gateway_put.ops", G::GatewayPut, "gateway put, 256×1: throughput", PerSecond),
+    figure("gateway_put.server_cpu", G::GatewayPut, "gateway put: CPU of all members", Micros),
+    figure("gateway_range.ops", G::GatewayRange, "gateway get, 256×1: throughput", PerSecond),
+    figure("gateway_range.server_cpu", G::GatewayRange, "gateway get: CPU of all members", Micros),
 ];
 
 #[cfg(test)]
@@ -147,6 +171,6 @@ mod tests {
             }
         }
         let aimed = |members| figures(members).iter().filter(|figure| figure.target != Target::None).count();
-        assert_eq!((aimed(1), aimed(3)), (8, 3));
+        assert_eq!((aimed(1), aimed(3)), (11, 4));
     }
 }

@@ -1,4 +1,4 @@
-//! The unary workloads: put, range, list and transaction.
+//! The unary workloads: put, range, list and transaction, over gRPC or the JSON gateway.
 //!
 //! A slot sends one call at a time on one connection. Each connection has `in_flight` slots.
 
@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 
-use super::{LoadError, Share, SharedRecorder, Spec, Workload};
+use super::{LoadError, Share, SharedRecorder, Spec, Workload, gateway, kubernetes};
 use crate::pace::Starts;
 use crate::payload::{self, Arena, LIST_PREFIX, Template};
 use crate::wire::{CallError, UnaryChannel};
@@ -53,20 +53,11 @@ impl Expect {
 struct Operation {
     template: Template,
     expect: Expect,
-    key_count: u64,
 }
 
-/// Open connections, and the call that is repeated on them.
-#[derive(Debug)]
-pub struct Load {
-    channels: Vec<UnaryChannel>,
-    operation: Arc<Operation>,
-    in_flight: usize,
-    seed: u64,
-}
-
-impl Load {
-    pub async fn connect(spec: &Spec, share: Share) -> Result<Self, LoadError> {
+impl Operation {
+    /// Returns the path of the workload's method, and its call.
+    fn of(spec: &Spec) -> Result<(&'static str, Self), LoadError> {
         let value = payload::value(spec.value_bytes);
         let (path, template, expect) = match spec.workload {
             Workload::Put => ("/etcdserverpb.KV/Put", payload::put(value), Expect::Put),
@@ -76,36 +67,97 @@ impl Load {
                 ("/etcdserverpb.KV/Range", payload::list(LIST_PREFIX, false), Expect::Keys(spec.list_count))
             }
             Workload::Txn => ("/etcdserverpb.KV/Txn", payload::compare_and_put(value), Expect::Succeeded),
-            Workload::WatchFanout | Workload::LeaseKeepalive | Workload::Fill => {
-                return Err(LoadError::Setting("not a unary workload".into()));
-            }
+            _ => return Err(LoadError::Setting("not a unary workload".into())),
         };
-        let operation = Operation { template, expect, key_count: spec.key_count };
+        Ok((path, Self { template, expect }))
+    }
+}
+
+/// The connection and the state of one slot.
+#[derive(Debug)]
+enum Caller {
+    Grpc(UnaryChannel, Arc<Operation>, Arena),
+    Kubernetes(kubernetes::Writer),
+    Gateway(gateway::Client),
+}
+
+impl Caller {
+    /// Opens the connection with this number, and returns a caller for each of its slots.
+    async fn connect(spec: &Spec, number: usize) -> Result<Vec<Self>, LoadError> {
+        // Distributes the connections round-robin over the endpoints.
+        let endpoint = &spec.endpoints[number % spec.endpoints.len()];
+        let slots = number * spec.in_flight..(number + 1) * spec.in_flight;
+        Ok(match spec.workload {
+            Workload::GatewayPut | Workload::GatewayRange => {
+                let value = (spec.workload == Workload::GatewayPut).then(|| payload::value(spec.value_bytes));
+                vec![Caller::Gateway(gateway::Client::connect(endpoint, value.as_deref()).await?)]
+            }
+            Workload::Kubernetes => {
+                let channel = UnaryChannel::connect(endpoint, "/etcdserverpb.KV/Txn", &spec.access).await?;
+                slots.map(|id| Caller::Kubernetes(kubernetes::Writer::new(channel.clone(), id))).collect()
+            }
+            _ => {
+                let (path, operation) = Operation::of(spec)?;
+                let operation = Arc::new(operation);
+                let channel = UnaryChannel::connect(endpoint, path, &spec.access).await?;
+                slots
+                    .map(|_| Caller::Grpc(channel.clone(), Arc::clone(&operation), Arena::default()))
+                    .collect()
+            }
+        })
+    }
+
+    /// Sends one call and returns the time of its answer.
+    async fn call(&mut self, key_count: u64, random: &mut SmallRng) -> Result<Instant, CallError> {
+        let number = random.random_range(0..key_count);
+        match self {
+            Caller::Grpc(channel, operation, arena) => {
+                let answer = channel.call(operation.template.fill(number, arena)).await?;
+                // Decoding a long list must not count as latency.
+                let done = Instant::now();
+                operation.expect.check(answer).map(|()| done)
+            }
+            Caller::Kubernetes(writer) => writer.write(random).await.map(|()| Instant::now()),
+            Caller::Gateway(client) => client.call(number).await.map(|()| Instant::now()),
+        }
+    }
+}
+
+/// Open connections, and the callers on each of them.
+#[derive(Debug)]
+pub struct Load {
+    connections: Vec<Vec<Caller>>,
+    key_count: u64,
+    in_flight: usize,
+    seed: u64,
+}
+
+impl Load {
+    pub async fn connect(spec: &Spec, share: Share) -> Result<Self, LoadError> {
         let first = share.before(spec.connections);
-        let mut channels = Vec::new();
+        let mut connections = Vec::new();
         for number in first..first + share.part(spec.connections) {
-            // Distributes the connections round-robin over the endpoints.
-            channels.push(UnaryChannel::connect(&spec.endpoints[number % spec.endpoints.len()], path).await?);
+            connections.push(Caller::connect(spec, number).await?);
         }
         Ok(Self {
-            channels,
-            operation: Arc::new(operation),
+            connections,
+            key_count: spec.key_count,
             in_flight: spec.in_flight,
             seed: spec.seed.wrapping_add((share.index as u64) << 32),
         })
     }
 
-    pub async fn drive(self, starts: Starts, recorder: &SharedRecorder, deadline: tokio::time::Instant) {
+    pub async fn drive(mut self, starts: Starts, recorder: &SharedRecorder, deadline: tokio::time::Instant) {
         let mut slots = JoinSet::new();
         let mut seed = self.seed;
         // Every connection gets its first slot before any gets a second one. An open loop serves idle slots in this
         // order, which spreads the calls over the connections.
         for _ in 0..self.in_flight {
-            for channel in &self.channels {
+            for caller in self.connections.iter_mut().filter_map(Vec::pop) {
                 seed = seed.wrapping_add(1);
                 slots.spawn(slot(
-                    channel.clone(),
-                    Arc::clone(&self.operation),
+                    caller,
+                    self.key_count,
                     SmallRng::seed_from_u64(seed),
                     starts.clone(),
                     recorder.clone(),
@@ -118,8 +170,8 @@ impl Load {
 }
 
 async fn slot(
-    channel: UnaryChannel,
-    operation: Arc<Operation>,
+    mut caller: Caller,
+    key_count: u64,
     mut random: SmallRng,
     starts: Starts,
     recorder: SharedRecorder,
@@ -127,16 +179,12 @@ async fn slot(
 ) {
     let mut waiting_since = None;
     let calls = async {
-        let mut arena = Arena::default();
         while let Some(start) = starts.next().await {
             waiting_since = Some(start);
-            let number = random.random_range(0..operation.key_count);
-            let request = operation.template.fill(number, &mut arena);
-            let answer = channel.call(request).await;
-            let done = Instant::now();
+            let outcome = caller.call(key_count, &mut random).await;
             waiting_since = None;
-            match answer.and_then(|answer| operation.expect.check(answer)) {
-                Ok(()) => recorder.lock().answered(start, done),
+            match outcome {
+                Ok(done) => recorder.lock().answered(start, done),
                 Err(error) => {
                     recorder.lock().failed(&error);
                     // The connection is broken: further calls would fail at once and only inflate the error count.

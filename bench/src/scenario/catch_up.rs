@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use serde::Serialize;
 
-use super::{Error, ScenarioResults, cpu_line, latency_line, measure_each, mib, still_leads, within};
+use super::{Error, ScenarioResults, cpu_line, latency_line, measure_each, mib, sound, still_leads, within};
 use crate::cli::CatchUpArgs;
 use crate::cluster::{Cluster, Member};
 use crate::load::{Spec, Workload, call_all, connect, count_keys, run_until};
@@ -143,12 +143,7 @@ async fn measure(args: &CatchUpArgs, key_count: u64, mut cluster: Cluster) -> Re
     };
     let (during, admitted) = run_until(&spec, admitting).await?;
     let (newcomer, serves_after) = admitted?;
-    for report in [&before, &during] {
-        if report.errors + report.unfinished > 0 {
-            let first = report.first_error.as_deref().unwrap_or("none");
-            return Err(Error::Spoiled(format!("puts failed count={} first_error={first}", report.errors)));
-        }
-    }
+    let (before, during) = (sound(before)?, sound(during)?);
     still_leads(&cluster, leader).await?;
     let newcomer = &cluster.members()[newcomer.index];
     Ok(Results {

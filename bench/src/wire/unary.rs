@@ -4,16 +4,17 @@
 //! call as the server: the load would mostly measure itself. Unary calls of one method allow these savings:
 //!
 //! - All requests of a connection have the same headers. They are sent once; later requests refer to them with
-//!   seven bytes, through HPACK's dynamic table (RFC 7541, 6.1).
+//!   one byte each, through HPACK's dynamic table (RFC 7541, 6.1).
 //! - One write carries the requests of all slots that are ready, and one read the answers that have arrived.
 //! - An answer is used in place, in the read buffer.
 //!
 //! [`UnaryChannel::call`] appends a request to the output and wakes the [`Pump`], a task. The pump writes the
-//! output, reads frames (RFC 9113), assigns them to their calls and wakes the completed ones. Streaming calls,
-//! server push and TLS are not supported.
+//! output, reads frames (RFC 9113), assigns them to their calls and wakes the completed ones. Streaming calls
+//! and server push are not supported.
 
 mod format;
 mod pump;
+mod silent;
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -23,11 +24,11 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use self::format::{
-    DATA, END_HEADERS, END_STREAM, FRAME_MAX, HEADERS, LATER_BLOCK, PREFACE, SETTINGS, WINDOW_AT_FIRST,
-    WINDOW_MAX, first_block, head, window_update,
+    DATA, END_HEADERS, END_STREAM, FRAME_MAX, HEADERS, WINDOW_AT_FIRST, WINDOW_MAX, blocks, head, preface,
 };
 use self::pump::Pump;
-use super::{CallError, FRAME_HEADER_BYTES, dial, message_bytes};
+pub use self::silent::SilentConnection;
+use super::{Access, CallError, FRAME_HEADER_BYTES, message_bytes};
 
 /// A connection for calls of one method; clones share it. It closes when the last clone is dropped.
 #[derive(Debug, Clone)]
@@ -65,6 +66,8 @@ struct State {
     next_stream: u32,
     /// Header block of the first request; the server adds its fields to the dynamic table.
     first_block: Option<Vec<u8>>,
+    /// Header block of all later requests.
+    later_block: Vec<u8>,
     /// Flow-control window of the connection: bytes that may still be sent.
     window: i64,
     /// Initial flow-control window of a new stream.
@@ -101,24 +104,16 @@ struct Unsent {
 
 impl UnaryChannel {
     /// Connects to `host:port` for calls of the method with this path.
-    pub async fn connect(endpoint: &str, path: &str) -> Result<Self, CallError> {
-        let socket = dial(endpoint).await?;
-        let mut out = BytesMut::from(PREFACE);
-        // Disables server push, and makes the window of a stream as large as that of the connection, so that only
-        // the latter needs updates.
-        head(&mut out, 12, SETTINGS, 0, 0);
-        for (name, value) in [(2u16, 0u32), (4, WINDOW_MAX)] {
-            out.put_u16(name);
-            out.put_u32(value);
-        }
-        let more = WINDOW_MAX - WINDOW_AT_FIRST as u32;
-        window_update(&mut out, more);
+    pub async fn connect(endpoint: &str, path: &str, access: &Access) -> Result<Self, CallError> {
+        let socket = access.connect(endpoint).await?;
+        let (first_block, later_block) = blocks(path, endpoint, access);
         let state = State {
-            out,
+            out: preface(),
             calls: HashMap::new(),
             unsent: VecDeque::new(),
             next_stream: 1,
-            first_block: Some(first_block(path, endpoint)),
+            first_block: Some(first_block),
+            later_block,
             window: WINDOW_AT_FIRST,
             stream_window: WINDOW_AT_FIRST,
             frame_max: FRAME_MAX,
@@ -192,16 +187,10 @@ impl State {
             return Err(CallError::Transport("all streams of the connection are used up".into()));
         }
         self.next_stream += 2;
-        match self.first_block.take() {
-            Some(block) => {
-                head(&mut self.out, block.len(), HEADERS, END_HEADERS, stream);
-                self.out.put_slice(&block);
-            }
-            None => {
-                head(&mut self.out, LATER_BLOCK.len(), HEADERS, END_HEADERS, stream);
-                self.out.put_slice(&LATER_BLOCK);
-            }
-        }
+        let first_block = self.first_block.take();
+        let block = first_block.as_ref().unwrap_or(&self.later_block);
+        head(&mut self.out, block.len(), HEADERS, END_HEADERS, stream);
+        self.out.put_slice(block);
         self.calls.insert(stream, Call::default());
         self.unsent.push_back(Unsent { stream, body, window: self.stream_window });
         self.send();
@@ -271,7 +260,9 @@ mod tests {
     use super::*;
 
     async fn connect(manner: Manner) -> UnaryChannel {
-        UnaryChannel::connect(&test_server::start_with(manner).await, "/a.B/C").await.unwrap()
+        UnaryChannel::connect(&test_server::start_with(manner).await, "/a.B/C", &Access::default())
+            .await
+            .unwrap()
     }
 
     #[tokio::test]
@@ -352,7 +343,7 @@ mod tests {
                 let (mut socket, _) = listener.accept().await.unwrap();
                 tokio::io::AsyncWriteExt::write_all(&mut socket, words.as_bytes()).await.unwrap();
             });
-            let channel = UnaryChannel::connect(&endpoint, "/a.B/C").await.unwrap();
+            let channel = UnaryChannel::connect(&endpoint, "/a.B/C", &Access::default()).await.unwrap();
             let error = channel.call(frame(&"hello".to_owned())).await.unwrap_err();
             assert!(error.is_transport(), "{words:?}: {error}");
         }

@@ -2,7 +2,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use crate::wire::Access;
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const HEAD_BYTES: usize = 9;
 /// Initial maximum frame size of HTTP/2. This client never raises it, so it rejects larger frames.
 pub const FRAME_MAX: usize = 16_384;
@@ -27,15 +29,29 @@ pub const END_HEADERS: u8 = 0x4;
 pub const PADDED: u8 = 0x8;
 pub const PRIORITY: u8 = 0x20;
 
-/// Header block of every request after the first: `POST`, `http`, and the five fields of the first request by their
-/// index in the dynamic table, where 62 is the newest.
-pub const LATER_BLOCK: [u8; 7] = [0x83, 0x86, 0x80 | 66, 0x80 | 65, 0x80 | 64, 0x80 | 63, 0x80 | 62];
+/// Returns the first bytes that the client sends on a connection.
+pub fn preface() -> BytesMut {
+    let mut out = BytesMut::from(PREFACE);
+    // Disables server push, and makes the window of a stream as large as that of the connection, so that only
+    // the latter needs updates.
+    head(&mut out, 12, SETTINGS, 0, 0);
+    for (name, value) in [(2u16, 0u32), (4, WINDOW_MAX)] {
+        out.put_u16(name);
+        out.put_u32(value);
+    }
+    let more = WINDOW_MAX - WINDOW_AT_FIRST as u32;
+    window_update(&mut out, more);
+    out
+}
 
-/// Returns the header block of the first request. The server stores all fields except method and scheme in its
-/// dynamic table.
-pub fn first_block(path: &str, authority: &str) -> Vec<u8> {
-    let mut block = vec![0x83, 0x86];
+/// Returns the header blocks of the first request and of all later ones. The server stores all fields of the first
+/// except method and scheme in its dynamic table. The later block refers to them by index, where 62 is the newest.
+pub fn blocks(path: &str, authority: &str, access: &Access) -> (Vec<u8>, Vec<u8>) {
+    let mut block = vec![0x83, if access.tls.is_some() { 0x87 } else { 0x86 }];
+    let mut later = block.clone();
+    let mut stored = 0;
     let mut field = |name: Result<u8, &str>, value: &str| {
+        stored += 1;
         match name {
             Ok(index) => block.push(0x40 | index),
             Err(name) => {
@@ -50,13 +66,16 @@ pub fn first_block(path: &str, authority: &str) -> Vec<u8> {
     field(Err("te"), "trailers");
     field(Ok(31), "application/grpc");
     field(Ok(58), "folkmoot-bench");
-    block
+    if let Some(token) = &access.token {
+        field(Err("token"), token);
+    }
+    later.extend((62..62 + stored).rev().map(|index: u8| 0x80 | index));
+    (block, later)
 }
 
 /// Appends a string literal without Huffman coding.
 fn text(block: &mut Vec<u8>, text: &str) {
-    let length = u8::try_from(text.len()).ok().filter(|length| *length < 127);
-    block.push(length.expect("paths and endpoints are shorter than 127 bytes"));
+    block.extend(loona_hpack::encoder::encode_integer(text.len(), 7));
     block.extend_from_slice(text.as_bytes());
 }
 
@@ -90,4 +109,20 @@ pub fn unpad(body: &mut Bytes) -> Result<(), String> {
     let kept = body.len().checked_sub(padding).ok_or("the server sent a frame that is too short")?;
     body.truncate(kept);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_requests_have_the_headers_of_the_first_even_with_a_long_token() {
+        let token = "t".repeat(300);
+        let (first, later) =
+            blocks("/a.B/C", "host:1", &Access { token: Some(token.clone()), ..Access::default() });
+        let mut decoder = loona_hpack::Decoder::new();
+        let headers = decoder.decode(&first).unwrap();
+        assert!(headers.contains(&(b"token".to_vec(), token.into_bytes())));
+        assert_eq!(decoder.decode(&later).unwrap(), headers);
+    }
 }

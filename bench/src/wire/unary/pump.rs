@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
-use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
 use super::format::{
@@ -16,12 +15,13 @@ use super::format::{
     unpad, window_update,
 };
 use super::{Answer, CallError, Shared, message_bytes};
+use crate::wire::access::Socket;
 
 const READ_BYTES: usize = 128 << 10;
 
 /// Transfers bytes between the socket and the calls.
 pub struct Pump {
-    socket: TcpStream,
+    socket: Box<dyn Socket>,
     shared: Arc<Shared>,
     inbound: BytesMut,
     /// Bytes being written.
@@ -41,7 +41,7 @@ struct Frame {
 }
 
 impl Pump {
-    pub fn new(socket: TcpStream, shared: Arc<Shared>) -> Self {
+    pub fn new(socket: Box<dyn Socket>, shared: Arc<Shared>) -> Self {
         let (inbound, outbound) = (BytesMut::with_capacity(READ_BYTES), BytesMut::new());
         let headers = loona_hpack::Decoder::new();
         Self { socket, shared, inbound, outbound, headers, block: None, consumed: 0 }
@@ -77,7 +77,7 @@ impl Pump {
                 std::mem::swap(&mut self.outbound, &mut state.out);
                 if self.outbound.is_empty() {
                     state.pump = Some(context.waker().clone());
-                    return Poll::Pending;
+                    break;
                 }
             }
             match Pin::new(&mut self.socket).poll_write(context, &self.outbound) {
@@ -89,6 +89,11 @@ impl Pump {
                 // Makes the allocation reusable.
                 self.outbound.clear();
             }
+        }
+        // TLS buffers the records that the socket has not accepted.
+        match Pin::new(&mut self.socket).poll_flush(context) {
+            Poll::Ready(Err(error)) => Poll::Ready(error.to_string()),
+            _ => Poll::Pending,
         }
     }
 

@@ -1,0 +1,74 @@
+//! TLS for clients, and users. The members communicate with each other without TLS.
+
+use folkmoot_harness::{Authority, Issued};
+use folkmoot_proto::{authpb, etcdserverpb as pb};
+
+use super::{Cluster, ServerError};
+use crate::payload::{KEY_PREFIX, prefix_end};
+use crate::wire::Access;
+
+/// Password of all users.
+pub const PASSWORD: &str = "bench-password";
+/// User and role of the load. Not root, because a server skips the check of permissions for root.
+const WRITER: &str = "writer";
+
+/// Writes a new certificate and key for all members, over the previous ones.
+pub fn issue_certificate(authority: &Authority) -> Issued {
+    authority.issue("server", &["127.0.0.1"])
+}
+
+impl Cluster {
+    /// Makes the members require TLS from clients after their next start. Returns the authority of their certificate.
+    pub fn require_tls(&mut self) -> Result<Authority, ServerError> {
+        let authority = Authority::create(self.members[0].dir.path(), "authority");
+        let issued = issue_certificate(&authority);
+        let access = Access::trusting(&authority.certificate())
+            .map_err(|error| ServerError(format!("cannot configure TLS: {error}")))?;
+        for member in &mut self.members {
+            member.access = access.clone();
+            member.process.settings.tls = true;
+            member.process.settings.flags.extend([
+                format!("--cert-file={}", issued.certificate.display()),
+                format!("--key-file={}", issued.key.display()),
+            ]);
+        }
+        Ok(authority)
+    }
+
+    /// Adds these users without roles, and enables authentication. Returns the access of another user, which may
+    /// read and write the keys of the point workloads.
+    pub async fn enable_auth(&mut self, users: &[String]) -> Result<Access, ServerError> {
+        let member = &self.members[self.leader().await?.index];
+        for name in users.iter().map(String::as_str).chain(["root", WRITER]) {
+            let user =
+                pb::AuthUserAddRequest { name: name.into(), password: PASSWORD.into(), ..Default::default() };
+            member.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;
+        }
+        for name in ["root", WRITER] {
+            let role = pb::AuthRoleAddRequest { name: name.into() };
+            member.call::<()>("/etcdserverpb.Auth/RoleAdd", &role).await?;
+            let grant = pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
+            member.call::<()>("/etcdserverpb.Auth/UserGrantRole", &grant).await?;
+        }
+        let perm = Some(authpb::Permission {
+            perm_type: authpb::permission::Type::Readwrite as i32,
+            key: KEY_PREFIX.into(),
+            range_end: prefix_end(KEY_PREFIX),
+        });
+        let grant = pb::AuthRoleGrantPermissionRequest { name: WRITER.into(), perm };
+        member.call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &grant).await?;
+        member.call::<()>("/etcdserverpb.Auth/AuthEnable", &pb::AuthEnableRequest {}).await?;
+
+        let log_in = async |name: &str| {
+            let request = pb::AuthenticateRequest { name: name.into(), password: PASSWORD.into() };
+            let response: pb::AuthenticateResponse =
+                member.call("/etcdserverpb.Auth/Authenticate", &request).await?;
+            Ok::<_, ServerError>(Access { token: Some(response.token), ..member.access.clone() })
+        };
+        let (root, writer) = (log_in("root").await?, log_in(WRITER).await?);
+        for member in &mut self.members {
+            member.access = root.clone();
+        }
+        Ok(writer)
+    }
+}

@@ -1,0 +1,76 @@
+//! The write of a Kubernetes API server: put an object if its mod revision is unchanged, otherwise read it.
+//!
+//! Each writer has objects of its own, so a compare fails only for an object from an earlier run.
+
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use folkmoot_proto::etcdserverpb as pb;
+use prost::Message;
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use crate::payload;
+use crate::wire::{CallError, UnaryChannel, frame};
+
+const OBJECT_BYTES: RangeInclusive<usize> = 1_000..=20_000;
+/// Objects of each writer; few, so that they are created during the warm-up.
+const OBJECTS: u64 = 4;
+/// Data from which objects are cut; large, so that a compressor gains nothing from neighbouring objects.
+static POOL: LazyLock<Bytes> = LazyLock::new(|| payload::value(16 << 20));
+
+/// A client that updates its objects, one at a time.
+#[derive(Debug)]
+pub struct Writer {
+    channel: UnaryChannel,
+    pool: Bytes,
+    /// Key and mod revision of each object.
+    objects: Vec<(Bytes, i64)>,
+}
+
+impl Writer {
+    /// Creates a writer on a channel for `Txn`. `id` must differ from that of all other writers.
+    pub fn new(channel: UnaryChannel, id: usize) -> Self {
+        let prefix = format!("bench/registry/pods/{id}/");
+        let objects = (0..OBJECTS).map(|number| (payload::key(&prefix, number), 0)).collect();
+        Self { channel, pool: POOL.clone(), objects }
+    }
+
+    /// Writes a random object. Retries after a failed compare, with the revision that the transaction has read.
+    pub async fn write(&mut self, random: &mut SmallRng) -> Result<(), CallError> {
+        let (key, revision) = &mut self.objects[random.random_range(0..OBJECTS as usize)];
+        let from = random.random_range(0..self.pool.len() - OBJECT_BYTES.end());
+        let value = self.pool.slice(from..from + random.random_range(OBJECT_BYTES));
+        loop {
+            let request = frame(&update(key, *revision, &value));
+            let response = pb::TxnResponse::decode(self.channel.call(request).await?)?;
+            if response.succeeded {
+                *revision = response.header.map_or(0, |header| header.revision);
+                return Ok(());
+            }
+            let read = response.responses.into_iter().find_map(|op| op.response);
+            let Some(pb::response_op::Response::ResponseRange(read)) = read else {
+                return Err(CallError::Answer("failed transaction returned no range".into()));
+            };
+            *revision = read.kvs.first().map_or(0, |object| object.mod_revision);
+        }
+    }
+}
+
+fn update(key: &Bytes, revision: i64, value: &Bytes) -> pb::TxnRequest {
+    let compare = pb::Compare {
+        key: key.clone(),
+        target: pb::compare::CompareTarget::Mod as i32,
+        result: pb::compare::CompareResult::Equal as i32,
+        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+    let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
+    pb::TxnRequest {
+        compare: vec![compare],
+        success: vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }],
+        failure: vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(get)) }],
+    }
+}
