@@ -148,7 +148,8 @@ impl Cluster {
         self.members[index..].iter().chain(&self.members[..index])
     }
 
-    /// Adds a member through the one at index `through` and starts it. Does not wait until it serves requests.
+    /// Adds a member, by a request to the member at index `through`, and starts it. Does not wait until it serves
+    /// requests.
     pub async fn add(&mut self, through: usize, learner: bool) -> Result<Newcomer, ServerError> {
         let mut member = Member::new(&format!("m{}", self.members.len() + 1), &self.program)?;
         member.process.settings.joins = true;

@@ -25,7 +25,7 @@ use crate::report::Report;
 use crate::scenario::{Error, sound, still_leads, within};
 use crate::wire::Access;
 
-/// Timeout of a single load.
+/// Timeout of one run of a workload.
 const RUN_MAX: Duration = Duration::from_secs(900);
 
 /// An error that prevents the whole comparison: the settings or the machine do not allow it.
@@ -33,7 +33,7 @@ const RUN_MAX: Duration = Duration::from_secs(900);
 #[error("{0}")]
 pub struct CompareError(String);
 
-/// Sizes of a comparison.
+/// Key counts, durations and other parameters of a comparison.
 #[derive(Debug)]
 struct Plan {
     rounds: usize,
@@ -222,7 +222,7 @@ impl Bench<'_> {
             self.problem(side, "stop", &error);
         }
         drop(cluster);
-        // Unwritten pages of this cluster must not slow down the next one.
+        // Flush this cluster's dirty pages now, so that they do not slow down the next cluster.
         rustix::fs::sync();
     }
 

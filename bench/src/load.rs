@@ -82,19 +82,19 @@ pub struct Spec {
     pub access: Access,
     /// Number of connections.
     pub connections: usize,
-    /// Maximum of unanswered calls on each connection.
+    /// Maximum number of unanswered calls on each connection.
     pub in_flight: usize,
     /// Load threads; the connections are divided among them.
     pub threads: usize,
     /// Length of the measured window.
     pub duration: Duration,
-    /// Load before the window.
+    /// Duration of the warm-up load before the measured window.
     pub warmup: Duration,
     /// Calls per second over all connections (open loop); `None` for a closed loop.
     pub rate: Option<f64>,
-    /// Keys of the point workloads and of fill.
+    /// Number of keys for the put, range, txn and fill workloads.
     pub key_count: u64,
-    /// Keys of the prefix workload.
+    /// Number of keys for the prefix workload.
     pub list_count: u64,
     /// Bytes of each value.
     pub value_bytes: usize,

@@ -59,7 +59,7 @@ pub struct Arena {
     chunk: BytesMut,
 }
 
-/// A framed request whose keys get their numbers for each call.
+/// A framed request in which the digits of the keys are filled in for each call.
 #[derive(Debug, Clone)]
 pub struct Template {
     framed: Bytes,

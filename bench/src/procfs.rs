@@ -59,7 +59,7 @@ pub fn threads(pid: u32) -> BTreeMap<String, ThreadTime> {
     let mut times = BTreeMap::<String, ThreadTime>::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let text = |file| fs::read_to_string(thread.path().join(file)).unwrap_or_default();
-        // A thread that ends during the loop counts as ended.
+        // A thread that exits during this loop is left out.
         if let Some(time) = parse_schedstat(&text("schedstat")) {
             let sum = times.entry(without_number(text("comm").trim()).to_owned()).or_default();
             sum.cpu += time.cpu;

@@ -26,11 +26,11 @@ pub struct Report {
     pub rate: Option<f64>,
     /// Number of connections.
     pub connections: usize,
-    /// Maximum of unanswered calls on each connection.
+    /// Maximum number of unanswered calls on each connection.
     pub in_flight: usize,
     /// Load threads.
     pub threads: usize,
-    /// Keys of the point workloads.
+    /// Number of keys for the put, range and txn workloads.
     pub key_count: u64,
     /// Bytes of each value.
     pub value_bytes: usize,

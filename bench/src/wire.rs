@@ -176,7 +176,7 @@ impl Channel {
         let (head, mut body) = response.await?.into_parts();
         check_head(&head.status, &head.headers)?;
         let mut answer = next_chunk(&mut body).await?.unwrap_or_default();
-        // Nearly every answer is a single DATA frame and is used in place; only lists are copied.
+        // Nearly every response is a single DATA frame and is used without copying; only lists are copied.
         if let Some(second) = next_chunk(&mut body).await? {
             let mut joined = BytesMut::with_capacity(message_bytes(&answer).max(answer.len()));
             joined.extend_from_slice(&answer);

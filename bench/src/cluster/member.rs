@@ -20,9 +20,9 @@ const POLL: Duration = Duration::from_millis(2);
 const STOP_MAX: Duration = Duration::from_secs(60);
 /// Timeout of a single call.
 const PROBE_MAX: Duration = Duration::from_secs(5);
-/// Longer than two commit intervals of etcd's storage, 100 ms each.
+/// A pause longer than two commit intervals of etcd's storage, 100 ms each.
 const REST: Duration = Duration::from_millis(250);
-/// Memory has settled when the last samples differ by at most this share.
+/// Memory has settled when the last samples differ by at most this fraction.
 const SETTLED_SHARE: f64 = 0.01;
 const SETTLED_WINDOW: usize = 8;
 const SETTLE_STEP: Duration = Duration::from_millis(250);
@@ -125,7 +125,7 @@ impl Member {
         self.call("/etcdserverpb.Maintenance/Status", &pb::StatusRequest::default()).await
     }
 
-    /// Makes the storage commit everything that a burst of writes left behind.
+    /// Makes the server's storage release the write buffer of a burst of writes.
     ///
     /// etcd 3.4 keeps the write buffer of a burst until a storage commit that writes no key, and copies it for each
     /// read until then. It commits every 100 ms if anything is pending; a lease that is granted and revoked causes

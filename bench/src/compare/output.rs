@@ -36,9 +36,9 @@ pub struct Setting {
     pub quota_flag: String,
     /// Length of each measured window in seconds.
     pub window_s: f64,
-    /// Keys of the point workloads.
+    /// Number of keys for the put, range and txn workloads.
     pub key_count: u64,
-    /// Keys of the memory and restart figures.
+    /// Number of keys for the memory and restart figures.
     pub big_key_count: u64,
     /// Bytes of each value.
     pub value_bytes: usize,

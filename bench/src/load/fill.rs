@@ -36,8 +36,8 @@ pub(super) async fn ensure_keys(spec: &Spec) -> Result<(), LoadError> {
     ensure(spec, KEY_PREFIX, spec.key_count).await
 }
 
-/// Loads the keys of the list workload, unless the server holds all of them. Returns an error if the prefix then
-/// holds another number of keys.
+/// Loads the keys of the list workload, unless the server holds all of them. Returns an error if the prefix then holds
+/// a different number of keys than requested.
 pub(super) async fn ensure_list(spec: &Spec) -> Result<(), LoadError> {
     ensure(spec, LIST_PREFIX, spec.list_count).await?;
     let found = count(spec.endpoint(), LIST_PREFIX).await?;

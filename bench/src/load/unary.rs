@@ -18,7 +18,7 @@ use crate::pace::Starts;
 use crate::payload::{self, Arena, LIST_PREFIX, Template};
 use crate::wire::{CallError, UnaryChannel};
 
-/// Check of an answer whose status is OK.
+/// How to validate a response whose status is OK.
 #[derive(Debug, Clone, Copy)]
 enum Expect {
     Put,

@@ -73,7 +73,7 @@ struct Results {
     unanswered: u64,
     /// Leases that the cluster lists at the end.
     listed: u64,
-    /// Leases whose TTL was requested at the end.
+    /// Number of leases whose remaining TTL was queried at the end.
     sampled: u64,
     /// Number of sampled leases that no longer existed.
     sampled_gone: u64,
@@ -160,7 +160,7 @@ async fn measure(args: &LeasesArgs, mut cluster: Cluster) -> Result<Results, Err
     let meter = Meter::start(&pids)?;
     tokio::select! {
         () = tokio::time::sleep_until(window.until.into()) => {}
-        // A stream that ends before the window has failed.
+        // If a stream ends before the measured window is over, the stream has failed.
         Some(ended) = streams.join_next() => {
             ended.map_err(|error| Error::Spoiled(error.to_string()))??;
         }

@@ -5,7 +5,7 @@
 //!
 //! - All requests of a connection have the same headers. They are sent once; later requests refer to them with
 //!   one byte each, through HPACK's dynamic table (RFC 7541, 6.1).
-//! - One write carries the requests of all slots that are ready, and one read the answers that have arrived.
+//! - One write carries the requests of all slots that are ready, and one read returns all answers that have arrived.
 //! - An answer is used in place, in the read buffer.
 //!
 //! [`UnaryChannel::call`] appends a request to the output and wakes the [`Pump`], a task. The pump writes the
