@@ -118,12 +118,13 @@ clients:
 check: setup-test
 	scripts/check
 
-# The release binary, with link-time optimisation. Its symbols are in a separate file.
+# The release binary, with link-time optimisation. It keeps the names of functions for profiles; line tables are in a
+# separate file.
 dist: setup-test
 	$(CARGO) build --profile dist --locked $(ALL) --bin folkmoot
 	mkdir -p $(dir $(DIST))
 	objcopy --only-keep-debug $(TARGET)/dist/folkmoot $(DIST).debug
-	objcopy --strip-all --add-gnu-debuglink=$(DIST).debug $(TARGET)/dist/folkmoot $(DIST)
+	objcopy --strip-debug --add-gnu-debuglink=$(DIST).debug $(TARGET)/dist/folkmoot $(DIST)
 	$(MAKE) --no-print-directory oracle crash tour FOLKMOOT=$(DIST)
 	@ls -lh $(DIST) $(DIST).debug
 

@@ -8,7 +8,7 @@ use crate::failure::{Failure, Result};
 use crate::serve;
 
 /// Commands of `etcdutl` that exist here.
-const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "version", "completion", "help"];
+const ETCDUTL_COMMANDS: [&str; 5] = ["snapshot", "defrag", "version", "completion", "help"];
 
 /// Program that a command line runs.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ mod tests {
         for (line, name) in [
             ("etcd gateway start", "etcd gateway"),
             ("etcd grpc-proxy start", "etcd grpc-proxy"),
-            ("etcdutl defrag --data-dir d", "etcdutl defrag"),
+            ("etcdutl migrate --data-dir d", "etcdutl migrate"),
         ] {
             let failure = select(words(line)).expect_err(line);
             assert!(failure.is_usage() && failure.message().starts_with(name), "{failure:?}");

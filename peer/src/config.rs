@@ -48,7 +48,7 @@ pub struct PeerConfig {
     pub backoff_min: Duration,
     /// Longest delay between attempts. A connection that lasted this long resets the delay to `backoff_min`.
     pub backoff_max: Duration,
-    /// Largest number of accepted connections that have not finished their handshake; further ones are refused as busy.
+    /// Largest number of accepted connections that have not finished their handshake.
     pub handshakes_max: usize,
     /// Shortest interval between two reports that the same peer is unreachable.
     pub unreachable_interval: Duration,

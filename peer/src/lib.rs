@@ -30,6 +30,7 @@ mod inbound;
 mod listener;
 mod outbound;
 mod outbox;
+mod pending;
 mod request;
 mod roster;
 mod shared;

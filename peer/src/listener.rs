@@ -64,7 +64,7 @@ pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, acceptor: Ac
 }
 
 fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAddr) {
-    let Ok(permit) = Arc::clone(&shared.handshakes).try_acquire_owned() else {
+    let Some(abandoned) = shared.handshakes.admit(from, shared.config.handshakes_max) else {
         warn_refused(shared, from, None, &Refusal::Busy);
         // The refusal is sent in plain text, which a dialler that uses TLS could not read.
         if !acceptor.accepts_tls() {
@@ -77,8 +77,10 @@ fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAdd
         let (shared, acceptor) = (Arc::clone(shared), acceptor.clone());
         async move {
             let within = shared.config.handshake_timeout;
-            let greeted = timeout(within, greet(&shared, &acceptor, tcp, from)).await;
-            drop(permit);
+            let greeted = tokio::select! {
+                greeted = timeout(within, greet(&shared, &acceptor, tcp, from)) => greeted,
+                _ = abandoned => return,
+            };
             match greeted {
                 Ok(Ok(Some((Purpose::Messages, accepted)))) => inbound::run(shared, accepted).await,
                 Ok(Ok(Some((Purpose::Snapshot, accepted)))) => snapshot::receive(shared, accepted).await,

@@ -18,6 +18,7 @@ use crate::config::{Identity, PeerConfig};
 use crate::event::{Event, Flow, PeerMember};
 use crate::handshake::{ClusterInfo, Hello, ProbeAnswer, Refusal, Welcome};
 use crate::outbox::Outbox;
+use crate::pending::PendingHandshakes;
 use crate::roster::Roster;
 use crate::snapshot::{Outgoing, Slot};
 use crate::tasks::Tasks;
@@ -186,8 +187,8 @@ pub(crate) struct Shared {
     pub tasks: Tasks,
     pub warnings: Warnings,
     pub state: Mutex<State>,
-    /// Permits for accepted connections that have not finished their handshake.
-    pub handshakes: Arc<Semaphore>,
+    /// Accepted connections that have not finished their handshake.
+    pub handshakes: PendingHandshakes,
     pub snapshots_sent: Semaphore,
     unreachable: Mutex<BTreeSet<MemberId>>,
     unreachable_changed: Notify,
@@ -216,7 +217,7 @@ impl Shared {
             tasks: Tasks::new(runtime),
             warnings: Warnings::new(config.warning_interval),
             state: Mutex::new(state),
-            handshakes: Arc::new(Semaphore::new(config.handshakes_max)),
+            handshakes: PendingHandshakes::default(),
             snapshots_sent: Semaphore::new(config.snapshots_sent_at_once),
             unreachable: Mutex::default(),
             unreachable_changed: Notify::new(),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,7 @@ impl Listener {
             Some(ip) => {
                 let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
                 notice_vanished_clients(&listener)?;
+                limit_unsent_bytes(&listener);
                 // The longest queue that the system allows: a client that finds it full waits a second to try again.
                 rustix::net::listen(&listener, i32::MAX)?;
                 let port = listener.local_addr()?.port();
@@ -162,6 +164,17 @@ fn notice_vanished_clients(listener: &std::net::TcpListener) -> io::Result<()> {
     sockopt::set_tcp_keepidle(listener, EVERY)?;
     sockopt::set_tcp_keepintvl(listener, EVERY)?;
     Ok(())
+}
+
+/// Limits the unsent bytes that the kernel buffers for each accepted connection. By default, a client that does not read
+/// gets megabytes of responses, which no limit of the server counts. Bytes in flight are not limited.
+fn limit_unsent_bytes(listener: &std::net::TcpListener) {
+    let bytes: libc::c_int = 256 << 10;
+    let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    // SAFETY: the socket is open, and `value` points to `size` bytes. If the call fails, the default stays.
+    unsafe {
+        libc::setsockopt(listener.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, size)
+    };
 }
 
 /// A listener that is registered with a runtime.

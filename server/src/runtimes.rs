@@ -15,13 +15,13 @@ use folkmoot_tls::{AcceptError, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::http::{Connection, Router, ServeOptions};
+use crate::http::{Connection, Router, ServeOptions, Serves};
 use crate::listener::{Accepted, Listener, Registered, Service};
 use crate::node::{NodeHandle, ReplyQueue};
 use crate::observe::metrics::{Limit, limited_for};
 use crate::tasks::{FatalHandler, spawn_task, spawn_thread};
 use crate::watch::WakeQueue;
-use crate::work::{Admitted, Client, ConnectionTable, Usage};
+use crate::work::{Admitted, Client, Usage};
 
 /// Time that open calls have to finish once the server stops.
 const GRACE: Duration = Duration::from_millis(500);
@@ -29,6 +29,8 @@ const GRACE: Duration = Duration::from_millis(500);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time for other runtimes to close idle connections, before a new connection is rejected.
 const CLOSE_PAUSE: Duration = Duration::from_millis(20);
+/// Connections above `--max-connections` that the listeners for metrics accept, so that health checks still work.
+const METRICS_CONNECTIONS: usize = 16;
 
 /// Components of one runtime.
 #[derive(Clone)]
@@ -204,7 +206,7 @@ impl Runtimes {
         &self,
         listener: Listener,
         service: Service,
-        table: Arc<ConnectionTable>,
+        node: NodeHandle,
         stopping: watch::Receiver<bool>,
     ) -> std::io::Result<()> {
         let listener = {
@@ -213,7 +215,7 @@ impl Runtimes {
         };
         let lanes: Vec<Lane> = self.threads.iter().map(|thread| thread.lane.clone()).collect();
         let service = Arc::new(service);
-        self.spawn(async move { accept_all(&listener, &service, &table, &lanes, stopping).await });
+        self.spawn(async move { accept_all(&listener, &service, &node, &lanes, stopping).await });
         Ok(())
     }
 
@@ -234,7 +236,7 @@ impl Runtimes {
 async fn accept_all(
     listener: &Registered,
     service: &Arc<Service>,
-    table: &Arc<ConnectionTable>,
+    node: &NodeHandle,
     lanes: &[Lane],
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -253,14 +255,14 @@ async fn accept_all(
                 continue;
             }
         };
-        if second_start.elapsed() < SECOND && (1..=count).contains(&table.limits().connection_rate) {
+        if second_start.elapsed() < SECOND && (1..=count).contains(&node.limits().connection_rate) {
             limited_for(Limit::ConnectionRate, accepted.peer());
             tokio::time::sleep_until((second_start + SECOND).into()).await;
         }
         if second_start.elapsed() >= SECOND {
             (second_start, count) = (Instant::now(), 0);
         }
-        if let Some(admitted) = admit(table, &accepted).await {
+        if let Some(admitted) = admit(node, service.serves, &accepted).await {
             count += 1;
             deal((accepted, admitted, Arc::clone(service)), lanes);
         }
@@ -269,13 +271,14 @@ async fn accept_all(
 
 /// Adds a connection to the table. If the table is full, idle connections are closed first: otherwise a client could
 /// lock all others out at no cost.
-async fn admit(table: &Arc<ConnectionTable>, accepted: &Accepted) -> Option<Admitted> {
-    let peer = accepted.peer();
-    match table.admit(peer).inspect_err(|limit| limited_for(*limit, peer)) {
+async fn admit(node: &NodeHandle, serves: Serves, accepted: &Accepted) -> Option<Admitted> {
+    let (table, peer) = (&node.shared().connections, accepted.peer());
+    let extra = if serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
+    match table.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
         Err(Limit::Connections) => {
-            table.close_idle(Instant::now());
+            table.close_idle(Instant::now(), node.authenticator().is_enabled());
             tokio::time::sleep(CLOSE_PAUSE).await;
-            table.admit(peer).ok()
+            table.admit(peer, extra).ok()
         }
         admitted => admitted.ok(),
     }

@@ -119,7 +119,8 @@ func start(program string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	client, secure, peer := freePort(), freePort(), freePort()
+	free := freeAddresses(3)
+	client, secure, peer := free[0], free[1], free[2]
 	clientURL, peerURL := "http://"+client+",https://"+secure, "http://"+peer
 	certificate, key, err := writeCertificate(dir)
 	if err != nil {
@@ -167,13 +168,17 @@ func (s *server) restart() error {
 	return s.run()
 }
 
-func freePort() string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		panic(err)
+// freeAddresses returns different addresses: all are bound at the same time.
+func freeAddresses(count int) (addresses []string) {
+	for range count {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			panic(err)
+		}
+		defer listener.Close()
+		addresses = append(addresses, listener.Addr().String())
 	}
-	defer listener.Close()
-	return listener.Addr().String()
+	return addresses
 }
 
 // memory returns the peak memory of the process since the last call, in bytes; 0 if it has exited.

@@ -22,6 +22,9 @@ var hoards = []attack{
 	{name: "calls-without-messages", run: flood(func(framer *http2.Framer, number uint32) error {
 		return begin(framer, "x", rangeMethod, 2*number+1, []byte{0}, false)
 	})},
+	{name: "empty-operations", run: inOneGo("/etcdserverpb.KV/Txn", func() []byte {
+		return framed(bytes.Repeat([]byte{0x12, 0}, 450_000))
+	})},
 	{name: "gzip-bombs", run: gzipBombs},
 	{name: "watches-on-one-stream", run: manyWatches(10)},
 	{name: "watches-of-long-keys", run: manyWatches(1_000_000)},

@@ -26,12 +26,14 @@ CACHE = Path(os.environ.get("COMPAT_CACHE", HERE / ".cache")).resolve()
 # Seconds that a program may take, without the installation of its packages.
 PATIENCE = 120
 LOG_LINES = 20
+# Each port is tried only once, so no two members get the same one.
+UNTRIED_PORTS = random.sample(range(10000, 30000), 20000)
 
 
 def free_port():
     """Returns a port below those that the system assigns to connections, so a restarted member finds it still free."""
     while True:
-        port = random.randint(10000, 30000)
+        port = UNTRIED_PORTS.pop()
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))

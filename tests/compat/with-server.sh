@@ -9,7 +9,7 @@ free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1
 
 work=$(mktemp -d)
 client=$(free_port)
-peer=$(free_port)
+until peer=$(free_port) && [ "$peer" != "$client" ]; do :; done
 server=''
 finish() {
   [ -z "$server" ] || { kill "$server" 2>/dev/null && wait "$server" 2>/dev/null; } || true

@@ -117,6 +117,11 @@ impl Integrity {
         });
     }
 
+    /// Records that this member's state is corrupt although its hashes may agree. It reports this to `others`.
+    pub fn mark_corrupt(&mut self, others: Vec<MemberId>) {
+        self.shown_by.extend(others);
+    }
+
     /// Whether another member currently reports its own state as corrupt.
     pub fn has_admitted(&self, id: MemberId) -> bool {
         self.admitted.contains(&id)

@@ -114,6 +114,9 @@ pub enum Input {
         /// Slot for the reply.
         slot: Slot,
     },
+    /// This member's stored keys differ from those of a quorum, so its state is corrupt. The owner of the node compares
+    /// them, because that reads the whole store.
+    StoredKeysDiffer,
     /// The engine copy requested by [`Output::MakeSnapshot`] exists.
     SnapshotMade {
         /// Number from the request.

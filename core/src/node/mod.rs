@@ -291,6 +291,7 @@ impl Node {
             Input::LeaseList { slot, caller } => self.lease_list_requested(slot, caller),
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
+            Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
             Input::WalDone { number } => {
                 self.leadership.disk.done(number);
                 self.raft.wal_done(number, &mut self.ready);

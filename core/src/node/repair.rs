@@ -83,7 +83,7 @@ impl Node {
     }
 
     /// Returns all other members, including learners.
-    fn other_members(&self) -> Vec<MemberId> {
+    pub(super) fn other_members(&self) -> Vec<MemberId> {
         let me = self.config.member_id;
         self.machine.members().iter().map(|member| member.id).filter(|id| *id != me).collect()
     }

@@ -14,11 +14,12 @@ use futures_util::stream::unfold;
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
+use super::caller::caller_of;
 use super::header::header;
 use super::recipe::{
     QueueEntry, Recipe, first_of, first_under, prefix_end, queue_key, queue_prefix, revision_of,
 };
-use super::response_stream::ResponseStream;
+use super::response_stream::{ResponseStream, while_permitted};
 use crate::node::NodeHandle;
 use crate::watch::WatchStream;
 
@@ -118,15 +119,21 @@ impl election_server::Election for Election {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
+        let caller = caller_of(&request);
         let observer = Observer {
             recipe: self.recipe.of(&request),
             prefix: queue_prefix(&request.into_inner().name),
             following: None,
         };
-        // As in etcd, an error ends the stream without an error status.
-        Ok(Response::new(Box::pin(unfold(observer, |mut observer| async move {
+        let (node, check) = (self.recipe.node(), Recipe::read_check(&observer.prefix));
+        let leaders: Self::ObserveStream = Box::pin(unfold(observer, |mut observer| async move {
             observer.next().await.map(|response| (Ok(response), observer))
-        }))))
+        }));
+        // As in etcd, errors end the stream without an error status. The exception is a permission that is revoked later.
+        if node.read_index().await.is_err() || check(&node.authenticator().load(), &caller).is_err() {
+            return Ok(Response::new(Box::pin(futures_util::stream::empty())));
+        }
+        Ok(Response::new(while_permitted(node, &caller, leaders, check)))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
@@ -172,7 +179,7 @@ impl Observer {
                         continue;
                     }
                     let frame = following.stream.next().await?;
-                    if frame.canceled || !self.recipe.may_read(&self.prefix) {
+                    if frame.canceled {
                         return None;
                     }
                     for (event, _) in frame.events() {
@@ -201,7 +208,7 @@ impl Observer {
         let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), now);
         loop {
             let frame = stream.next().await?;
-            if frame.canceled || !self.recipe.may_read(&self.prefix) {
+            if frame.canceled {
                 return None;
             }
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {

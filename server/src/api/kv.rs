@@ -58,6 +58,7 @@ impl Kv {
             let success = vec![RequestOp::Range(request.clone())];
             self.check_range_bytes(caller, &TxnRequest { success, ..TxnRequest::default() }).await?;
         }
+        let kept = request.clone();
         let read = |request| read::range_or_pieces(&self.node, request);
         let answer = self
             .node
@@ -69,7 +70,11 @@ impl Kv {
             RangeAnswer::Whole(answer) => {
                 RangeAnswer::Whole(codec::kv::range_to_wire(answer, bare_header(&self.node)))
             }
-            RangeAnswer::Pieces(pieces) => RangeAnswer::Pieces(pieces),
+            RangeAnswer::Pieces(pieces) => {
+                RangeAnswer::Pieces(while_permitted(&self.node, caller, pieces, move |state, caller| {
+                    state.check(caller, &Call::Range(&kept))
+                }))
+            }
         })
     }
 
@@ -160,6 +165,8 @@ impl Kv {
             measured.succeeded();
             response
         } else {
+            // The decoded form can be much larger than the message.
+            drop(txn);
             let answer = match self.propose(caller, Kind::Txn, request.encoded).await.map_err(status)? {
                 Reply::Txn(answer) => answer,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
@@ -266,10 +273,6 @@ impl Kv {
     }
 
     async fn propose(&self, caller: &Caller, kind: Kind, body: bytes::Bytes) -> Result<Reply, CallError> {
-        if body.len() > self.node.settings().config.max_request_bytes {
-            limited(Limit::RequestBytes);
-            return Err(Error::RequestTooLarge.into());
-        }
         self.node.propose(caller, Command::new(kind, body)).await
     }
 }

@@ -19,7 +19,7 @@ use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::node::{CallError, NodeHandle};
 use crate::version::{ETCD_VERSION, major_minor, storage_version};
 
-/// gRPC metadata key. If a `Status` request has it, the response lists the busiest clients under the same key.
+/// gRPC metadata key. If a `Status` request of root has it, the response lists the busiest clients under the same key.
 const CLIENTS: &str = "folkmoot-clients-bin";
 
 /// The `Maintenance` service.
@@ -153,8 +153,9 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
         let mut response = Response::new(self.status_now());
-        if request.metadata().contains_key(CLIENTS) {
-            self.check_root("Status", &request)?;
+        if request.metadata().contains_key(CLIENTS)
+            && self.node.authenticator().load().check(&caller_of(&request), &Call::Maintain).is_ok()
+        {
             response
                 .metadata_mut()
                 .insert_bin(CLIENTS, MetadataValue::from_bytes(self.busiest_clients().as_bytes()));

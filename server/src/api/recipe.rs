@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use folkmoot_core::auth::{Call, Caller};
+use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::error::Error;
 use folkmoot_core::event::EventKind;
 use folkmoot_core::types::KeyRange;
@@ -47,10 +47,10 @@ impl Recipe {
         Self { caller: caller_of(request), ..self.clone() }
     }
 
-    /// Returns whether the caller may still read the keys under a prefix.
-    pub fn may_read(&self, prefix: &Bytes) -> bool {
+    /// Returns the check whether a caller may read the keys under a prefix.
+    pub fn read_check(prefix: &Bytes) -> impl Fn(&Auth, &Caller) -> Result<(), Error> + use<> {
         let range = KeyRange::from_wire(prefix.clone(), prefix_end(prefix));
-        self.node.authenticator().load().check(&self.caller, &Call::Watch(&range)).is_ok()
+        move |state, caller| state.check(caller, &Call::Watch(&range))
     }
 
     /// Returns the handle of the member.
@@ -133,7 +133,13 @@ impl Recipe {
             let answer = self.range(last_before).await?;
             let Some(before) = answer.kvs.into_iter().next() else { return Ok(()) };
             let revision = answer.header.map_or(0, |header| header.revision);
-            self.wait_deleted(before.key, revision).await?;
+            let check = Self::read_check(prefix);
+            tokio::select! {
+                deleted = self.wait_deleted(before.key, revision) => deleted?,
+                error = self.node.authenticator().until_denied(|state| check(state, &self.caller)) => {
+                    return Err(without_code(error));
+                }
+            }
         }
     }
 

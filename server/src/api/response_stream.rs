@@ -35,27 +35,24 @@ where
     Box::pin(unfold(call, |mut call| async move { call.next().await.map(|response| (response, call)) }))
 }
 
-/// Ends a stream with an error once the caller loses the permission for it. `check` runs before the first response,
-/// which may have taken long to prepare. It runs again before the next response whenever users, roles or permissions
-/// have changed.
+/// Ends a stream with an error as soon as `check` denies it to the caller. `check` runs before each response, and after
+/// each change of users, roles or permissions.
 pub fn while_permitted<A: Send + 'static>(
     node: &NodeHandle,
     caller: &Caller,
     responses: ResponseStream<A>,
-    check: impl Fn(&Auth, &Caller) -> Result<(), Error> + Send + 'static,
+    check: impl Fn(&Auth, &Caller) -> Result<(), Error> + Send + Sync + 'static,
 ) -> ResponseStream<A> {
-    let guarded = Some((node.clone(), caller.clone(), 0, responses, check));
+    let guarded = Some((node.clone(), caller.clone(), responses, check));
     Box::pin(unfold(guarded, |guarded| async move {
-        let (node, caller, checked_version, mut responses, check) = guarded?;
-        let mut response = responses.next().await?;
-        let version = node.authenticator().version();
-        if version != checked_version
-            && let Err(error) = check(&node.authenticator().load(), &caller)
-        {
-            response = Err(status(error));
-        }
+        let (node, caller, mut responses, check) = guarded?;
+        let next = tokio::select! {
+            next = responses.next() => check(&node.authenticator().load(), &caller).map(|()| next),
+            error = node.authenticator().until_denied(|state| check(state, &caller)) => Err(error),
+        };
+        let response = next.unwrap_or_else(|error| Some(Err(status(error))))?;
         let is_last = response.is_err();
-        Some((response, (!is_last).then_some((node, caller, version, responses, check))))
+        Some((response, (!is_last).then_some((node, caller, responses, check))))
     }))
 }
 

@@ -86,7 +86,7 @@ impl Responses {
     /// Passes the client's requests to the hub. An error ends the stream.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_TURN {
-            if !self.stream.accepts_requests() {
+            if !self.stream.accepts_requests() || !self.permits.accepts_requests() {
                 return Ok(());
             }
             let Some(requests) = &mut self.requests else { return Ok(()) };
@@ -108,8 +108,8 @@ impl Responses {
                 // Copies, so that a watch does not keep the whole buffer of its request in memory.
                 let [key, range_end] =
                     [&create.key, &create.range_end].map(|key| Bytes::copy_from_slice(key));
-                let exceeded = self.permits.request(&self.node, key.len() + range_end.len());
-                let denied = self.access.request(&key, &range_end).or(exceeded);
+                let denied = self.access.request(&key, &range_end);
+                let denied = self.permits.request(&self.node, key.len() + range_end.len(), denied);
                 let request = CreateRequest {
                     key,
                     range_end,

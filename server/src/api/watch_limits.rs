@@ -13,7 +13,7 @@ use crate::work::{Usage, WatchPermit, current_usage};
 /// The permits of one stream's watches.
 pub struct WatchPermits {
     usage: Arc<Usage>,
-    /// One entry for each request that the hub has not answered yet, in order; `None` if it exceeded a limit.
+    /// One entry for each request that the hub has not answered yet, in order; `None` if it is rejected.
     requested: VecDeque<Option<WatchPermit>>,
     by_watch_id: HashMap<i64, WatchPermit>,
 }
@@ -24,14 +24,24 @@ impl WatchPermits {
         Self { usage: current_usage(), requested: VecDeque::new(), by_watch_id: HashMap::new() }
     }
 
-    /// Counts a request to create a watch. Returns the reason if it exceeds a limit.
-    pub fn request(&mut self, node: &NodeHandle, key_bytes: usize) -> Option<String> {
+    /// Counts a request to create a watch. Returns the reason to reject it: `denied`, or an exceeded limit.
+    pub fn request(&mut self, node: &NodeHandle, key_bytes: usize, denied: Option<String>) -> Option<String> {
+        if denied.is_some() {
+            self.requested.push_back(None);
+            return denied;
+        }
         let permit = node.shared().connections.admit_watch(&self.usage, key_bytes);
         let exceeded = permit.as_ref().err().copied();
         self.requested.push_back(permit.ok());
         let (limit, value) = exceeded?;
         limited_for(limit, self.usage.peer);
         Some(cancel_reason(&status(CallError::Limited(limit, value))))
+    }
+
+    /// Returns whether the client has taken enough responses to send further requests.
+    pub fn accepts_requests(&self) -> bool {
+        const UNANSWERED_MAX: usize = 256;
+        self.requested.len() < UNANSWERED_MAX
     }
 
     /// Releases the permit of a watch that this frame rejects or cancels.

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -20,10 +20,11 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::KeyRange;
 use folkmoot_proto::authpb::permission::Type as PermissionType;
 use serde_json::{Map, Value, json};
+use tonic::{Code, Status};
 
 use crate::config::LogRotation;
-use crate::observe::RotatedFile;
 use crate::observe::log::timestamp;
+use crate::observe::{LogThrottle, RotatedFile};
 use crate::work::Client;
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
@@ -41,6 +42,8 @@ const TEXT_BYTES_MAX: usize = 256;
 pub struct Audit {
     lines: Sender<String>,
     counters: Arc<Counters>,
+    /// Limits lines about denials without a login, which could otherwise push all other lines out of the files.
+    anonymous: LogThrottle,
 }
 
 #[derive(Default)]
@@ -57,13 +60,15 @@ pub struct Decision {
     /// Keys, lease, user and role that the request concerns.
     about: Map<String, Value>,
     error: Option<String>,
+    /// Whether the request may have taken effect in spite of the error.
+    is_uncertain: bool,
     revision: Option<i64>,
 }
 
 impl Decision {
     /// Describes a request by its method.
     pub fn new(method: impl Into<String>) -> Self {
-        Self { method: method.into(), about: Map::new(), error: None, revision: None }
+        Self { method: method.into(), about: Map::new(), error: None, is_uncertain: false, revision: None }
     }
 
     /// Describes a request by its method and call.
@@ -147,6 +152,12 @@ impl Decision {
         self
     }
 
+    /// Adds the error of a command. After a timeout, the command may still be applied.
+    pub fn with_failure(self, status: &Status) -> Self {
+        let is_uncertain = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+        Self { is_uncertain, error: Some(status.message().to_owned()), ..self }
+    }
+
     /// Adds the outcome: the revision, 0 if there is none, or the error.
     pub fn with_outcome(self, outcome: Result<i64, String>) -> Self {
         match outcome {
@@ -223,13 +234,19 @@ impl Audit {
         std::thread::Builder::new()
             .name("audit".into())
             .spawn(move || write_lines(&file, &queue, &shared))?;
-        Ok(Self { lines, counters })
+        Ok(Self { lines, counters, anonymous: LogThrottle::new(1000, Duration::from_secs(60)) })
     }
 
     /// Records `decision`, with the address and certificate of the client that made the current call.
     pub fn record(&self, caller: &Caller, decision: Decision) {
         let user = match caller {
             Caller::User(identity) => Some(show(identity.name.as_bytes())),
+            Caller::Anonymous
+                if decision.error.is_some() && !decision.is_uncertain && self.anonymous.admit().is_none() =>
+            {
+                self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
             Caller::Anonymous => None,
             // The member's internal requests are not audited.
             Caller::Member => return,
@@ -238,11 +255,11 @@ impl Audit {
         let address = client.as_ref().and_then(|client| client.peer()).map(|peer| peer.to_string());
         let certificate = client.as_ref().and_then(|client| client.certificate());
         let certificate = certificate.map(|certificate| show(certificate.subject().as_bytes()));
-        let Decision { method, about: mut fields, error, revision } = decision;
+        let Decision { method, about: mut fields, error, is_uncertain, revision } = decision;
         for (name, value) in [
             ("time", Some(timestamp(SystemTime::now()).into())),
-            ("method", Some(method.into())),
-            ("allowed", Some(error.is_none().into())),
+            ("method", Some(show(method.as_bytes()).into())),
+            ("allowed", (!is_uncertain).then(|| error.is_none().into())),
             ("user", user.map(Value::from)),
             ("certificate", certificate.map(Value::from)),
             ("address", address.map(Value::from)),

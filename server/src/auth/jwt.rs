@@ -4,11 +4,13 @@
 //! secret can pass. Members need no common state to accept a token, and accept it after a restart.
 //!
 //! A thread reads the key files again, so that neither a rotation nor the removal of a key needs a restart or a request.
-//! The name of a key in a token's header is ignored: during a rotation, members may know a key by different names.
+//! The `kid` of a token is a hash of its key, so all members derive the same one whatever the file is named. A token of
+//! another issuer, with an unknown `kid` or none, is checked against all keys.
 //!
 //! The format is implemented here, because the common JWT libraries would add a second cryptography implementation.
 //! Signing and verification use rustls and ring.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,8 +21,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use folkmoot_core::auth::Identity;
 use folkmoot_core::error::Error;
+use folkmoot_core::types::ClusterId;
 use parking_lot::RwLock;
-use ring::hmac;
+use ring::{digest, hmac};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::SignatureScheme;
 use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
@@ -35,6 +38,8 @@ use super::options::{AuthTokenError, JwtOptions};
 
 /// Maximum number of verification keys. Bounded because a forged token is checked against all of them.
 const KEYS_MAX: usize = 8;
+/// Maximum number of tokens whose signatures are remembered as valid.
+const VERIFIED_MAX: usize = 4096;
 /// Interval at which the key files are read again.
 const READ_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };
 
@@ -113,6 +118,8 @@ impl Algorithm {
 pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
+    /// Value of the claim `cluster`, which keeps a token out of other clusters that have the same key.
+    cluster: String,
     keys: Arc<RwLock<Arc<Keys>>>,
     /// Dropping this stops the thread that reloads the keys.
     _alive: mpsc::Sender<()>,
@@ -121,7 +128,10 @@ pub struct Jwt {
 #[derive(Default)]
 struct Keys {
     signer: Option<Signer>,
+    /// The first one belongs to `signer`, if that is set.
     verifiers: Vec<Verifier>,
+    /// Claims of the tokens that were verified since the keys were read.
+    verified: RwLock<HashMap<String, Value>>,
 }
 
 enum Signer {
@@ -163,7 +173,17 @@ impl Jwt {
         };
         let thread = std::thread::Builder::new().name("token-keys".into()).spawn(follow);
         thread.map_err(AuthTokenError::Thread)?;
-        Ok(Self { algorithm, ttl, keys, _alive: alive })
+        Ok(Self { algorithm, ttl, cluster: String::new(), keys, _alive: alive })
+    }
+
+    /// Binds new tokens to a cluster, and rejects tokens that are bound to another one.
+    pub fn of_cluster(self, cluster: ClusterId) -> Self {
+        Self { cluster: cluster.to_string(), ..self }
+    }
+
+    /// Returns whether [`Self::verify`] can skip the signature of this token.
+    pub fn remembers(&self, token: &str) -> bool {
+        self.keys.read().verified.read().contains_key(token)
     }
 
     /// Creates a token for a user whose password was checked at this auth revision.
@@ -173,9 +193,10 @@ impl Jwt {
     pub fn sign(&self, user: &str, revision: u64) -> Result<String, Error> {
         let keys = self.keys.read().clone();
         let signer = keys.signer.as_ref().ok_or(Error::SigningKeyMissing)?;
-        let header = json!({ "alg": self.algorithm.name(), "typ": "JWT" });
+        let header = json!({ "alg": self.algorithm.name(), "kid": keys.verifiers[0].id(), "typ": "JWT" });
         let expires = now_seconds() + self.ttl.as_secs();
-        let claims = json!({ "exp": expires, "revision": revision, "username": user });
+        let claims =
+            json!({ "cluster": self.cluster, "exp": expires, "revision": revision, "username": user });
         let text = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
         let signature = signer.sign(self.algorithm, text.as_bytes()).ok_or(Error::SigningKeyMissing)?;
         Ok(format!("{text}.{}", encode(signature)))
@@ -183,18 +204,27 @@ impl Jwt {
 
     /// Returns the user of a valid token.
     pub fn verify(&self, token: &str) -> Option<Identity> {
+        let keys = self.keys.read().clone();
+        if let Some(claims) = keys.verified.read().get(token) {
+            return identity_of(claims, now_seconds());
+        }
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        if decode_json(header)?.get("alg")? != self.algorithm.name() {
-            return None;
-        }
+        let header = decode_json(header).filter(|header| header["alg"] == self.algorithm.name())?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        let keys = self.keys.read().clone();
-        let is_valid = |key: &Verifier| key.verifies(self.algorithm, signed.as_bytes(), &signature);
-        if !keys.verifiers.iter().any(is_valid) {
+        let named = keys.verifiers.iter().find(|key| header["kid"] == key.id());
+        let candidates = named.map_or(&keys.verifiers[..], std::slice::from_ref);
+        if !candidates.iter().any(|key| key.verifies(self.algorithm, signed.as_bytes(), &signature)) {
             return None;
         }
-        identity_of(&decode_json(claims)?, now_seconds())
+        let claims = decode_json(claims)
+            .filter(|claims| claims.get("cluster").is_none_or(|id| *id == self.cluster))?;
+        let identity = identity_of(&claims, now_seconds())?;
+        let mut verified = keys.verified.write();
+        if verified.len() < VERIFIED_MAX {
+            verified.insert(token.to_owned(), claims);
+        }
+        Some(identity)
     }
 }
 
@@ -298,6 +328,14 @@ impl Signer {
 }
 
 impl Verifier {
+    /// Returns the `kid` of the key.
+    fn id(&self) -> String {
+        match self {
+            Self::Secret(key) => encode(&hmac::sign(key, b"kid").as_ref()[..9]),
+            Self::Public(key) => encode(&digest::digest(&digest::SHA256, key).as_ref()[..9]),
+        }
+    }
+
     fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         match self {
             Self::Secret(key) => hmac::verify(key, message, signature).is_ok(),
@@ -441,6 +479,21 @@ mod tests {
         assert_eq!(jwt.verify(&forged(&header, &claims, signature.as_ref())), None);
         for odd in ["", ".", "..", "a.b.c", "a.b.c.d", "\u{e9}.x.y"] {
             assert_eq!(jwt.verify(odd), None, "{odd}");
+        }
+    }
+
+    #[test]
+    fn a_token_names_its_key_and_is_rejected_by_another_cluster() {
+        let folder = Folder::new();
+        let secret = Some(folder.write("key", "secret"));
+        let [own, other] = [1, 2].map(|id| {
+            Jwt::load(options(Algorithm::Hs256, secret.clone())).unwrap().of_cluster(ClusterId(id))
+        });
+        let token = own.sign("ann", 1).unwrap();
+        let header = decode_json(token.split('.').next().unwrap()).unwrap();
+        assert_eq!(header["kid"], other.keys.read().verifiers[0].id());
+        for _ in 0..2 {
+            assert!(own.verify(&token).is_some() && other.verify(&token).is_none());
         }
     }
 

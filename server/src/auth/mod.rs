@@ -22,7 +22,7 @@ use std::sync::Arc;
 use folkmoot_core::auth::{Auth, AuthReader, Call, Caller, Identity};
 use folkmoot_core::error::Error;
 use folkmoot_core::mvcc::TxnRequest;
-use folkmoot_core::types::LeaseId;
+use folkmoot_core::types::{ClusterId, LeaseId};
 use http::HeaderMap;
 use rand::distr::{Alphanumeric, SampleString as _};
 use sha2::{Digest as _, Sha256};
@@ -84,10 +84,10 @@ impl Authenticator {
     ///
     /// # Errors
     /// A file of `--auth-token` or the audit log cannot be used.
-    pub fn new(auth: AuthReader, config: &Config) -> Result<Self, AuthTokenError> {
+    pub fn new(auth: AuthReader, cluster: ClusterId, config: &Config) -> Result<Self, AuthTokenError> {
         let provider = match parse(&config.auth_token)? {
             TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
-            TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?),
+            TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?.of_cluster(cluster)),
         };
         let audit = match &config.audit_log {
             Some(path) => Some(
@@ -177,7 +177,12 @@ impl Authenticator {
     async fn identity(&self, node: &NodeHandle, token: &str) -> Result<Identity, CallError> {
         let tokens = match &self.provider {
             Provider::Simple(tokens) => tokens,
-            Provider::Jwt(jwt) => return jwt.verify(token).ok_or(Error::InvalidAuthToken.into()),
+            Provider::Jwt(jwt) => {
+                if let Some(client) = Client::current().filter(|_| !jwt.remembers(token)) {
+                    client.yield_to_others().await;
+                }
+                return jwt.verify(token).ok_or(Error::InvalidAuthToken.into());
+            }
         };
         let hash = hash(token);
         let identity = match tokens.find(&hash) {
@@ -291,6 +296,17 @@ impl Authenticator {
             after.check(caller, &call(&kept)).map_err(denied)?;
         }
         Ok(answer)
+    }
+
+    /// Runs `check` now and after each change of users, roles or permissions. Returns its first error.
+    pub async fn until_denied(&self, check: impl Fn(&Auth) -> Result<(), Error>) -> Error {
+        let mut changes = self.changes();
+        loop {
+            if let Err(error) = check(&self.load()) {
+                return error;
+            }
+            changes.changed().await.expect("this value owns the sender");
+        }
     }
 
     /// Records a request with an invalid token.

@@ -105,6 +105,11 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
+        // One machine can use all addresses of an IPv6 network with 64 bits.
+        let address = address.map(|address| match address.to_canonical() {
+            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+            address => address,
+        });
         let source = (address, Some(user.to_owned()));
         let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
         let (of_user, of_address) = (self.failures.of(&source), self.failures.of(&(address, None)));

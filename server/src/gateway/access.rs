@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use super::routes::gateway_path;
 use crate::config::Config;
 use crate::http::{ResponseBody, plain_text};
+use crate::observe::LogThrottle;
 
 /// Value that allows every origin or host.
 const ANY: &str = "*";
@@ -59,7 +60,10 @@ impl AccessRules {
     ) -> Result<AllowedOrigin, Box<Response<ResponseBody>>> {
         let host = host(request);
         if !security.tls && !allows(&self.hosts, host) {
-            tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
+            static WARNINGS: LogThrottle = LogThrottle::new(1, std::time::Duration::from_secs(1));
+            if let Some(suppressed) = WARNINGS.admit() {
+                tracing::warn!(host, suppressed, "rejecting HTTP request to prevent DNS rebinding attacks");
+            }
             return Err(Box::new(plain_text(StatusCode::MISDIRECTED_REQUEST, unrecognized(host))));
         }
         if security.certificate_login && self.is_gateway_call(request.uri().path()) {

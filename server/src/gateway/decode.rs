@@ -313,6 +313,7 @@ impl<'a> Decoder<'a> {
 
     fn invalid(&self, at: usize, field: &Field) -> Status {
         let (kind, name, token) = (field.kind.name(), &field.json_name, self.token(at));
+        let token = if name.to_lowercase().ends_with("password") { "(hidden)".into() } else { token };
         self.error(at, &format!("invalid value for {kind} field {name}: {token}"))
     }
 

@@ -38,6 +38,7 @@ pub use response::JsonResponse;
 pub use websocket::{WebSocket, accept as accept_websocket, is_upgrade};
 
 use crate::http::{RequestBody, ResponseBody};
+use crate::observe::metrics;
 
 /// Extension of requests that come from the gateway. The certificate of such a client does not log it in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +85,18 @@ pub fn open(
 
 impl Call {
     /// Converts the gRPC response. Returns when its first message has arrived.
-    pub async fn close(self, response: Response<ResponseBody>) -> Response<ResponseBody> {
-        response::convert(response, self.method, self.deadline.map(tokio::time::sleep_until)).await
+    pub async fn close(
+        self,
+        response: Response<ResponseBody>,
+        mut counted: metrics::Call,
+    ) -> Response<ResponseBody> {
+        let code = metrics::initial_code(&response);
+        let mut response =
+            response::convert(response, self.method, self.deadline.map(tokio::time::sleep_until)).await;
+        match response.body_mut() {
+            ResponseBody::Json(body) if self.method.client_streams => body.counted = Some(counted),
+            _ => counted.end(code),
+        }
+        response
     }
 }

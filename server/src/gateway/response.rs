@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use super::encode::{Encoder, Step};
 use super::schema::Method;
 use crate::http::{PREFIX_BYTES, ResponseBody};
+use crate::observe::metrics::Call;
 use crate::work::held_until_sent;
 
 /// JSON is produced in parts of about this size, when the client takes them. A longer key or value is not divided.
@@ -28,7 +29,8 @@ pub async fn convert(
     if let Some(status) = Status::from_header_map(response.headers()) {
         return error(&status);
     }
-    let mut body = JsonResponse::new(response.into_body(), method, deadline);
+    let (head, source) = response.into_parts();
+    let mut body = JsonResponse::new(source, method, deadline);
     let first = match std::future::poll_fn(|cx| body.poll_part(cx)).await {
         // A stream without messages.
         None => return Response::new(ResponseBody::End),
@@ -42,6 +44,7 @@ pub async fn convert(
             ResponseBody::Json(Box::new(body))
         }
     });
+    *response.extensions_mut() = head.extensions;
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response.headers_mut().insert(
         HeaderName::from_static("grpc-metadata-content-type"),
@@ -103,12 +106,23 @@ pub struct JsonResponse {
     /// The message that is being converted.
     message: Option<Encoder>,
     ended: bool,
+    /// Counts a watch or keepalive stream as running.
+    pub counted: Option<Call>,
 }
 
 impl JsonResponse {
     fn new(source: ResponseBody, method: &'static Method, deadline: Option<Sleep>) -> Self {
         let deadline = deadline.map(Box::pin);
-        Self { source, method, deadline, first: None, wire: Bytes::new(), message: None, ended: false }
+        Self {
+            source,
+            method,
+            deadline,
+            first: None,
+            wire: Bytes::new(),
+            message: None,
+            ended: false,
+            counted: None,
+        }
     }
 
     /// Returns the next part; `None` at the end.

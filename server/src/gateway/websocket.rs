@@ -108,7 +108,11 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
         let data = match message {
             Message::Text(_) | Message::Binary(_) => message.into_data(),
             Message::Close(_) => return,
-            _ => continue,
+            // The library buffers a reply to each ping without a limit, so they are read slowly.
+            _ => {
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                continue;
+            }
         };
         // Fails if the call accepts no more requests. Its responses go on.
         let _ = sender.send(data).await;

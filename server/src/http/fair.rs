@@ -2,6 +2,9 @@
 //!
 //! h2 reads from a connection as long as there are bytes, and seventy bytes are enough for a call. [`Fair`] limits
 //! the bytes read each time the connection's task is polled; then the task yields to the others.
+//!
+//! A round over a thousand such connections would still take seconds. So a connection whose poll was expensive joins a
+//! queue, from which only one is polled per round of the runtime.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -9,11 +12,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const TURN_BYTES: usize = 16 << 10;
+/// Duration from which on a poll is expensive, however few bytes it has read.
+const TURN_TIME: Duration = Duration::from_micros(500);
+
+thread_local! {
+    /// Queue of this runtime's connections whose last poll was expensive. tokio's mutex serves waiters in order.
+    static EXPENSIVE: Arc<tokio::sync::Mutex<()>> = Arc::default();
+}
 
 /// A connection with a limit of bytes read per poll.
 #[derive(Debug)]
@@ -27,14 +38,28 @@ pub struct Fair<S> {
 pub struct Turn(Arc<AtomicUsize>);
 
 impl Turn {
-    /// Runs the connection's task and resets the count each time it is polled.
+    /// Runs the connection's task. Resets the count before each poll, and joins the queue after an expensive one.
     pub async fn each_poll<F: Future>(&self, task: F) -> F::Output {
         tokio::pin!(task);
-        poll_fn(|cx| {
-            self.0.store(0, Ordering::Relaxed);
-            task.as_mut().poll(cx)
-        })
-        .await
+        loop {
+            let until_expensive = poll_fn(|cx| {
+                self.0.store(0, Ordering::Relaxed);
+                let start = Instant::now();
+                match task.as_mut().poll(cx) {
+                    Poll::Pending
+                        if self.0.load(Ordering::Relaxed) >= TURN_BYTES || start.elapsed() >= TURN_TIME =>
+                    {
+                        Poll::Ready(None)
+                    }
+                    polled => polled.map(Some),
+                }
+            });
+            if let Some(output) = until_expensive.await {
+                return output;
+            }
+            let _first = EXPENSIVE.with(Arc::clone).lock_owned().await;
+            tokio::task::yield_now().await;
+        }
     }
 }
 

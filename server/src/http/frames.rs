@@ -26,6 +26,7 @@ const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
+const UNKNOWN_TYPES: u8 = 10;
 const FLAG_ACK: u8 = 0x1;
 const FLAG_END_HEADERS: u8 = 0x4;
 
@@ -131,7 +132,10 @@ impl Frames {
     fn frame_begins(&mut self) -> Result<(), Limit> {
         self.payload_bytes = payload_length(&self.header);
         match self.header[3] {
-            DATA => self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize),
+            // Frames of unknown types stay in memory, too, if they share a buffer with unread data.
+            DATA | UNKNOWN_TYPES.. => {
+                self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize)
+            }
             HEADERS => self.in_headers = true,
             RST_STREAM => return self.count_reset(),
             PING | SETTINGS if self.header[4] & FLAG_ACK == 0 => return self.count_ping(),

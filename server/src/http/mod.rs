@@ -16,6 +16,7 @@ mod router;
 mod sent_body;
 mod serve;
 mod serves;
+mod txn_size;
 mod unary;
 
 pub use body::ResponseBody;

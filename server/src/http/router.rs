@@ -28,16 +28,18 @@ use super::body::{Answer, ResponseBody};
 use super::request_body::RequestBody;
 use super::sent_body::SentBody;
 use super::serves::Serves;
+use super::txn_size::has_too_many_ops;
 use super::unary::{self, Received, failed, receive};
 use super::{deadline, plain, reworded};
 use crate::api;
 use crate::gateway::{self, AccessRules, FromGateway, JsonBody, Security, WebSocket};
 use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::{Call, CountedResponse, Limit, limited_for};
+use crate::observe::metrics::{Call, CountedResponse, Limit, limited, limited_for};
 use crate::observe::request::ObservedRequest;
 use crate::read::RangeAnswer;
 use crate::work::{self, Client, Length, OngoingCall, Usage, in_background};
 
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses from this size on are encoded on a blocking thread.
 const LARGE_ANSWER_BYTES: usize = 1 << 20;
@@ -197,24 +199,35 @@ impl Services {
     /// Answers a request with a path of the gateway.
     async fn answer_json(&self, request: Request<JsonBody>) -> Response<ResponseBody> {
         match gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout) {
-            Ok((call, request)) => call.close(self.answer(request).await).await,
+            Ok((call, request)) => {
+                let counted = Call::begin(self.node.metrics(), request.uri().path());
+                call.close(self.answer(request).await, counted).await
+            }
             Err(response) => *response,
         }
     }
 
     async fn answer(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let exceeded = || failed(Status::deadline_exceeded("context deadline exceeded"));
-        match deadline::time_left(request.headers()) {
-            Ok(None) => self.dispatch(request).await,
+        let uri = request.uri().clone();
+        let mut observed = ObservedRequest::begin(&self.node, uri.path(), request.headers(), self.slow);
+        let mut response = match deadline::time_left(request.headers()) {
+            Ok(None) => self.dispatch(request, &mut observed).await,
             Ok(Some(Duration::ZERO)) => exceeded(),
-            Ok(Some(left)) => {
-                tokio::time::timeout(left, self.dispatch(request)).await.unwrap_or_else(|_| exceeded())
-            }
+            Ok(Some(left)) => tokio::time::timeout(left, self.dispatch(request, &mut observed))
+                .await
+                .unwrap_or_else(|_| exceeded()),
             Err(status) => failed(status),
-        }
+        };
+        observed.answered(&mut response);
+        response
     }
 
-    async fn dispatch(&self, mut request: Request<RequestBody>) -> Response<ResponseBody> {
+    async fn dispatch(
+        &self,
+        mut request: Request<RequestBody>,
+        observed: &mut ObservedRequest<'_>,
+    ) -> Response<ResponseBody> {
         if let Err(status) = api::check_call(&self.node, request.uri().path(), request.headers()) {
             return failed(status);
         }
@@ -227,23 +240,23 @@ impl Services {
             }
             Err(error) => return failed(api::status(error)),
         };
-        let uri = request.uri().clone();
-        let observed = ObservedRequest::begin(&self.node, uri.path(), request.headers(), &caller, self.slow);
-        let mut response = match uri.path() {
+        if let Caller::User(identity) = &caller {
+            work::current_usage().user.get_or_init(|| Arc::clone(&identity.name));
+            observed.user = Some(Arc::clone(&identity.name));
+        }
+        match request.uri().path() {
             "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(&caller, message)).await,
             "/etcdserverpb.KV/Range" => self.range(&caller, request).await,
             "/etcdserverpb.KV/RangeStream" => self.range_stream(&caller, request).await,
-            "/etcdserverpb.KV/Txn" => self.unary(request, |message| self.kv.txn(&caller, message)).await,
+            TXN => self.unary(request, |message| self.kv.txn(&caller, message)).await,
             "/etcdserverpb.KV/DeleteRange" => {
                 self.unary(request, |message| self.kv.delete_range(&caller, message)).await
             }
             _ => {
-                request.extensions_mut().insert(caller.clone());
+                request.extensions_mut().insert(caller);
                 self.by_tonic(request).await
             }
-        };
-        observed.answered(&mut response);
-        response
+        }
     }
 
     /// Returns the caller of a request, from its token or certificate.
@@ -259,9 +272,6 @@ impl Services {
         if caller == Err(CallError::Answer(Error::InvalidAuthToken)) {
             authenticator.record_invalid_token(path.rsplit('/').next().unwrap_or(path));
         }
-        if let Ok(Caller::User(identity)) = &caller {
-            work::current_usage().user.get_or_init(|| Arc::clone(&identity.name));
-        }
         caller
     }
 
@@ -275,8 +285,15 @@ impl Services {
         A: Message + 'static,
         F: Future<Output = Result<A, Status>>,
     {
-        let mut body = request.into_body();
-        let answer = match receive(&mut body, self.receive_bytes_max).await {
+        let (is_txn, mut body) = (request.uri().path() == TXN, request.into_body());
+        let received = unary::receive_bytes(&mut body, self.receive_bytes_max).await.and_then(|encoded| {
+            if is_txn && has_too_many_ops(&encoded, self.node.settings().config.max_txn_ops) {
+                limited(Limit::TxnOps);
+                return Err(api::status(Error::TooManyOps));
+            }
+            unary::decode(encoded)
+        });
+        let answer = match received {
             Ok(message) => call(message).await,
             Err(status) => Err(status),
         };

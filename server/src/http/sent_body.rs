@@ -40,6 +40,9 @@ impl SentBody {
         if self.sent_bytes < FREE_BYTES {
             return bytes;
         }
+        if let Some(report) = &self.report {
+            report.sent_bytes.store(self.sent_bytes, Relaxed);
+        }
         Bytes::from_owner(Unsent {
             _charge: self.call.usage().charge(bytes.len()),
             _report: self.report.clone(),

@@ -52,7 +52,11 @@ pub async fn receive<M: Message + Default>(
     body: &mut RequestBody,
     limit: usize,
 ) -> Result<Received<M>, Status> {
-    let encoded = receive_bytes(body, limit).await?;
+    decode(receive_bytes(body, limit).await?)
+}
+
+/// Decodes the message of the running call.
+pub fn decode<M: Message + Default>(encoded: Bytes) -> Result<Received<M>, Status> {
     remember_request(&encoded);
     let message = M::decode(encoded.clone()).map_err(|error| undecodable(&error.to_string()))?;
     Ok(Received { message, encoded })
@@ -77,7 +81,8 @@ pub fn undecodable(error: &str) -> Status {
 /// Initial buffer size for a message in several frames. It grows as they arrive.
 const FIRST_BUFFER_BYTES: usize = 64 * 1024;
 
-async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes, Status> {
+/// Like [`receive`], without decoding the message.
+pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes, Status> {
     let Some(mut first) = next_data(body).await? else {
         return Err(Status::internal("grpc: the request carries no message"));
     };

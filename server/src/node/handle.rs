@@ -11,7 +11,7 @@ use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_storage::{DataDir, EngineSlot};
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::core_request::ask;
 use super::inbox::Inbox;
@@ -28,7 +28,7 @@ use crate::observe::traces::Traces;
 use crate::peer::Peers;
 use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
-use crate::work::{ConnectionTable, Copies};
+use crate::work::{ConnectionTable, Copies, despite_cancellation};
 
 /// Commands up to this size take no permits of [`Shared::room`] while the watch hub keeps up.
 const SMALL_COMMAND_BYTES: usize = 4096;
@@ -62,9 +62,9 @@ pub struct Shared {
     /// Handle of the watch hub's thread.
     pub hub: HubHandle,
     /// One permit for each byte of large commands that are not applied yet.
-    pub room: Semaphore,
+    pub room: Arc<Semaphore>,
     /// One permit for each command of a client that is not applied yet.
-    pub proposals: Semaphore,
+    pub proposals: Arc<Semaphore>,
     /// Connections of clients.
     pub connections: Arc<ConnectionTable>,
     /// Copies of the store for `Maintenance.Snapshot`.
@@ -247,16 +247,68 @@ impl NodeHandle {
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
-        let Some(audit) = audit else { return self.replicate(caller, command).await };
-        let decision = Decision::of_command(&command);
-        let result = self.replicate(caller, command).await;
-        // A transaction's reply has no revision until its values are read. Use the store's revision, which is at least
-        // as high.
-        let revision = |reply| revision_of(reply).unwrap_or_else(|| self.reader().revision());
-        let outcome = result.as_ref().map(revision);
-        let outcome = outcome.map_err(|error| crate::api::status(*error).message().to_owned());
-        audit.record(caller, decision.with_outcome(outcome));
+        let decision = audit.map(|_| Decision::of_command(&command));
+        let permits = match self.admit(caller, &command).await {
+            Ok(permits) => permits,
+            Err(error) => return self.audited(caller, decision, Err(error)),
+        };
+        if decision.is_none() && command.body.len() <= SMALL_COMMAND_BYTES {
+            return self.replicate(caller, command).await;
+        }
+        // The command takes effect even if its call is cancelled, so it must keep its permits and be audited.
+        let (node, caller) = (self.clone(), caller.clone());
+        despite_cancellation(async move {
+            let _permits = permits;
+            let result = node.replicate(&caller, command).await;
+            node.audited(&caller, decision, result)
+        })
+        .await
+    }
+
+    /// Writes the result of a command to the audit log, and returns it.
+    fn audited(
+        &self,
+        caller: &Caller,
+        decision: Option<Decision>,
+        result: Result<Reply, CallError>,
+    ) -> Result<Reply, CallError> {
+        if let Some((audit, decision)) = self.authenticator().audit().zip(decision) {
+            // A transaction's reply has no revision until its values are read. The store's revision is at least as high.
+            let decision = match &result {
+                Ok(reply) => {
+                    decision.with_outcome(Ok(revision_of(reply).unwrap_or_else(|| self.reader().revision())))
+                }
+                Err(error) => decision.with_failure(&crate::api::status(*error)),
+            };
+            audit.record(caller, decision);
+        }
         result
+    }
+
+    /// Checks a command against the limits of this member. Returns the permits to hold until it is applied.
+    async fn admit(
+        &self,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<[Option<OwnedSemaphorePermit>; 2], CallError> {
+        if *caller == Caller::Member {
+            return Ok([None, None]);
+        }
+        // Apply would deny it, too, but only after all members have written it to disk.
+        if *caller == Caller::Anonymous && command.kind != Kind::Login && self.authenticator().is_enabled() {
+            self.read_index().await?;
+            self.authenticator().check_user(caller)?;
+        }
+        if command.body.len() > self.settings().config.max_request_bytes {
+            limited(Limit::RequestBytes);
+            return Err(Error::RequestTooLarge.into());
+        }
+        self.check_count(command.kind)?;
+        let Ok(pending) = Arc::clone(&self.shared.proposals).try_acquire_owned() else {
+            limited(Limit::PendingRequests);
+            return Err(Error::TooManyRequests.into());
+        };
+        Ok([Some(pending), self.room_for(command.body.len()).await?])
     }
 
     async fn replicate(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
@@ -265,13 +317,6 @@ impl NodeHandle {
             true => command.by(caller.clone()),
             false => command,
         };
-        self.check_count(command.kind)?;
-        let pending = self.shared.proposals.try_acquire();
-        if pending.is_err() && *caller != Caller::Member {
-            limited(Limit::PendingRequests);
-            return Err(Error::TooManyRequests.into());
-        }
-        let _room = self.room_for(command.body.len()).await?;
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);
@@ -316,7 +361,7 @@ impl NodeHandle {
     ///
     /// # Errors
     /// `TooManyRequests` if the wait exceeds the request timeout.
-    async fn room_for(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, CallError> {
+    async fn room_for(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, CallError> {
         if bytes <= SMALL_COMMAND_BYTES && !self.shared.hub.is_behind() {
             return Ok(None);
         }
@@ -325,7 +370,7 @@ impl NodeHandle {
             while self.shared.hub.is_behind() {
                 tokio::time::sleep(HUB_PAUSE).await;
             }
-            self.shared.room.acquire_many(units).await
+            Arc::clone(&self.shared.room).acquire_many_owned(units).await
         };
         match tokio::time::timeout(self.settings().request_timeout, room).await {
             Ok(Ok(permit)) => Ok(Some(permit)),

@@ -1,16 +1,16 @@
 //! Reports of requests: a warning about each slow one, a line about each one at debug level, and spans for traces.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use folkmoot_core::auth::Caller;
 use http::{HeaderMap, Response};
 use tonic::Code;
 use tracing::Level;
 
 use super::log::timestamp;
-use super::metrics::{CODES, METHODS, code_of, find_method};
+use super::metrics::{CODES, METHODS, find_method, initial_code};
 use super::stages::Stages;
 use super::traces::RequestSpan;
 use super::{LogThrottle, describe};
@@ -27,7 +27,8 @@ static WARNINGS: LogThrottle = LogThrottle::new(100, Duration::from_secs(1));
 /// A request in progress. If it is dropped before [`Self::answered`], it is reported as cancelled.
 pub struct ObservedRequest<'a> {
     path: &'a str,
-    caller: &'a Caller,
+    /// The authenticated user.
+    pub user: Option<Arc<str>>,
     started: Instant,
     slow: Duration,
     span: Option<Box<RequestSpan>>,
@@ -36,29 +37,22 @@ pub struct ObservedRequest<'a> {
 
 impl<'a> ObservedRequest<'a> {
     /// Starts to observe the running call, which is slow if it takes at least `slow`.
-    pub fn begin(
-        node: &NodeHandle,
-        path: &'a str,
-        headers: &HeaderMap,
-        caller: &'a Caller,
-        slow: Duration,
-    ) -> Self {
+    pub fn begin(node: &NodeHandle, path: &'a str, headers: &HeaderMap, slow: Duration) -> Self {
         let span = node.shared().traces.as_ref().and_then(|traces| traces.start(known_path(path)?, headers));
-        Self { path, caller, started: Instant::now(), slow, span, is_answered: false }
+        Self { path, user: None, started: Instant::now(), slow, span, is_answered: false }
     }
 
     /// Reports the request. For a large response, the report goes into its extensions, and is written when the
-    /// response has been sent. Of a stream, only the start is covered.
+    /// response has been sent. Of a watch or keepalive stream, only the start is covered.
     pub fn answered(mut self, response: &mut Response<ResponseBody>) {
         self.is_answered = true;
         let (answer, is_large) = match response.body() {
             ResponseBody::Message(framed) => (Some(framed), framed.len() >= TIMED_BYTES_MIN),
-            body => (None, matches!(body, ResponseBody::Pieces(_))),
+            body => (None, matches!(body, ResponseBody::Pieces(_) | ResponseBody::Messages(_))),
         };
         let Some(mut report) = self.report(is_large) else { return };
         report.answer = answer.map(|framed| framed.slice(PREFIX_BYTES..));
-        let has_failed = response.headers().contains_key("grpc-status");
-        report.code = if has_failed { code_of(response.headers()) } else { Code::Ok };
+        report.code = initial_code(response);
         if is_large {
             response.extensions_mut().insert(Arc::new(report));
         }
@@ -74,10 +68,8 @@ impl<'a> ObservedRequest<'a> {
         let (request, stages) = current_request();
         Some(RequestReport {
             path: known_path(self.path)?,
-            user: match self.caller {
-                Caller::User(identity) => Some(Arc::clone(&identity.name)),
-                _ => None,
-            },
+            user: self.user.take(),
+            sent_bytes: AtomicUsize::new(0),
             charge: current_usage().charge(request.len()),
             request,
             answer: None,
@@ -112,6 +104,8 @@ pub struct RequestReport {
     charge: Charge,
     /// The encoded response, if it was encoded at once.
     answer: Option<Bytes>,
+    /// Bytes of a large response that were passed to the transport.
+    pub sent_bytes: AtomicUsize,
     code: Code,
     stages: Stages,
     started: Instant,
@@ -128,7 +122,7 @@ impl Drop for RequestReport {
         if let Some(span) = self.span.take() {
             span.end(self.code, peer, &stages, took);
         }
-        let size = |bytes: &Bytes| if bytes.is_empty() { describe::UNKNOWN } else { bytes.len() as i64 };
+        let size = |bytes: usize| if bytes == 0 { describe::UNKNOWN } else { bytes as i64 };
         let answer = self.answer.as_ref();
         // The level of an event must be a constant. The fields up to the content have etcd's names.
         macro_rules! log {
@@ -140,10 +134,10 @@ impl Drop for RequestReport {
                     remote = peer.map_or_else(String::new, |peer| peer.to_string()),
                     "response type" = self.path,
                     "request count" = describe::request_count(self.path),
-                    "request size" = size(&self.request),
+                    "request size" = size(self.request.len()),
                     "response count" =
                         answer.map_or(describe::UNKNOWN, |answer| describe::response_count(self.path, answer)),
-                    "response size" = answer.map_or(describe::UNKNOWN, size),
+                    "response size" = size(answer.map_or(*self.sent_bytes.get_mut(), Bytes::len)),
                     "request content" = describe::content(self.path, &self.request),
                     user = self.user.as_deref(),
                     status = CODES[self.code as usize],

@@ -225,9 +225,8 @@ impl Server {
                 self.metrics_addresses.extend(listener.address());
             }
             let service = Service::new(acceptor_for(&urls, tls), serves);
-            let table = Arc::clone(&self.node.shared().connections);
             runtimes
-                .accept(listener, service, table, self.stopping.subscribe())
+                .accept(listener, service, self.node.clone(), self.stopping.subscribe())
                 .map_err(StartError::Thread)?;
             log_serving(&urls, serves, &place);
         }

@@ -150,7 +150,7 @@ pub fn start(
         true => peers.set_first_contacts(contacts),
         false => peers.set_members(node.status()),
     }
-    let authenticator = Arc::new(Authenticator::new(node.auth(), &settings.config)?);
+    let authenticator = Arc::new(Authenticator::new(node.auth(), identity.cluster_id, &settings.config)?);
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
 
@@ -158,8 +158,8 @@ pub fn start(
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         connections: ConnectionTable::new(settings.config.limits),
-        room: tokio::sync::Semaphore::new(settings.config.limits.pending_bytes),
-        proposals: tokio::sync::Semaphore::new(settings.config.limits.pending_proposals),
+        room: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_bytes)),
+        proposals: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_proposals)),
         settings,
         traces,
         published: Arc::clone(&published),

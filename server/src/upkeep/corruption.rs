@@ -1,4 +1,5 @@
-//! The periodic corruption check: the leader compares the HashKV of all members, and raises `CORRUPT` if they differ.
+//! The periodic corruption check: the leader compares the HashKV of all members. A member that differs from a quorum
+//! is then treated like any corrupt member: it stops serving until it is repaired.
 //!
 //! The core compares hashes of applied entries every second, which misses rows that a member loses afterwards. This
 //! check finds those, but reads the whole store, so it runs only with `--corrupt-check-time` or the feature gate
@@ -6,10 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _};
 use folkmoot_core::auth::Caller;
-use folkmoot_core::cluster::{Alarm, AlarmKind};
+use folkmoot_core::cluster::{Alarm, AlarmKind, Member};
 use folkmoot_core::codec;
+use folkmoot_core::mvcc::HashKv;
+use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,31 +23,52 @@ use crate::node::NodeHandle;
 
 /// First byte of a [`HashMessage`]. The messages of the core begin with lower numbers.
 const KIND: u8 = 128;
+/// Member id in an alarm for which the corrupt member is unknown, as in etcd.
+const UNKNOWN: MemberId = MemberId(0);
 
-/// A request for the hash at a revision, or its reply: `128 | revision i64 | [compacted revision i64 | hash u32]`.
+/// A message of the check with the random number `check`: `128 | check u64 | step u8 | revision i64 | hash u32`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashMessage {
-    revision: i64,
-    /// Compacted revision and hash; `None` in a request.
-    result: Option<(i64, u32)>,
+    check: u64,
+    step: Step,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    /// The leader requests the hash at a revision.
+    Request { revision: i64 },
+    /// A member returns its hash, and the compacted revision that the hash depends on.
+    Reply { compact_revision: i64, hash: u32 },
+    /// The leader reports that a quorum has another hash than the receiver.
+    Corrupt,
 }
 
 impl HashMessage {
     /// Decodes a message from another member; `None` if it is of another kind.
     pub fn decode(message: &[u8]) -> Option<Self> {
-        let mut rest = message.strip_prefix(&[KIND])?;
-        let revision = rest.try_get_i64_le().ok()?;
-        Some(Self { revision, result: rest.try_get_i64_le().ok().zip(rest.try_get_u32_le().ok()) })
+        let mut rest = message.strip_prefix(&[KIND]).filter(|rest| rest.len() >= 8 + 1 + 8 + 4)?;
+        let check = rest.get_u64_le();
+        let step = match (rest.get_u8(), rest.get_i64_le(), rest.get_u32_le()) {
+            (1, revision, _) => Step::Request { revision },
+            (2, compact_revision, hash) => Step::Reply { compact_revision, hash },
+            (3, ..) => Step::Corrupt,
+            _ => return None,
+        };
+        Some(Self { check, step })
     }
 
-    fn encode(self) -> Bytes {
+    fn send(self, node: &NodeHandle, to: MemberId) {
+        let (step, revision, hash) = match self.step {
+            Step::Request { revision } => (1, revision, 0),
+            Step::Reply { compact_revision, hash } => (2, compact_revision, hash),
+            Step::Corrupt => (3, 0, 0),
+        };
         let mut message = vec![KIND];
-        message.put_i64_le(self.revision);
-        if let Some((compact_revision, hash)) = self.result {
-            message.put_i64_le(compact_revision);
-            message.put_u32_le(hash);
-        }
-        message.into()
+        message.put_u64_le(self.check);
+        message.put_u8(step);
+        message.put_i64_le(revision);
+        message.put_u32_le(hash);
+        node.shared().peers.send(to, message.into());
     }
 }
 
@@ -57,8 +81,7 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
     loop {
         tokio::select! {
             message = messages.recv() => match message {
-                Some((from, HashMessage { revision, result: None })) => answer(&node, from, revision).await,
-                Some(_late_reply) => {}
+                Some((from, message)) => answer(&node, from, message).await,
                 None => return,
             },
             () = &mut periodic, if !config.corrupt_check_time.is_zero() => {
@@ -76,48 +99,41 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
     }
 }
 
-/// Sends this member's hash to the leader. Sends nothing if it lags far behind, or has compacted the revision.
-async fn answer(node: &NodeHandle, leader: MemberId, revision: i64) {
-    // After this, the member has applied all that the leader had: the revision, and compactions, which add none.
-    if node.read_index().await.is_ok()
-        && let Ok(own) = hash_kv(node, revision).await
-    {
-        let reply = HashMessage { revision, result: Some((own.compact_revision, own.hash)) };
-        node.shared().peers.send(leader, reply.encode());
+/// Handles a message from the leader. A member that lags far behind, or has compacted the revision, does not reply.
+async fn answer(node: &NodeHandle, leader: MemberId, HashMessage { check, step }: HashMessage) {
+    match step {
+        Step::Request { revision } => {
+            // After the read index, this member has applied the revision, and all compactions that the leader had.
+            if node.read_index().await.is_ok()
+                && let Ok(HashKv { compact_revision, hash, .. }) = hash_kv(node, revision).await
+            {
+                HashMessage { check, step: Step::Reply { compact_revision, hash } }.send(node, leader);
+            }
+        }
+        Step::Corrupt => node.shared().inbox.complete(Input::StoredKeysDiffer),
+        Step::Reply { .. } => {}
     }
 }
 
 async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessage)>) {
-    let (me, members) = (node.member_id(), node.status().members());
-    let (start, revision, compacted) =
-        (Instant::now(), node.reader().revision(), node.reader().compact_revision());
+    let (me, members, check) = (node.member_id(), node.status().members(), rand::random());
     if node.status().leader() != Some(me) || members.len() < 2 {
         return;
     }
-    // Replies to an earlier check may be older than the last compaction.
-    while messages.try_recv().is_ok() {}
-    for member in members.iter().filter(|member| member.id != me) {
-        node.shared().peers.send(member.id, HashMessage { revision, result: None }.encode());
-    }
-    let Ok(own) = hash_kv(node, revision).await else { return };
-    let mut results = BTreeMap::from([(me, (own.compact_revision, own.hash))]);
-    // Other members may have slower disks.
-    let deadline = Instant::now() + 3 * start.elapsed() + node.settings().request_timeout;
-    while results.len() < members.len()
-        && let Ok(Some((from, reply))) = timeout_at(deadline, messages.recv()).await
-    {
-        results.extend(reply.result.filter(|_| reply.revision == revision).map(|result| (from, result)));
-    }
-    // A compaction at this very revision can change its hash (decision 14), and an alarm stops all writes.
-    if node.read_index().await.is_err() || node.reader().compact_revision() != compacted {
+    let Some(hashes) = collect(node, &members, check, messages).await else {
+        tracing::warn!("skipped peer corruption check: a compaction or an election interrupted it");
         return;
-    }
-    results.retain(|_, (compact_revision, _)| *compact_revision == own.compact_revision);
-    let hashes: Vec<_> = results.into_iter().map(|(member, (_, hash))| (member, hash)).collect();
-    for member in corrupt(&hashes, members.len()) {
-        tracing::error!(%member, revision, ?hashes, "stored keys differ between members, replace the corrupt member");
+    };
+    let voters: Vec<MemberId> =
+        members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
+    for member in corrupt(&hashes, &voters) {
+        tracing::error!(%member, ?hashes, "stored keys differ between members");
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-        if !node.status().alarms().contains(&alarm) {
+        if member == me {
+            node.shared().inbox.complete(Input::StoredKeysDiffer);
+        } else if member != UNKNOWN {
+            HashMessage { check, step: Step::Corrupt }.send(node, member);
+        } else if !node.status().alarms().contains(&alarm) {
             // If this fails, the next check raises the alarm.
             let _ = node.propose(&Caller::Member, codec::cluster::activate(alarm)).await;
         }
@@ -125,19 +141,50 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
     tracing::info!("number-of-peers-checked" = hashes.len() - 1, "finished peer corruption check");
 }
 
-/// Returns the members whose hash differs from that of a majority. If hashes differ and none has a majority, returns
-/// the member id 0, as etcd does.
-fn corrupt(hashes: &[(MemberId, u32)], member_count: usize) -> Vec<MemberId> {
-    let differing = |hash: u32| hashes.iter().filter(move |other| other.1 != hash).map(|other| other.0);
-    let is_trusted = |hash: &u32| match differing(*hash).count() {
-        0 => true,
-        count => hashes.len() - count > member_count / 2,
+/// Returns this member's hash, and those that arrive in time and can be compared with it.
+async fn collect(
+    node: &NodeHandle,
+    members: &[Member],
+    check: u64,
+    messages: &mut Receiver<(MemberId, HashMessage)>,
+) -> Option<BTreeMap<MemberId, u32>> {
+    let (start, revision) = (Instant::now(), node.reader().revision());
+    let is_compacted = || node.reader().compact_revision() >= revision;
+    let was_compacted = is_compacted();
+    for member in members.iter().filter(|member| member.id != node.member_id()) {
+        HashMessage { check, step: Step::Request { revision } }.send(node, member.id);
+    }
+    let own = hash_kv(node, revision).await.ok()?;
+    let (mut hashes, mut missing) = (BTreeMap::from([(node.member_id(), own.hash)]), members.len() - 1);
+    // Other members may have slower disks.
+    let deadline = Instant::now() + 3 * start.elapsed() + node.settings().request_timeout;
+    while missing > 0
+        && let Ok(Some((from, message))) = timeout_at(deadline, messages.recv()).await
+    {
+        if let Step::Reply { compact_revision, hash } = message.step
+            && message.check == check
+        {
+            missing -= 1;
+            hashes.extend((compact_revision == own.compact_revision).then_some((from, hash)));
+        }
+    }
+    // A compaction at this very revision can change its hash (decision 14), and a false alarm would stop all writes.
+    node.read_index().await.ok()?;
+    (is_compacted() == was_compacted).then_some(hashes)
+}
+
+/// Returns the members whose hash differs from that of a quorum, or [`UNKNOWN`] if hashes differ and none has a quorum.
+fn corrupt(hashes: &BTreeMap<MemberId, u32>, voters: &[MemberId]) -> Vec<MemberId> {
+    let is_trusted = |hash: &&u32| {
+        let votes = voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
+        votes > voters.len() / 2 || hashes.values().all(|other| other == *hash)
     };
-    hashes
-        .iter()
-        .map(|(_, hash)| *hash)
-        .find(is_trusted)
-        .map_or(vec![MemberId(0)], |hash| differing(hash).collect())
+    match hashes.values().find(is_trusted) {
+        Some(trusted) => {
+            hashes.iter().filter(|(_, hash)| *hash != trusted).map(|(member, _)| *member).collect()
+        }
+        None => vec![UNKNOWN],
+    }
 }
 
 #[cfg(test)]
@@ -146,9 +193,11 @@ mod tests {
 
     #[test]
     fn a_member_is_named_only_by_a_majority() {
-        let of = |hashes: &[u32], count| {
-            corrupt(&(1..).map(MemberId).zip(hashes.iter().copied()).collect::<Vec<_>>(), count)
+        let of = |hashes: &[u32], voters| {
+            let voters: Vec<_> = (1..=voters).map(MemberId).collect();
+            corrupt(&(1..).map(MemberId).zip(hashes.iter().copied()).collect(), &voters)
         };
+        assert_eq!(of(&[8, 7, 7, 8], 3), [MemberId(1), MemberId(4)], "learners have no vote");
         assert_eq!(of(&[7], 3), []);
         assert_eq!(of(&[7, 7, 7], 3), []);
         assert_eq!(of(&[8, 7, 7], 3), [MemberId(1)]);

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -48,6 +49,7 @@ pub struct Client {
     part_bytes: AtomicUsize,
     sent: Notify,
     first_in_queue: tokio::sync::Mutex<()>,
+    yielding: tokio::sync::Mutex<()>,
 }
 
 /// Permit for one long-running call of a connection.
@@ -102,6 +104,7 @@ impl Client {
             part_bytes: AtomicUsize::new(0),
             sent: Notify::new(),
             first_in_queue: tokio::sync::Mutex::default(),
+            yielding: tokio::sync::Mutex::default(),
         })
     }
 
@@ -129,6 +132,13 @@ impl Client {
     pub async fn list_turn(&self) -> Turn {
         let turn = Arc::clone(&self.list_turns).acquire_owned().await.expect("the semaphore is never closed");
         Arc::new((turn, self.usage.charge(LONG_CALL_BYTES)))
+    }
+
+    /// Lets other connections run before an expensive step. Only one call of this connection passes per round of the
+    /// runtime.
+    pub async fn yield_to_others(&self) {
+        let _one = self.yielding.lock().await;
+        tokio::task::yield_now().await;
     }
 
     async fn turn(&self, length: Length) -> Turn {
@@ -199,6 +209,31 @@ pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> 
     match client {
         Some(client) => call(client, work).await,
         None => work.await,
+    }
+}
+
+/// Runs work of the running call. If the call is cancelled, the work continues in a task of its own.
+pub fn despite_cancellation<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> {
+    struct Unfinished<T: Send + 'static>(
+        Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+        Option<Arc<Client>>,
+    );
+
+    impl<T: Send + 'static> Drop for Unfinished<T> {
+        fn drop(&mut self) {
+            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+                runtime.spawn(call_of_stream(self.1.take(), work));
+            }
+        }
+    }
+
+    let mut unfinished = Unfinished(Some(Box::pin(work)), Client::current());
+    async move {
+        let result = unfinished.0.as_mut().expect("set above").await;
+        unfinished.0.take();
+        result
     }
 }
 
@@ -373,6 +408,18 @@ mod tests {
         in_background(Length::Short, || ()).await;
         unread.pop();
         next.await;
+    }
+
+    #[tokio::test]
+    async fn work_that_must_finish_outlives_its_call_and_keeps_its_client() {
+        let peer = Some(([10, 0, 0, 1], 1).into());
+        let (sender, finished) = tokio::sync::oneshot::channel();
+        let work = async move {
+            tokio::task::yield_now().await;
+            sender.send(current_usage().peer)
+        };
+        assert!(call(Client::new(peer), async { despite_cancellation(work).await }).now_or_never().is_none());
+        assert_eq!(finished.await, Ok(peer));
     }
 
     #[tokio::test]

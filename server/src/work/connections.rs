@@ -26,6 +26,8 @@ const CONNECTIONS_MIN: usize = 64;
 const MEMORY_BYTES_PER_CONNECTION: u64 = 128 << 10;
 /// Time without a call after which a connection may be closed in favour of a new one.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// Time for the handshake and login of a new connection, during which it is the last to be closed.
+const NEW_FOR: Duration = Duration::from_secs(1);
 /// Connections that use less memory than this are never closed to free memory.
 const SPARED_BYTES: usize = 128 << 10;
 /// Estimated memory of a watch without its keys.
@@ -42,7 +44,7 @@ pub struct ConnectionTable {
 
 #[derive(Default)]
 struct State {
-    /// Open connections by number. Later connections have higher numbers.
+    /// Open connections by number.
     open: HashMap<u64, Row>,
     last_number: u64,
     per_address: HashMap<IpAddr, usize>,
@@ -52,6 +54,7 @@ struct State {
 
 struct Row {
     usage: Arc<Usage>,
+    opened: Instant,
     /// Number of calls at the last search for idle connections, and the time at which that number was first seen.
     seen: (u64, Instant),
 }
@@ -100,17 +103,17 @@ impl ConnectionTable {
         &self.limits
     }
 
-    /// Adds a connection until the result is dropped.
+    /// Adds a connection until the result is dropped. It may exceed `--max-connections` by `extra`.
     ///
     /// # Errors
     /// The limit that the connection would exceed.
-    pub fn admit(self: &Arc<Self>, peer: Option<SocketAddr>) -> Result<Admitted, Limit> {
+    pub fn admit(self: &Arc<Self>, peer: Option<SocketAddr>, extra: usize) -> Result<Admitted, Limit> {
         let mut state = self.state.lock();
         let of_address = peer.and_then(|peer| state.per_address.get(&peer.ip())).copied().unwrap_or(0);
         if (1..=of_address).contains(&self.limits.connections_per_address) {
             return Err(Limit::ConnectionsPerAddress);
         }
-        if state.open.len() >= self.limits.connections {
+        if state.open.len() >= self.limits.connections.saturating_add(extra) {
             return Err(Limit::Connections);
         }
         if let Some(peer) = peer {
@@ -118,25 +121,32 @@ impl ConnectionTable {
         }
         state.last_number += 1;
         let (number, usage) = (state.last_number, Usage::new(peer));
-        state.open.insert(number, Row { usage: Arc::clone(&usage), seen: (0, Instant::now()) });
+        state.open.insert(
+            number,
+            Row { usage: Arc::clone(&usage), opened: Instant::now(), seen: (0, Instant::now()) },
+        );
         Ok(Admitted { table: Arc::clone(self), number, usage })
     }
 
-    /// Closes some idle connections: first those with the fewest calls so far, and among them the oldest.
-    pub fn close_idle(&self, now: Instant) {
+    /// Closes some connections, the oldest first: those that have never made a call, those without a user if
+    /// `login_required` is set, and then those that have been idle for a while.
+    pub fn close_idle(&self, now: Instant, login_required: bool) {
         let mut state = self.state.lock();
         let mut idle = Vec::new();
-        for (number, Row { usage, seen }) in &mut state.open {
+        for Row { usage, opened, seen } in state.open.values_mut() {
             let calls = usage.calls.load(Relaxed);
             if calls != seen.0 || usage.open_calls() > 0 {
                 *seen = (calls, now);
-            } else if calls == 0 || now.duration_since(seen.1) >= IDLE_AFTER {
-                idle.push((calls, *number, usage));
+            }
+            let is_used = calls > 0 && (!login_required || usage.user.get().is_some());
+            if !is_used || now.duration_since(seen.1) >= IDLE_AFTER {
+                idle.push(((now.duration_since(*opened) < NEW_FOR, is_used, *opened), usage));
             }
         }
-        idle.sort_unstable_by_key(|(calls, number, _)| (*calls, *number));
+        idle.sort_unstable_by_key(|(order, _)| *order);
         // Several at once, so that a flood of connections does not cause a search for each of them.
-        for (_, _, usage) in idle.into_iter().take(self.limits.connections.div_ceil(32)) {
+        let old = idle.iter().filter(|((is_new, ..), _)| !is_new).count();
+        for (_, usage) in idle.into_iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
             usage.close();
         }
     }
@@ -275,31 +285,33 @@ mod tests {
     fn an_address_at_its_limit_does_not_affect_other_addresses() {
         let table =
             ConnectionTable::new(ClientLimits { connections_per_address: 1, ..ClientLimits::default() });
-        let first = table.admit(from(1)).unwrap();
-        assert_eq!(table.admit(from(1)).err(), Some(Limit::ConnectionsPerAddress));
-        assert!(table.admit(from(2)).is_ok());
+        let first = table.admit(from(1), 0).unwrap();
+        assert_eq!(table.admit(from(1), 0).err(), Some(Limit::ConnectionsPerAddress));
+        assert!(table.admit(from(2), 0).is_ok());
         drop(first);
-        assert!(table.admit(from(1)).is_ok());
+        assert!(table.admit(from(1), 0).is_ok());
         assert!(table.state.lock().per_address.is_empty());
     }
 
     #[test]
-    fn unused_connections_are_closed_first_and_those_with_open_calls_never() {
+    fn unused_connections_are_closed_first_and_those_with_open_calls_only_without_a_login() {
         let table = ConnectionTable::new(ClientLimits { connections: 64, ..ClientLimits::default() });
-        let all = [1, 2, 3].map(|host| table.admit(from(host)).unwrap());
+        let all = [1, 2, 3].map(|host| table.admit(from(host), 0).unwrap());
         let _watching = all[0].usage.begin_call();
         drop(all[1].usage.begin_call());
         let now = Instant::now();
-        table.close_idle(now);
+        table.close_idle(now, false);
         assert_eq!(closing(&all), [false, false, true]);
-        table.close_idle(now + IDLE_AFTER);
+        table.close_idle(now + IDLE_AFTER, false);
         assert_eq!(closing(&all), [false, true, true]);
+        table.close_idle(now + IDLE_AFTER, true);
+        assert_eq!(closing(&all), [true; 3]);
     }
 
     #[test]
     fn memory_is_freed_from_the_largest_connections_and_never_from_small_ones() {
         let table = ConnectionTable::new(ClientLimits::default());
-        let all = [1, 2, 3].map(|host| table.admit(from(host)).unwrap());
+        let all = [1, 2, 3].map(|host| table.admit(from(host), 0).unwrap());
         let charges: Vec<_> =
             all.iter().zip([1000, 9 << 20, 2 << 20]).map(|(one, bytes)| one.usage.charge(bytes)).collect();
         table.free_memory(usize::MAX, 11 << 20);
@@ -316,8 +328,8 @@ mod tests {
     #[test]
     fn the_traffic_of_a_client_includes_its_closed_connections() {
         let table = ConnectionTable::new(ClientLimits::default());
-        drop(table.admit(from(2)).unwrap().usage.begin_call());
-        let open = [1, 2].map(|host| table.admit(from(host)).unwrap());
+        drop(table.admit(from(2), 0).unwrap().usage.begin_call());
+        let open = [1, 2].map(|host| table.admit(from(host), 0).unwrap());
         open.iter().for_each(|connection| drop(connection.usage.begin_call()));
         let busiest =
             ((Some([10, 0, 0, 2].into()), None), Traffic { calls: 2, connections: 1, ..Traffic::default() });

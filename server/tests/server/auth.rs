@@ -9,6 +9,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
+use folkmoot_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use folkmoot_server::{Config, restore};
 use folkmoot_tls::TlsOptions;
 use serde_json::Value;
@@ -292,4 +293,59 @@ async fn passwords_and_tokens_are_in_no_file() {
             assert_eq!(found, None, "{secret} in {}", path.display());
         }
     }
+}
+
+#[tokio::test]
+async fn waiters_and_observers_lose_access_without_a_further_event() {
+    let server = TestServer::start_with(cheap_hashes);
+    let (mut auth, mut election, mut kv) = (server.auth().await, server.election().await, server.kv().await);
+    add_user(&mut auth, "ann", &[(Access::Readwrite, "q/")]).await;
+    let campaign = CampaignRequest { name: bytes("q"), ..Default::default() };
+    election.campaign(campaign.clone()).await.unwrap();
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    let ann = log_in(&mut auth, "ann", "ann").await.unwrap();
+    let mut leaders =
+        election.observe(by(&ann, LeaderRequest { name: bytes("q") })).await.unwrap().into_inner();
+    leaders.message().await.unwrap().expect("the first leader");
+    let waiter = tokio::spawn(async move { election.campaign(by(&ann, campaign)).await });
+    let queue = pb::RangeRequest { key: bytes("q/"), range_end: bytes("q0"), ..Default::default() };
+    while kv.range(by(&root, queue.clone())).await.unwrap().into_inner().count < 2 {}
+    auth.role_delete(by(&root, pb::AuthRoleDeleteRequest { role: "ann".into() })).await.unwrap();
+    assert_status(leaders.message().await, Code::PermissionDenied, DENIED);
+    assert_status(waiter.await.unwrap(), Code::Unknown, DENIED);
+    assert!(
+        kv.range(by(&root, queue)).await.unwrap().into_inner().count > 0,
+        "the leader's lease has not expired"
+    );
+}
+
+#[tokio::test]
+async fn a_write_without_a_login_does_not_enter_the_log() {
+    let server = TestServer::start_with(cheap_hashes);
+    let (mut auth, mut maintenance) = (server.auth().await, server.maintenance().await);
+    enable(&mut auth).await;
+    let root = log_in(&mut auth, "root", "root").await.unwrap();
+    let mut index =
+        async || maintenance.status(by(&root, pb::StatusRequest {})).await.unwrap().into_inner().raft_index;
+    let before = index().await;
+    assert_status(server.kv().await.put(put_request("a", "1")).await, Code::InvalidArgument, NO_USER);
+    assert_eq!(index().await, before);
+}
+
+#[tokio::test]
+async fn a_password_hash_of_go_is_accepted() {
+    // Base64 of a hash of "moved" by golang.org/x/crypto/bcrypt, which etcd uses.
+    const HASH: &str = "JDJhJDA0JFllcG52QTk1aUlyY0FlOFE4Vy5RNC5ncEE1YlUyMTd4UEhWNEg5bVI5UUxzRjdYV2JvRmlx";
+    let server = TestServer::start_with(cheap_hashes);
+    let mut auth = server.auth().await;
+    add_user(&mut auth, "ann", &[]).await;
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        hashed_password: HASH.into(),
+        ..Default::default()
+    };
+    auth.user_change_password(change).await.unwrap();
+    enable(&mut auth).await;
+    log_in(&mut auth, "ann", "moved").await.unwrap();
 }

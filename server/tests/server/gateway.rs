@@ -293,3 +293,20 @@ async fn each_message_of_a_websocket_is_a_request_or_a_response() {
     while let Some(Ok(_)) = socket.next().await {}
     server.assert_serves().await;
 }
+
+#[tokio::test]
+async fn an_election_is_observed_and_calls_are_counted() {
+    let server = TestServer::start();
+    let (_, won) = post(&server, "/v3/election/campaign", r#"{"name":"ZQ==","value":"MQ=="}"#).await;
+    let mut leaders =
+        Lines::of(call(&server, "POST", "/v3/election/observe", &[], r#"{"name":"ZQ=="}"#).await);
+    assert_eq!(leaders.next().await["result"]["kv"]["value"], "MQ==");
+    post(&server, "/v3/election/proclaim", &json!({ "leader": won["leader"], "value": "Mg==" }).to_string())
+        .await;
+    assert_eq!(leaders.next().await["result"]["kv"]["value"], "Mg==");
+    post(&server, "/v3/kv/put", "{}").await;
+    let failed = r#"grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+    assert!(crate::metrics::metrics(&server).await.contains(failed));
+    let ready = text(call(&server, "GET", "/readyz?verbose&exclude=non_learner", &[], "").await).await;
+    assert!(ready.contains("[+]linearizable_read ok") && !ready.contains("non_learner"), "{ready}");
+}

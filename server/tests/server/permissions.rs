@@ -1,4 +1,4 @@
-//! Each call of the API, made by callers with different permissions. A new method needs a row.
+//! Each call of the API, made by callers with different permissions. A new method or field needs a row.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
+use pb::compare::TargetUnion as Target;
 use pb::request_op::Request as Op;
 use pb::watch_request::RequestUnion;
 use prost::Message;
-use prost_types::FileDescriptorSet;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage as _, Value};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -23,8 +24,8 @@ use crate::common::{TestServer, bytes, put_request, watch_key};
 /// The stream ends without a response or an error, as in etcd.
 const ENDED: &str = "(ended)";
 
-/// Users: the first has no permissions, `reader` may read `k/` and `q/`, `writer` may write `k/`, and read and write
-/// `q/`.
+/// Users: the first has no permissions, `reader` may read `k/`, `q/` and `r/`, `writer` may write `k/`, and read and
+/// write `q/`.
 const USERS: [&str; 4] = ["none", "reader", "writer", "root"];
 
 /// Expected error message for each caller, empty for success. The order is: no token, invalid token, then the
@@ -74,7 +75,75 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
     let url = || vec!["http://127.0.0.1:1".to_owned()];
     let name = || "new".to_owned();
     let perm = Permission { perm_type: Access::Read.into(), key: bytes("a"), range_end: Bytes::new() };
+    let (key, beyond) = (bytes("k/a"), bytes("l"));
+    let all_options = pb::RangeRequest {
+        key: key.clone(),
+        range_end: bytes("k0"),
+        limit: 1,
+        revision: 2,
+        sort_order: 2,
+        sort_target: 4,
+        serializable: true,
+        keys_only: true,
+        count_only: true,
+        min_mod_revision: 1,
+        max_mod_revision: 9,
+        min_create_revision: 1,
+        max_create_revision: 9,
+    };
+    let watch = |range_end| {
+        let create = pb::WatchCreateRequest {
+            key: key.clone(),
+            range_end,
+            start_revision: 2,
+            progress_notify: true,
+            filters: vec![1],
+            prev_kv: true,
+            watch_id: 5,
+            fragment: true,
+        };
+        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    };
+    let compares = |range_end: &str| {
+        let targets = [
+            Target::Version(1),
+            Target::CreateRevision(1),
+            Target::ModRevision(1),
+            Target::Value(bytes("1")),
+            Target::Lease(7),
+        ];
+        let compare = (0..).zip(targets).map(|(target, value)| pb::Compare {
+            result: 1,
+            target,
+            key: key.clone(),
+            range_end: bytes(range_end),
+            target_union: Some(value),
+        });
+        pb::TxnRequest { compare: compare.collect(), ..Default::default() }
+    };
+    let otherwise = |op| pb::TxnRequest { failure: txn(vec![op]).success, ..Default::default() };
+    let leased = |lease| pb::PutRequest { lease, ..put_request("k/c", "1") };
+    let unchanged = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put_request("k/leased", "") };
     vec![
+        row("/etcdserverpb.KV/Range", &all_options, READERS),
+        row("/etcdserverpb.KV/Range", &pb::RangeRequest { range_end: beyond.clone(), ..all_options }, ROOT),
+        row("/etcdserverpb.KV/Put", &leased(7), WRITERS),
+        row("/etcdserverpb.KV/Put", &leased(6), ROOT),
+        row("/etcdserverpb.KV/Put", &unchanged, WRITERS),
+        row(
+            "/etcdserverpb.KV/DeleteRange",
+            &pb::DeleteRangeRequest { key: bytes("k/x"), range_end: beyond.clone(), prev_kv: false },
+            ROOT,
+        ),
+        row("/etcdserverpb.KV/Txn", &compares("k0"), READERS),
+        row("/etcdserverpb.KV/Txn", &compares("l"), ROOT),
+        row(
+            "/etcdserverpb.KV/Txn",
+            &otherwise(Op::RequestTxn(otherwise(Op::RequestDeleteRange(delete(true))))),
+            ROOT,
+        ),
+        row("/etcdserverpb.Watch/Watch", &watch(bytes("k0")), READERS),
+        row("/etcdserverpb.Watch/Watch", &watch(beyond), ROOT),
         row("/etcdserverpb.KV/Range", &range("k/a"), READERS),
         row("/etcdserverpb.KV/RangeStream", &range("k/a"), READERS),
         row("/etcdserverpb.KV/Put", &put_request("k/a", "1"), WRITERS),
@@ -85,7 +154,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row("/etcdserverpb.KV/Txn", &txn(vec![Op::RequestRange(range("k/a"))]), READERS),
         row("/etcdserverpb.KV/Txn", &txn(vec![Op::RequestTxn(txn(vec![put()]))]), WRITERS),
         row("/etcdserverpb.KV/Txn", &compared, ROOT),
-        row("/etcdserverpb.KV/Compact", &pb::CompactionRequest { revision: 1, physical: false }, ROOT),
+        row("/etcdserverpb.KV/Compact", &pb::CompactionRequest { revision: 1, physical: true }, ROOT),
         row("/etcdserverpb.Watch/Watch", &pb::WatchRequest { request_union: Some(create) }, READERS),
         row("/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { ttl: 600, id: 0 }, ANY_USER),
         row("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: 7 }, WRITERS),
@@ -257,12 +326,12 @@ async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&
 async fn each_call_is_open_to_the_callers_that_the_table_names() {
     let server = TestServer::start_with(cheap_hashes);
     let (mut auth, mut kv, mut leases) = (server.auth().await, server.kv().await, server.lease().await);
-    for (lease, key) in [(7, "k/leased"), (8, "k/revoked"), (9, "q/leased")] {
+    for (lease, key) in [(6, "r/foreign"), (7, "k/leased"), (8, "k/revoked"), (9, "q/leased")] {
         leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: lease }).await.unwrap();
         kv.put(pb::PutRequest { lease, ..put_request(key, "1") }).await.unwrap();
     }
     add_user(&mut auth, USERS[0], &[]).await;
-    add_user(&mut auth, USERS[1], &[(Access::Read, "k/"), (Access::Read, "q/")]).await;
+    add_user(&mut auth, USERS[1], &[(Access::Read, "k/"), (Access::Read, "q/"), (Access::Read, "r/")]).await;
     add_user(&mut auth, USERS[2], &[(Access::Write, "k/"), (Access::Readwrite, "q/")]).await;
     enable(&mut auth).await;
     let mut callers = vec![("no user", None), ("a wrong token", Some("wrong".to_owned()))];
@@ -283,15 +352,63 @@ async fn each_call_is_open_to_the_callers_that_the_table_names() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     server.assert_serves().await;
+}
 
-    let rows: BTreeSet<&str> = table.iter().map(|(path, ..)| *path).collect();
-    let described = FileDescriptorSet::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap();
-    for file in &described.file {
-        for service in &file.service {
-            for method in &service.method {
-                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                assert!(rows.contains(path.as_str()), "{path} has no row");
+/// Fields that no row sets, because they cannot change who may make their call.
+const FIELDS_WITHOUT_ROW: &[&str] = &[
+    // They concern only the caller's own stream or its new lease.
+    "WatchRequest.cancel_request",
+    "WatchRequest.progress_request",
+    "WatchCancelRequest.watch_id",
+    "LeaseGrantRequest.ID",
+    "HealthCheckRequest.service",
+    // Only root may make the calls that they affect.
+    "AlarmRequest.memberID",
+    "AlarmRequest.alarm",
+    "HashKVRequest.revision",
+    "DowngradeRequest.version",
+    "AuthUserAddRequest.options",
+    "AuthUserAddRequest.hashedPassword",
+    "UserAddOptions.no_password",
+    "AuthUserChangePasswordRequest.hashedPassword",
+    "Permission.permType",
+    "Permission.range_end",
+    "AuthRoleRevokePermissionRequest.range_end",
+];
+
+fn add_declared_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
+    for field in message.fields() {
+        if names.insert(format!("{}.{}", message.name(), field.name()))
+            && let Some(inner) = field.kind().as_message()
+        {
+            add_declared_fields(inner, names);
+        }
+    }
+}
+
+fn add_set_fields(value: &Value, names: &mut BTreeSet<String>) {
+    value.as_list().into_iter().flatten().for_each(|item| add_set_fields(item, names));
+    let Some(message) = value.as_message() else { return };
+    for (field, value) in message.fields() {
+        names.insert(format!("{}.{}", message.descriptor().name(), field.name()));
+        add_set_fields(value, names);
+    }
+}
+
+#[test]
+fn each_method_and_each_field_of_its_request_has_a_row() {
+    let (table, mut declared) = (table(), BTreeSet::new());
+    let mut covered: BTreeSet<String> = FIELDS_WITHOUT_ROW.iter().map(ToString::to_string).collect();
+    for service in DescriptorPool::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap().services() {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            assert!(table.iter().any(|row| row.0 == path), "{path} has no row");
+            add_declared_fields(&method.input(), &mut declared);
+            for (_, message, _) in table.iter().filter(|row| row.0 == path) {
+                let message = DynamicMessage::decode(method.input(), message.clone()).unwrap();
+                add_set_fields(&Value::Message(message), &mut covered);
             }
         }
     }
+    assert_eq!(declared.symmetric_difference(&covered).collect::<Vec<_>>(), [""; 0]);
 }

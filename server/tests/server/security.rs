@@ -58,7 +58,8 @@ pub async fn secure_channel(
 
 /// Sends a request by HTTP/1.1 and returns the response.
 async fn request(mut stream: Stream, path: &str) -> io::Result<String> {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: server\r\nConnection: close\r\n\r\n");
+    let method = if path.starts_with("/v3/") { "POST" } else { "GET" };
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: server\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
     let mut response = String::new();
@@ -91,6 +92,9 @@ async fn clients_with_a_certificate_use_grpc_and_http() {
     let tcp = TcpStream::connect(server.addr()).await.unwrap();
     let health = request(alice.connect(tcp, HOST).await.unwrap(), "/health").await.unwrap();
     assert!(health.ends_with("{\"health\":\"true\",\"reason\":\"\"}"), "{health}");
+    let tcp = TcpStream::connect(server.addr()).await.unwrap();
+    let members = request(alice.connect(tcp, HOST).await.unwrap(), "/v3/cluster/member/list").await.unwrap();
+    assert!(members.contains(r#""name":"default""#), "{members}");
     let tcp = TcpStream::connect(server.addr()).await.unwrap();
     let metrics = request(alice.connect(tcp, HOST).await.unwrap(), "/metrics").await.unwrap();
     assert!(metrics.contains("\nfolkmoot_certificate_expiry_timestamp_seconds{purpose=\"client\"} "));
@@ -233,4 +237,16 @@ async fn silent_connections_harm_no_client() {
     for mut stream in silent {
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
+}
+
+#[test]
+fn a_port_that_is_taken_is_named() {
+    let (first, folder) = (TestServer::start(), tempfile::tempdir().unwrap());
+    let url = format!("http://{}", first.addr());
+    let config = Config { listen_metrics_urls: vec![url.clone()], ..Config::alone_in(folder.path()) };
+    let error = Server::start(config).err().expect("is refused").to_string();
+    assert!(
+        error.starts_with("cannot listen for metrics: Address already in use") && error.ends_with(&url),
+        "{error}"
+    );
 }

@@ -18,7 +18,7 @@ use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, RowChange, Sc
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator,
-    ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteOptions,
+    ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBufferManager, WriteOptions,
 };
 
 use crate::archive::RowSource;
@@ -40,6 +40,8 @@ const READAHEAD_BYTES: usize = 2 << 20;
 pub struct RocksEngine {
     db: DB,
     path: PathBuf,
+    options: RocksOptions,
+    write_buffers: WriteBufferManager,
 }
 
 impl RocksEngine {
@@ -62,7 +64,7 @@ impl RocksEngine {
         open: impl FnOnce(&mut Options, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, StorageError> {
         let failed = |error| engine_error(path, &error);
-        let (mut database, cache) = options::database(&options).map_err(failed)?;
+        let (mut database, cache, write_buffers) = options::database(&options).map_err(failed)?;
         // RocksDB requires a default family; it stays empty.
         let default = ColumnFamilyDescriptor::new("default", options::family(Family::Meta, &cache));
         let families = Family::ALL
@@ -70,7 +72,7 @@ impl RocksEngine {
             .map(|family| ColumnFamilyDescriptor::new(family.name(), options::family(family, &cache)));
         let families = std::iter::once(default).chain(families).collect();
         let db = open(&mut database, families).map_err(failed)?;
-        Ok(Self { db, path: path.to_owned() })
+        Ok(Self { db, path: path.to_owned(), options, write_buffers })
     }
 
     /// Returns the directory of the database.
@@ -193,6 +195,22 @@ impl RocksEngine {
         self.db.cf_handle(family.name()).expect("all families are made when it is opened")
     }
 
+    /// Enlarges the write buffers of a large store, if the machine has the memory. Rows of `rev` arrive in key order,
+    /// so their tables are never merged and keep the size of the buffer that they were flushed from.
+    fn enlarge_tables(&self) {
+        let (small, large) = (self.options.write_buffer_bytes, 4 * self.options.write_buffer_bytes);
+        if self.write_buffers.get_buffer_size() < large
+            && self.options.block_cache_bytes >= large
+            && self.property("rocksdb.live-sst-files-size") >= 32 * small as u64
+        {
+            let bytes = (large / 4 * 3).to_string();
+            // If this fails, the next flush tries again.
+            if self.db.set_options_cf(self.family(Family::Rev), &[("write_buffer_size", &bytes)]).is_ok() {
+                self.write_buffers.set_buffer_size(large);
+            }
+        }
+    }
+
     fn flush_all(&self) -> Result<(), rocksdb::Error> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
@@ -275,7 +293,9 @@ impl Engine for RocksEngine {
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        self.flush_all().map_err(|error| EngineError(error.into_string()))
+        self.flush_all().map_err(|error| EngineError(error.into_string()))?;
+        self.enlarge_tables();
+        Ok(())
     }
 
     fn usage(&self) -> EngineUsage {

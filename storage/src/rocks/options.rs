@@ -12,7 +12,7 @@ const MIB: usize = 1 << 20;
 /// Limits on the engine's memory, files and threads. All other settings are fixed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RocksOptions {
-    /// Bytes of rows that are written but not yet flushed, over all families.
+    /// Bytes of rows that are written but not yet flushed, over all families. A large store gets four times as many.
     pub write_buffer_bytes: usize,
     /// Bytes of the block cache, which also contains the indexes.
     pub block_cache_bytes: usize,
@@ -60,8 +60,10 @@ fn cache_bytes(memory_bytes: Option<u64>) -> usize {
     usize::try_from(share.clamp(*CACHE_BYTES.start(), *CACHE_BYTES.end())).expect("bounded")
 }
 
-/// Returns the options of the database, and the block cache that its families share.
-pub(super) fn database(options: &RocksOptions) -> Result<(Options, Cache), rocksdb::Error> {
+/// Returns the options of the database, and the block cache and the limit of write buffers that its families share.
+pub(super) fn database(
+    options: &RocksOptions,
+) -> Result<(Options, Cache, WriteBufferManager), rocksdb::Error> {
     let mut db = Options::default();
     db.create_if_missing(true);
     db.create_missing_column_families(true);
@@ -69,10 +71,8 @@ pub(super) fn database(options: &RocksOptions) -> Result<(Options, Cache), rocks
     db.set_atomic_flush(true);
     // There is one writer.
     db.set_allow_concurrent_memtable_write(false);
-    db.set_write_buffer_manager(&WriteBufferManager::new_write_buffer_manager(
-        options.write_buffer_bytes,
-        false,
-    ));
+    let write_buffers = WriteBufferManager::new_write_buffer_manager(options.write_buffer_bytes, false);
+    db.set_write_buffer_manager(&write_buffers);
     db.set_max_background_jobs(options.background_jobs);
     db.set_max_open_files(options.open_files_max);
     db.set_max_file_opening_threads(1);
@@ -97,7 +97,7 @@ pub(super) fn database(options: &RocksOptions) -> Result<(Options, Cache), rocks
     cache.set_capacity(options.block_cache_bytes);
     // Few shards, so that the index of a large table fits into one.
     cache.set_num_shard_bits(2);
-    Ok((db, Cache::new_lru_cache_opts(&cache)))
+    Ok((db, Cache::new_lru_cache_opts(&cache), write_buffers))
 }
 
 /// Returns the options of a family.

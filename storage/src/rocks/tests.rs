@@ -274,3 +274,18 @@ proptest! {
         prop_assert_eq!(all_rows(&memory), all_rows(rocks.as_ref().expect("open")));
     }
 }
+
+#[test]
+fn a_large_store_gets_larger_write_buffers() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine =
+        RocksEngine::open(dir.path(), RocksOptions { block_cache_bytes: 4 << 20, ..small() }).expect("open");
+    // Cannot be compressed.
+    let value: Vec<u8> =
+        (0..1u32 << 18).flat_map(|number| crc32c::crc32c(&number.to_le_bytes()).to_le_bytes()).collect();
+    for (keys, buffer_bytes) in [(0..4, 1 << 20), (4..40, 4 << 20)] {
+        keys.for_each(|key| put(&engine, Family::Rev, &[key], &value));
+        engine.flush().expect("flush");
+        assert_eq!(engine.write_buffers.get_buffer_size(), buffer_bytes);
+    }
+}

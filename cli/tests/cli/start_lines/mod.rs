@@ -4,45 +4,135 @@ mod table;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use folkmoot_harness::Port;
+use folkmoot_harness::{Authority, Port};
 use folkmoot_server::Config;
 
-use crate::support::{PATIENCE, Server, eventually, folkmoot, run, spawn_with_log, text};
+use crate::support::{PATIENCE, Process, Server, eventually, folkmoot, run, spawn_with_log, text};
 use table::{START_LINES, fill};
+
+/// Sends an HTTP request, and reads until the member closes the connection.
+fn exchange(address: SocketAddr, request: &str) -> std::io::Result<String> {
+    let mut connection = TcpStream::connect(address)?;
+    connection.set_read_timeout(Some(Duration::from_secs(5)))?;
+    connection.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    connection.read_to_string(&mut response)?;
+    Ok(response)
+}
 
 /// Returns whether a member answers `GET /health` with success.
 fn is_healthy(address: SocketAddr) -> bool {
-    let ask = || -> std::io::Result<String> {
-        let mut connection = TcpStream::connect(address)?;
-        connection.set_read_timeout(Some(Duration::from_secs(5)))?;
-        connection.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut response = String::new();
-        connection.read_to_string(&mut response)?;
-        Ok(response)
+    exchange(address, "GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").is_ok_and(
+        |response| response.starts_with("HTTP/1.1 200") && response.contains("\"health\":\"true\""),
+    )
+}
+
+/// Adapts a line to a single member on this machine, whose certificates are in its working directory.
+fn on_this_machine(text: &str) -> String {
+    let replacements = [
+        ("10.0.0.5", "127.0.0.5"),
+        ("/pki/", ""),
+        ("/ssl/", ""),
+        (",infra2=http://127.0.0.1:1", ""),
+        ("=existing", "=new"),
+    ];
+    replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+}
+
+/// Writes the certificates that the start lines name.
+fn write_certificates(folder: &Path) {
+    let authority = Authority::create(folder, "authority");
+    let issued = authority.issue("issued", &["127.0.0.1", "127.0.0.5"]);
+    for (file, names) in [
+        (authority.certificate(), "ca.crt ca.pem"),
+        (issued.certificate, "server.crt peer.crt member.pem"),
+        (issued.key, "server.key peer.key member-key.pem"),
+    ] {
+        for name in names.split(' ') {
+            std::fs::copy(&file, folder.join(name)).expect("is written");
+        }
+    }
+}
+
+/// Starts a member as systemd does with `Type=notify`.
+fn spawn_and_wait_until_ready(command: &mut Command, log: &Path) -> Process {
+    let path = log.with_extension("notify");
+    let socket = UnixDatagram::bind(&path).expect("is new");
+    socket.set_read_timeout(Some(PATIENCE)).expect("is not zero");
+    let (member, mut state) = (spawn_with_log(command.env("NOTIFY_SOCKET", path), log), [0; 7]);
+    let is_ready = socket.recv(&mut state).is_ok() && state == *b"READY=1";
+    assert!(is_ready, "{command:?}\n{}", std::fs::read_to_string(log).unwrap_or_default());
+    member
+}
+
+#[test]
+fn no_password_token_or_value_reaches_a_log_a_metric_or_an_error() {
+    let (folder, port) = (tempfile::tempdir().expect("there is room"), Port::reserve().expect("is free"));
+    let (log, address) = (folder.path().join("log"), port.address());
+    let flags = format!(
+        "serve --listen-client-urls http://0.0.0.0:{} --advertise-client-urls http://{address} --bcrypt-cost 4 \
+         --listen-peer-urls http://127.0.0.1:0 --log-level debug --metrics extensive --audit-log audit",
+        address.port()
+    );
+    let _member = spawn_and_wait_until_ready(folkmoot(flags.split(' ')).current_dir(folder.path()), &log);
+    let mut shown = String::new();
+    for line in [
+        "user add root:canary1",
+        "auth enable",
+        "put a canary2 --user root:canary1",
+        "put a canary3 --user root:canary4",
+        "put a canary5 --lease 7 --user root:canary1",
+    ] {
+        let output = run(folkmoot(line.split(' ')).args(["--endpoints", &address.to_string()]), "");
+        shown += &String::from_utf8_lossy(&output.stderr);
+    }
+    let post = |path: &str, token: &str, body: &str| {
+        let head =
+            format!("POST {path} HTTP/1.0\r\nAuthorization: {token}\r\nContent-Length: {}", body.len());
+        exchange(address, &format!("{head}\r\n\r\n{body}")).expect("a response")
     };
-    ask().is_ok_and(|response| {
-        response.starts_with("HTTP/1.1 200") && response.contains("\"health\":\"true\"")
-    })
+    let login = post("/v3/auth/authenticate", "", r#"{"name":"root","password":"canary1"}"#);
+    let token = login.rsplit('"').nth(1).filter(|_| login.contains("token")).expect("a token");
+    shown += &post("/v3/auth/authenticate", "", r#"{"name":"root","password":31415926535897}"#);
+    shown += &post("/v3/kv/range", "canary6", r#"{"key":"YQ=="}"#);
+    shown += &post("/v3/kv/deleterange", token, r#"{"key":"YQ=="}"#);
+    shown += &post("/metrics", token, "");
+    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("is there");
+    eventually("the last line of the audit log", || read("audit").contains("DeleteRange"));
+    shown += &(read("audit") + &read("log"));
+    for expected in ["request stats", "etcd_server_has_leader", "authentication failed", "without encryption"]
+    {
+        assert!(shown.contains(expected), "{expected}");
+    }
+    for secret in ["canary", "Y2FuYXJ5", "31415926535897", token] {
+        assert_eq!(shown.lines().find(|line| line.contains(secret)), None);
+    }
 }
 
 #[test]
 fn usual_start_lines_start_a_member() {
-    for line in START_LINES.iter().filter(|line| line.starts) {
+    for line in START_LINES {
         let reserved = [(); 3].map(|()| Port::reserve().expect("there are free ports"));
         let ports = reserved.each_ref().map(|port| port.address().port());
         let folder = tempfile::tempdir().expect("there is room for a folder");
         // The folder itself also contains the log of the test.
         let data_dir = folder.path().join("data");
         let data_dir = data_dir.to_str().expect("is text");
-        let filled = |text: &str| fill(text, ports, data_dir);
+        let filled = |text: &str| match line.starts {
+            true => fill(text, ports, data_dir),
+            false => on_this_machine(&fill(text, ports, data_dir)),
+        };
         if !line.file.is_empty() {
             std::fs::create_dir(data_dir).expect("is new");
             std::fs::write(Path::new(data_dir).join("etcd.yml"), filled(line.file)).expect("is written");
         }
+        write_certificates(folder.path());
         let flags = filled(line.flags);
         let mut command = folkmoot(flags.split_whitespace());
         command.arg0("etcd").current_dir(folder.path());
@@ -63,18 +153,16 @@ fn usual_start_lines_start_a_member() {
             }
         }
         let log = folder.path().join("log");
-        let mut member = spawn_with_log(&mut command, &log);
-        let until = Instant::now() + PATIENCE;
-        while !is_healthy(reserved[0].address()) {
-            if member.has_exited() || Instant::now() > until {
-                panic!("{} does not start:\n{}", line.of, std::fs::read_to_string(&log).unwrap_or_default());
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let _member = spawn_and_wait_until_ready(&mut command, &log);
         let mut expected = Config::default();
         (line.expected)(&mut expected);
         let endpoint = reserved[0].address().to_string();
-        let members = text(&run(&mut folkmoot(["member", "list", "--endpoints", &endpoint]), ""));
+        let mut list = folkmoot(["member", "list", "--endpoints", &endpoint]);
+        match expected.client_tls.cert_file {
+            Some(_) => drop(list.args(["--cacert=ca.crt", "--cert=peer.crt", "--key=peer.key"])),
+            None => assert!(is_healthy(reserved[0].address()), "{}", line.of),
+        }
+        let members = text(&run(list.current_dir(folder.path()), ""));
         assert!(members.contains(&format!(", started, {}, ", expected.name)), "{}: {members}", line.of);
     }
 }

@@ -117,8 +117,12 @@ impl Drop for Call {
     }
 }
 
-/// Returns the gRPC status in the trailers of a response, or in the headers of a failed one.
-pub fn code_of(headers: &HeaderMap) -> Code {
+/// Returns the gRPC status of a call that failed before its first message, and otherwise `Ok`.
+pub fn initial_code<B>(response: &Response<B>) -> Code {
+    response.headers().get(GRPC_STATUS).map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()))
+}
+
+fn code_of(headers: &HeaderMap) -> Code {
     let status = match headers.len() {
         // Nearly all calls have the status as their only trailer. A lookup by name would cost more than all other
         // accounting.

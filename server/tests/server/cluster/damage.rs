@@ -143,4 +143,8 @@ async fn the_periodic_check_finds_a_value_that_changed_on_disk() {
     let raised = format!("memberID:{id} alarm:CORRUPT ");
     eventually("the alarm", async || cluster.status(other).await.errors.contains(&raised).then_some(()))
         .await;
+    assert_status(cluster.read(wrong, "b", true).await, Code::DataLoss, "etcdserver: corrupt cluster");
+    let disarm = pb::AlarmRequest { action: 2, member_id: id, alarm: 2 };
+    cluster.maintenance(other).await.alarm(disarm).await.unwrap();
+    cluster.wait_for_value(wrong, "b", "right").await;
 }

@@ -1,0 +1,63 @@
+//! Counts the operations of a transaction before it is decoded. An empty operation takes two bytes on the wire and a
+//! hundred times as many in memory.
+
+use folkmoot_core::limits::TXN_DEPTH_MAX;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+/// Multiple of `--max-txn-ops` that all branches and levels of a transaction may have together.
+const TOTAL_FACTOR: usize = 64;
+
+/// Returns whether an encoded `TxnRequest` has too many conditions and operations. `ops_max` is `--max-txn-ops`.
+pub fn has_too_many_ops(encoded: &[u8], ops_max: usize) -> bool {
+    let total_max = ops_max.saturating_mul(TOTAL_FACTOR);
+    encoded.len() / 2 > total_max && count(encoded, 1, &mut { total_max }).is_none()
+}
+
+/// Subtracts the operations from `left`. Returns `None` if there are more, or if they are nested too deeply.
+fn count(txn: &[u8], depth: usize, left: &mut usize) -> Option<()> {
+    const COMPARE: u32 = 1;
+    const REQUEST_TXN: u32 = 4;
+    for (number, op) in messages_in(txn) {
+        *left = left.checked_sub(1).filter(|_| depth <= TXN_DEPTH_MAX)?;
+        for (_, inner) in messages_in(op).filter(|(kind, _)| number != COMPARE && *kind == REQUEST_TXN) {
+            count(inner, depth + 1, left)?;
+        }
+    }
+    Some(())
+}
+
+/// Returns number and content of each length-delimited field, up to the first invalid one, which the decoder reports.
+fn messages_in(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        while !message.is_empty() {
+            let (number, wire_type) = decode_key(&mut message).ok()?;
+            if wire_type == WireType::LengthDelimited {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                // The decoder reads a message with a wrong length before it rejects it.
+                return Some((number, message.split_off(..length.min(message.len()))?));
+            }
+            skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
+        }
+        None
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use folkmoot_proto::etcdserverpb::request_op::Request;
+    use folkmoot_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn operations_count_at_every_level_and_values_do_not() {
+        let txn =
+            |request, count| TxnRequest { failure: vec![RequestOp { request }; count], ..Default::default() };
+        let too_many = |txn: TxnRequest| has_too_many_ops(&txn.encode_to_vec(), 128);
+        let value = txn(None, 10_000).encode_to_vec().into();
+        assert!(!too_many(txn(Some(Request::RequestPut(PutRequest { value, ..Default::default() })), 10)));
+        assert!(too_many(txn(None, 10_000)));
+        assert!(too_many(txn(Some(Request::RequestTxn(txn(None, 100))), 100)));
+    }
+}
