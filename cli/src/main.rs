@@ -33,6 +33,12 @@ mod txn_text;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Returns the unused memory of the calling thread, and that which all threads share, to the system.
+fn release_memory() {
+    // SAFETY: the function has no preconditions.
+    unsafe { libmimalloc_sys::mi_collect(true) };
+}
+
 fn main() -> ExitCode {
     match run(env::args_os().collect()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -102,12 +102,13 @@ async fn serve(
         max_concurrent_streams: config.max_concurrent_streams,
         keepalive_interval: Some(config.keepalive_interval).filter(|interval| !interval.is_zero()),
         keepalive_timeout: config.keepalive_timeout,
-        limits: config.limits,
+        limits: *node.limits(),
     };
     spawn_task("replies", fatal_handler, Arc::clone(&reply_queue).deliver());
     spawn_task("timeouts", fatal_handler, Arc::clone(&reply_queue).expire(node.settings().request_timeout));
     spawn_task("reads", fatal_handler, node.carry_reads());
     spawn_task("watch-wakes", fatal_handler, wake_queue.deliver());
+    tokio::spawn(crate::upkeep::release_memory_from_time_to_time(config.release_memory));
     let router = Router::new(node.clone());
     loop {
         let incoming = tokio::select! {

@@ -162,7 +162,8 @@ fn serve(mut config: Config) -> Result<()> {
             let _ = io::stderr().write_all(text.as_bytes());
         }
     };
-    folkmoot_server::run(config, greet).map_err(|error| Failure::new(error.to_string()))
+    folkmoot_server::run(Config { release_memory: crate::release_memory, ..config }, greet)
+        .map_err(|error| Failure::new(error.to_string()))
 }
 
 /// Keeps all pages in RAM that this process has touched or will touch.

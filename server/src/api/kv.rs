@@ -227,7 +227,7 @@ impl Kv {
         if bytes_max == 0 {
             return Ok(());
         }
-        self.check_reads(caller, reads, bytes_max).await.map_err(|error| match error {
+        Box::pin(self.check_reads(caller, reads, bytes_max)).await.map_err(|error| match error {
             CallError::Answer(Error::AnswerTooLarge) => CallError::exceeds(Limit::RangeBytes, bytes_max),
             other => other,
         })

@@ -22,7 +22,7 @@ pub async fn check(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), 
     // The alarm stops the writes of all clients, so only users may raise it.
     if node.authenticator().check_user(caller).is_ok() {
         // The response does not depend on the result. The next request retries.
-        let _ = upkeep::raise_space_alarm(node).await;
+        let _ = Box::pin(upkeep::raise_space_alarm(node)).await;
     }
     Err(Error::NoSpace.into())
 }

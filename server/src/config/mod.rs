@@ -126,6 +126,8 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Further limits for clients.
     pub limits: ClientLimits,
+    /// Makes the program's allocator return unused memory to the system. Does nothing by default.
+    pub release_memory: fn(),
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`: time that a client has to answer a ping.
@@ -231,6 +233,7 @@ impl Default for Config {
             max_request_bytes: limits::REQUEST_BYTES_MAX_DEFAULT,
             max_concurrent_streams: 65_536,
             limits: ClientLimits::default(),
+            release_memory: || {},
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),
             auto_compaction_mode: "periodic".into(),

@@ -170,7 +170,7 @@ impl Services {
             Err(response) => return *response,
         };
         if !self.access.is_gateway_call(request.uri().path()) {
-            return origin.add_to(plain::answer(&self.node, request.method(), request.uri()).await);
+            return origin.add_to(Box::pin(plain::answer(&self.node, request.method(), request.uri())).await);
         }
         origin.add_to(match gateway::is_upgrade(request.headers()) {
             true => match gateway::accept_websocket(request) {
@@ -247,14 +247,15 @@ impl Services {
         match request.uri().path() {
             "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(&caller, message)).await,
             "/etcdserverpb.KV/Range" => self.range(&caller, request).await,
-            "/etcdserverpb.KV/RangeStream" => self.range_stream(&caller, request).await,
+            "/etcdserverpb.KV/RangeStream" => Box::pin(self.range_stream(&caller, request)).await,
             TXN => self.unary(request, |message| self.kv.txn(&caller, message)).await,
             "/etcdserverpb.KV/DeleteRange" => {
                 self.unary(request, |message| self.kv.delete_range(&caller, message)).await
             }
             _ => {
                 request.extensions_mut().insert(caller);
-                self.by_tonic(request).await
+                // Boxed, like other rare paths, because every call allocates and copies the whole future.
+                Box::pin(self.by_tonic(request)).await
             }
         }
     }

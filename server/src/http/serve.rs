@@ -95,7 +95,7 @@ impl Connection {
                     connection.await
                 }
             };
-            self.router.serve_websocket().await;
+            Box::pin(self.router.serve_websocket()).await;
             ended
         };
         let ended = turn.each_poll(served).await;

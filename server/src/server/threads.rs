@@ -15,7 +15,7 @@ use super::certificates::Certificates;
 use super::store::Opened;
 use super::{Server, StartError};
 use crate::auth::Authenticator;
-use crate::config::{Gate, Settings};
+use crate::config::{ClientLimits, Gate, Settings};
 use crate::node::{
     CoreThread, Inbox, NodeHandle, Published, ReplyQueue, Shared, StorageContext, StorageHandle, run_wal,
     storage_thread,
@@ -109,7 +109,8 @@ pub fn start(
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
     let reader = node.reader();
-    let hub_state = new_hub(&settings, &reader);
+    let connections = ConnectionTable::new(config.limits);
+    let hub_state = new_hub(&settings, connections.limits(), &reader);
     let published = Arc::new(Published::new(node.status()));
     if node.status().removed.contains(&identity.member_id) {
         // The member table already records the removal.
@@ -157,7 +158,7 @@ pub fn start(
     let shared = Arc::new(Shared {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
-        connections: ConnectionTable::new(settings.config.limits),
+        connections,
         room: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_bytes)),
         proposals: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_proposals)),
         settings,
@@ -239,6 +240,15 @@ pub fn start(
         peers: peers_thread,
     };
 
+    let (table, release_memory) =
+        (Arc::downgrade(&shared.connections), shared.settings.config.release_memory);
+    started(spawn_thread(
+        "memory",
+        &fatal_handler,
+        move || upkeep::watch_the_memory(&table, release_memory),
+        || {},
+    ))?;
+
     let mut runtimes = Vec::new();
     let mut first = None;
     for (number, reply_queue) in reply_queues.into_iter().enumerate() {
@@ -256,7 +266,6 @@ pub fn start(
     runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
     runtimes.spawn(upkeep::watch_the_quota(node.clone()));
     runtimes.spawn(upkeep::watch_the_disk(node.clone()));
-    runtimes.spawn(upkeep::watch_the_memory(node.clone()));
     runtimes.spawn(upkeep::check_for_corruption(node.clone(), received_hash_messages));
     Ok(Server {
         addresses: Vec::new(),
@@ -270,7 +279,7 @@ pub fn start(
     })
 }
 
-fn new_hub(settings: &Settings, reader: &Reader) -> Hub {
+fn new_hub(settings: &Settings, client_limits: &ClientLimits, reader: &Reader) -> Hub {
     let config = &settings.config;
     let hub_config = HubConfig {
         fragment_bytes: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
@@ -278,8 +287,8 @@ fn new_hub(settings: &Settings, reader: &Reader) -> Hub {
             Duration::ZERO => Duration::from_secs(600),
             interval => interval,
         },
-        outbox_bytes: config.limits.watch_buffer_bytes,
-        outboxes_bytes: config.limits.watch_buffers_bytes,
+        outbox_bytes: client_limits.watch_buffer_bytes,
+        outboxes_bytes: client_limits.watch_buffers_bytes,
         hash_seed: rand::random(),
         ..HubConfig::default()
     };

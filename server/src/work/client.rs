@@ -199,8 +199,9 @@ impl Client {
 
 /// Runs a call of this connection. Its first long piece of work takes one of the connection's permits, which the call
 /// holds until its response is sent.
-pub async fn call<F: Future>(client: Arc<Client>, work: F) -> F::Output {
-    CALL.scope(Call::new(client, None), work).await
+pub fn call<F: Future>(client: Arc<Client>, work: F) -> impl Future<Output = F::Output> {
+    // Not an async function, whose future would contain `work` twice.
+    CALL.scope(Call::new(client, None), work)
 }
 
 /// Runs the work for one part of a streamed response, with a permit of its own. `client` is the account that was

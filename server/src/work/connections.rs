@@ -83,6 +83,9 @@ impl ConnectionTable {
         if limits.memory_bytes == 0 {
             limits.memory_bytes = machine::memory_bytes().unwrap_or(u64::MAX) / 5 * 4;
         }
+        let share = usize::try_from(limits.memory_bytes / 16).unwrap_or(usize::MAX);
+        limits.unread_bytes = limits.unread_bytes.min(share);
+        limits.watch_buffers_bytes = limits.watch_buffers_bytes.min(share);
         let tables = usize::try_from(RocksOptions::for_machine(0).open_files_max).unwrap_or(0);
         let by_files = machine::open_files_max().saturating_sub(tables + RESERVED_FILES).max(CONNECTIONS_MIN);
         if limits.connections > by_files {

@@ -270,7 +270,7 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.txn_depth, text);
         "max-range-bytes" "BYTES" "0" "Maximum estimated size of the response to a range; 0 is no limit"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.range_bytes, text);
-        "max-unread-bytes" "BYTES" "268435456" "Unread responses of all clients, above which reads wait; one connection gets a quarter"
+        "max-unread-bytes" "BYTES" "268435456" "Unread responses of all clients, above which reads wait; at most 1/16 of --max-memory-bytes applies"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.unread_bytes, text);
         "max-watches" "N" "1000000" "Maximum number of watches"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watches, text);
@@ -278,7 +278,7 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watches_per_connection, text);
         "watch-buffer-bytes" "BYTES" "262144" "Unsent events of one watch stream, above which it later catches up from the history"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watch_buffer_bytes, text);
-        "max-watch-buffer-bytes" "BYTES" "268435456" "Unsent events of all watch streams, above which they later catch up from the history"
+        "max-watch-buffer-bytes" "BYTES" "268435456" "Unsent events of all watch streams, above which they later catch up; at most 1/16 of --max-memory-bytes applies"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watch_buffers_bytes, text);
         "max-leases" "N" "2000000" "Maximum number of leases"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.leases, text);
