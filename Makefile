@@ -52,7 +52,7 @@ ARGS ?=
 
 .PHONY: help setup setup-test build tools programs run cluster check test soak dist unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
-	conformance examples examples-dev attacks sim-dose oracle-dose lint verify fix bench clean
+	conformance examples examples-dev attacks fuzz sim-dose oracle-dose lint verify fix bench clean
 
 help:
 	@echo 'make run              build and start a single-member server on 127.0.0.1:2379'
@@ -70,6 +70,7 @@ help:
 	@echo 'make chaos            run three and five real members under faults, ROUNDS=20 rounds each'
 	@echo 'make software         run unchanged software of others, such as Patroni, against three members'
 	@echo 'make attacks          send requests of hostile clients, and measure how long other clients wait'
+	@echo 'make fuzz             run each fuzz target for FUZZ_SECONDS=60 (ARGS=txn for one target)'
 	@echo 'make soak             run the random tests for hours'
 	@echo 'make bench            compare the speed of Folkmoot and etcd on this machine'
 	@echo 'make verify           check format, lints, generated code and dependencies; changes no files'
@@ -134,12 +135,13 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory oracle SEEDS=10000
 	$(MAKE) --no-print-directory crash CRASHES=100
 	$(MAKE) --no-print-directory chaos ROUNDS=50
+	$(MAKE) --no-print-directory fuzz FUZZ_SECONDS=300
 	$(MAKE) --no-print-directory software SOFTWARE='apiserver kubernetes'
 	if command -v go >/dev/null; then $(MAKE) --no-print-directory attacks; \
 	else echo 'Go is not installed: the attacks are skipped'; fi
 
 # Names of the integration tests.
-TESTS := $(sort $(basename $(notdir $(wildcard */tests/*.rs conformance/*/tests/*.rs) \
+TESTS := $(sort $(basename $(notdir $(wildcard */tests/*.rs conformance/*/tests/*.rs testing/*/tests/*.rs) \
 	$(patsubst %/main.rs,%,$(wildcard */tests/*/main.rs)))))
 SDK_TESTS := client bridge
 
@@ -311,6 +313,12 @@ chaos: tools
 # attacks by name.
 attacks: build
 	cd tests/attacks && go run . $(abspath $(FOLKMOOT)) $(ARGS)
+
+# Runs each fuzz target for FUZZ_SECONDS. ARGS selects targets by name; ARGS=--save updates the inputs that `make test`
+# replays.
+FUZZ_SECONDS ?= 60
+fuzz: setup
+	scripts/fuzz --seconds $(FUZZ_SECONDS) $(ARGS)
 
 lint:
 	$(CARGO) fmt --all --check

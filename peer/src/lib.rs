@@ -21,6 +21,7 @@ mod config;
 mod connection;
 mod dial;
 mod event;
+#[doc(hidden)]
 mod frame;
 mod handle;
 mod handshake;
@@ -51,3 +52,10 @@ pub use request::{FetchError, fetch_cluster, probe};
 pub use snapshot::SnapshotError;
 pub use stream::PeerTls;
 pub use url::{PeerUrl, UrlError};
+
+/// The wire format, for the fuzz targets.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::frame::{Decoder, Encoder, Frame, FrameError, Kind, Salt};
+    pub use crate::handshake::{Block, Hello, Versions, Welcome};
+}

@@ -6,11 +6,12 @@ use crate::codec::Malformed;
 
 /// Range of versions of the peer protocol. A dialler offers all that it speaks, an answer has only the chosen one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Versions {
+pub struct Versions {
     oldest: u16,
     newest: u16,
 }
 
+#[doc(hidden)]
 impl Versions {
     /// The versions that this member speaks.
     pub const OURS: Self = Self { oldest: 1, newest: 1 };
@@ -51,7 +52,7 @@ const HEADER_BYTES: usize = PREFIX_BYTES + 4;
 /// Type of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(crate) enum BlockKind {
+pub enum BlockKind {
     /// Requests a connection for messages.
     Messages = 1,
     /// Requests a connection for a snapshot.
@@ -116,7 +117,8 @@ pub enum BlockError {
 
 /// A block with a valid checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Block {
+#[doc(hidden)]
+pub struct Block {
     /// Newest version that both sides speak.
     pub version: u16,
     pub kind: BlockKind,

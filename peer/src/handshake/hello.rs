@@ -7,7 +7,7 @@ use crate::codec::{Malformed, Reader};
 
 /// Identity of the dialling member, and the member it wants to reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Hello {
+pub struct Hello {
     pub cluster: ClusterId,
     pub from: MemberId,
     pub to: MemberId,
@@ -45,7 +45,7 @@ impl Hello {
 
 /// Identity of the acceptor, sent when it accepts the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Welcome {
+pub struct Welcome {
     pub cluster: ClusterId,
     pub member: MemberId,
     pub boot: u64,

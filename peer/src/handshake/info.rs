@@ -56,7 +56,8 @@ impl MemberInfo {
 
 impl ClusterInfo {
     /// Encodes the body. Returns `None` if it is larger than a dialler accepts.
-    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
+    #[doc(hidden)]
+    pub fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         out.put_u64_le(self.cluster_id.0);
         put_count(&mut out, self.members.len());
@@ -78,7 +79,8 @@ impl ClusterInfo {
         (out.len() <= INFO_BYTES_MAX).then_some(out)
     }
 
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
+    #[doc(hidden)]
+    pub fn decode(body: &[u8]) -> Result<Self, Malformed> {
         let mut body = Reader::new(body);
         let cluster_id = ClusterId(body.u64("cluster")?);
         let count = body.count(MEMBERS_MAX, MEMBER_BYTES_MIN, "members")?;
@@ -109,7 +111,8 @@ pub struct ProbeAnswer {
 }
 
 impl ProbeAnswer {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(32);
         for number in [self.cluster_id.0, self.member.0, self.disk_id, self.boot] {
             out.put_u64_le(number);
@@ -117,7 +120,8 @@ impl ProbeAnswer {
         out
     }
 
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
+    #[doc(hidden)]
+    pub fn decode(body: &[u8]) -> Result<Self, Malformed> {
         let mut body = Reader::new(body);
         let answer = Self {
             cluster_id: ClusterId(body.u64("cluster")?),

@@ -15,12 +15,13 @@
 //! No I/O. Decoders accept any bytes without a panic.
 
 mod block;
+#[doc(hidden)]
 mod hello;
 mod info;
 mod refusal;
 
-pub use block::BlockError;
-pub(crate) use block::{Block, BlockKind, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, Versions};
-pub(crate) use hello::{Hello, Welcome};
+pub use block::{Block, BlockError, Versions};
+pub(crate) use block::{BlockKind, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX};
+pub use hello::{Hello, Welcome};
 pub use info::{ClusterInfo, MemberInfo, ProbeAnswer};
 pub use refusal::Refusal;

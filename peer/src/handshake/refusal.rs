@@ -127,7 +127,8 @@ impl Refusal {
     }
 
     /// Encodes the refusal as a code, two numbers and a text.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn encode(&self) -> Vec<u8> {
         let (code, a, b, text) = match self {
             Self::WrongCluster { acceptor, dialler } => (1, acceptor.0, dialler.0, ""),
             Self::NotForMe { acceptor, wanted } => (2, acceptor.0, wanted.0, ""),
@@ -152,7 +153,8 @@ impl Refusal {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    #[doc(hidden)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(bytes);
         let code = bytes.u8("refusal")?;
         let (a, b) = (bytes.u64("refusal")?, bytes.u64("refusal")?);

@@ -33,7 +33,10 @@ use crate::node::{CallError, NodeHandle};
 use crate::work::Client;
 
 pub use audit::{Audit, Decision, revision_of};
-use jwt::Jwt;
+#[doc(hidden)]
+pub use jwt::{Algorithm, Jwt};
+#[doc(hidden)]
+pub use options::JwtOptions;
 pub use options::{AuthTokenError, check_auth_token};
 use options::{TokenOptions, parse};
 pub use passwords::{Passwords, Secret};

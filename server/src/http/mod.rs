@@ -19,6 +19,8 @@ mod serves;
 mod txn_size;
 mod unary;
 
+#[doc(hidden)]
+pub use authority::AnyAuthority;
 pub use body::ResponseBody;
 pub use plain::text as plain_text;
 pub use request_body::RequestBody;

@@ -1,0 +1,52 @@
+//! Fuzz targets: functions that take any bytes, and panic if a property does not hold.
+//!
+//! `make fuzz` runs them under libFuzzer (`fuzz/`). `make test` replays the inputs in `inputs/`.
+//!
+//! A target computes checksums and signatures itself, so that its inputs reach the code behind them.
+
+// The files included from `cli` have unit tests that compile only there.
+#![cfg(not(test))]
+
+mod archive;
+mod cli;
+mod gateway;
+mod hpack;
+mod input;
+mod lease;
+mod log;
+mod member;
+mod peer;
+mod settings;
+mod token;
+mod txn;
+mod watch;
+
+use cli::{args, failure};
+
+/// A fuzz target.
+pub type Target = fn(&[u8]);
+
+macro_rules! targets {
+    ($($module:ident::$name:ident,)*) => {
+        $(pub use $module::$name;)*
+
+        /// All targets, with their names.
+        pub const TARGETS: &[(&str, Target)] = &[$((stringify!($name), $name),)*];
+    };
+}
+
+targets! {
+    archive::snapshot_archive,
+    gateway::gateway_json,
+    hpack::hpack_shim,
+    lease::lease,
+    log::log_record,
+    log::log_recovery,
+    peer::peer_frame,
+    peer::peer_handshake,
+    settings::config_file,
+    settings::flags,
+    token::auth_token,
+    txn::txn,
+    watch::watch,
+}

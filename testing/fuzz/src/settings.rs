@@ -1,0 +1,71 @@
+//! Flags, environment variables and the configuration file of a server.
+
+use std::io::Write as _;
+
+use folkmoot_server::config::ServiceUrl;
+use serde_json::Value;
+
+use crate::cli::line::{Request, parse};
+use crate::cli::settings::{Chosen, Given, Setting, choose};
+
+/// The same values give the same configuration as flags, as variables and in a file. An error names its flag. The input
+/// has one word per line.
+pub fn flags(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let Ok(Request::Serve(mut flags)) = parse(text.split('\n').map(Into::into)) else { return };
+    // An input must not select a file to read.
+    flags.retain(|given| given.setting.flag != "config-file");
+    let expected = match choose(flags.clone(), Vec::new()) {
+        Ok(chosen) => checked(chosen),
+        Err(error) => return assert!(flags.iter().any(|given| error.contains(&given.source)), "{error}"),
+    };
+    // Only a flag can have an empty value.
+    if flags.iter().any(|given| given.value.is_empty()) {
+        return;
+    }
+    let values = flags.iter().map(|given| (given.setting.flag, given.value.clone()));
+    let variable = |flag: &str| format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
+    let variables = values.clone().map(|(flag, value)| (variable(flag), value)).collect();
+    assert_eq!(checked(choose(Vec::new(), variables).unwrap()), expected);
+    // Some settings have another name in a file, and YAML has line breaks beyond ASCII.
+    if text.is_ascii()
+        && let Some(found) = from_file(values.collect::<Value>().to_string().as_bytes())
+    {
+        assert_eq!(found, expected);
+    }
+}
+
+/// A file gives a configuration, or an error that names the file. A comment before it changes nothing.
+pub fn config_file(data: &[u8]) {
+    if let Some(expected) = from_file(data)
+        && !data.starts_with("\u{feff}".as_bytes())
+    {
+        assert_eq!(from_file(&[b"# name: other\n", data].concat()), Some(expected));
+    }
+}
+
+fn from_file(text: &[u8]) -> Option<String> {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(text).unwrap();
+    let path = file.path().to_str().unwrap();
+    let setting = Setting::find("config-file").unwrap();
+    let flag = Given { source: "--config-file".into(), setting, value: path.into() };
+    choose(vec![flag], Vec::new())
+        .inspect_err(|error| assert!(error.contains(path), "{error}"))
+        .ok()
+        .map(checked)
+}
+
+/// Validates a configuration, and returns it in a form that can be compared. Other members must be able to parse the
+/// URLs that a valid one advertises.
+fn checked(Chosen { config, .. }: Chosen) -> String {
+    if let Ok(settings) = config.validate() {
+        for url in settings.advertise_peer.iter().chain(&settings.advertise_client) {
+            assert_eq!(ServiceUrl::parse(url).expect(url).to_string(), *url);
+        }
+        if let Ok(cluster) = settings.initial_cluster() {
+            assert!(cluster.member(&config.name).is_some());
+        }
+    }
+    format!("{config:?}")
+}
