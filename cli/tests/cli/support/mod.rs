@@ -28,11 +28,6 @@ impl Process {
         kill_process(pid, signal).expect("the child is there");
     }
 
-    /// Returns whether the process has exited.
-    pub fn has_exited(&mut self) -> bool {
-        self.0.try_wait().expect("the child is ours").is_some()
-    }
-
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
         self.0.wait().expect("the child is ours")
