@@ -70,6 +70,9 @@ impl ServiceUrl {
             None if host.contains(':') => return Err(no_port()),
             None => host,
         };
+        if host.contains(['[', ']']) {
+            return Err(no_port());
+        }
         let port = port.parse().map_err(|_| no_port())?;
         Ok(Self { scheme, host: host.to_owned(), port })
     }
@@ -117,6 +120,13 @@ impl fmt::Display for ServiceUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bracket_inside_a_host_is_rejected() {
+        for text in ["http://[[a]:1", "http://[[::1]]:1", "http://a]:1"] {
+            assert!(ServiceUrl::parse(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_url_reads_back_as_it_was_written() {
