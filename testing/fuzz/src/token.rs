@@ -73,7 +73,13 @@ pub fn auth_token(data: &[u8]) {
         _ => {
             let revision = input.number(200).cast_unsigned().max(1);
             let user = String::from_utf8_lossy(input.0);
-            let identity = jwt.verify(&jwt.sign(&user, revision).unwrap()).expect("own token");
+            let token = jwt.sign(&user, revision).unwrap();
+            // Coverage does not lead the fuzzer to valid claims with an invalid signature.
+            let (valid, own) = token.rsplit_once('.').unwrap();
+            for forged in ["", &own[..16], &"A".repeat(own.len()), &URL_SAFE_NO_PAD.encode(signature)] {
+                assert_eq!(jwt.verify(&format!("{valid}.{forged}")), None);
+            }
+            let identity = jwt.verify(&token).expect("own token");
             assert_eq!((&*identity.name, identity.revision), (&*user, revision));
         }
     }

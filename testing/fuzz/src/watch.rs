@@ -78,7 +78,8 @@ impl Watcher {
     }
 
     fn receive(&mut self, member: &Member, frame: &WatchFrame) {
-        assert_ne!(self.is_open, frame.created, "{frame:?}");
+        // As in etcd, a cancel gets a response even after a compaction has ended the watcher.
+        assert!(self.is_open != frame.created || (frame.canceled && self.cancel_sent), "{frame:?}");
         self.is_open = !frame.canceled;
         if frame.canceled {
             let is_compacted = self.first_revision < frame.compact_revision
