@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_harness::{Authority, Issued, Kind as ProgramKind, Program};
+use folkmoot_harness::{Authority, Issued, Kind as ProgramKind, Port, Program};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -109,11 +109,11 @@ impl Certificates {
         Self { server: authority.issue("server", &HOSTS), client }
     }
 
-    /// Returns the flags of a member. Administrative calls use the same port without TLS.
-    fn flags(&self, address: SocketAddr) -> [String; 5] {
+    /// Returns the flags of a member. Administrative calls use `admin`, without TLS.
+    fn flags(&self, address: SocketAddr, admin: SocketAddr) -> [String; 5] {
         let file = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
         [
-            format!("--listen-client-urls=https://{address},http://{address}"),
+            format!("--listen-client-urls=https://{address},http://{admin}"),
             file("cert-file", &self.server.certificate),
             file("key-file", &self.server.key),
             file("trusted-ca-file", &self.client.ca),
@@ -125,6 +125,8 @@ impl Certificates {
 struct Member {
     /// The process. An embedded member starts none, and uses only the settings and the ports.
     process: folkmoot_harness::Member,
+    /// Port for administrative calls if clients use TLS. With http and https on one port, etcd 3.4 sometimes hangs.
+    admin_port: Port,
     #[cfg(feature = "embedded")]
     embedded: Option<Box<folkmoot_server::Server>>,
 }
@@ -193,12 +195,14 @@ impl Store {
             vec![format!("--heartbeat-interval={HEARTBEAT_MS}"), format!("--election-timeout={ELECTION_MS}")];
         settings.flags.push(format!("--bcrypt-cost={BCRYPT_COST}"));
         settings.flags.extend(is_folkmoot.then(|| "--unsafe-no-fsync".into()));
+        let admin_port = Port::reserve().map_err(|error| Refusal::failed(error.to_string()))?;
         if let Some(certificates) = &self.certificates {
-            settings.flags.extend(certificates.flags(settings.client));
+            settings.flags.extend(certificates.flags(settings.client, admin_port.address()));
         }
         settings.flags.extend_from_slice(&self.options.flags);
         self.members.push(Member {
             process,
+            admin_port,
             #[cfg(feature = "embedded")]
             embedded: None,
         });
@@ -225,6 +229,14 @@ impl Store {
     /// Returns the last log lines of all members that are processes.
     pub fn log_tails(&self) -> String {
         self.members.iter().map(|member| member.process.log_tail()).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns the address of each member that accepts calls without TLS.
+    pub fn admin_addresses(&self) -> Vec<SocketAddr> {
+        match self.options.tls {
+            true => self.members.iter().map(|member| member.admin_port.address()).collect(),
+            false => self.addresses(),
+        }
     }
 
     /// Returns the client address of each member.
@@ -282,7 +294,7 @@ impl Store {
                 ..folkmoot_server::Config::alone_in(&settings.data_dir)
             };
             if let Some(Certificates { server, client }) = &self.certificates {
-                config.listen_client_urls.push(format!("http://{}", settings.client));
+                config.listen_client_urls.push(format!("http://{}", self.members[*at].admin_port.address()));
                 let tls = &mut config.client_tls;
                 (tls.cert_file, tls.key_file) = (Some(server.certificate.clone()), Some(server.key.clone()));
                 tls.trusted_ca_file = Some(client.ca.clone());

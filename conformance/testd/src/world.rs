@@ -220,7 +220,7 @@ impl World {
             let (kind, options) = (kind.clone(), options.clone());
             let started = tokio::task::spawn_blocking(move || Store::start(kind, options)).await;
             let store = started.unwrap_or_else(|error| Err(Refusal::failed(error.to_string())))?;
-            let admin = Admin::new(store.addresses());
+            let admin = Admin::new(store.admin_addresses());
             let Err(error) = admin.leader().await else { break (store, admin) };
             tracing::warn!("a new store has no leader; last log lines:\n{}", store.log_tails());
             retries = retries.checked_sub(1).ok_or(error)?;
