@@ -236,7 +236,9 @@ impl Hub {
     /// Reads revisions from `next` on, from the ring if it has them.
     fn read(&self, next: i64) -> Result<Read, Fatal> {
         let revisions_max = self.config.catch_up_revisions.max(1);
-        let bytes_max = self.config.outbox_bytes;
+        // Each stream may queue one chunk even if all outboxes together are full, so chunks are small then.
+        let are_full = self.streams.bytes() >= self.config.outboxes_bytes;
+        let bytes_max = self.config.outbox_bytes.div_ceil(if are_full { 16 } else { 1 });
         if next >= self.ring.first() {
             let batches = self.ring.read(next, revisions_max as usize, bytes_max);
             let to = next + batches.len() as i64;
