@@ -166,7 +166,8 @@ mod tests {
         assert_eq!(kinds.len(), 21, "{kinds:?}");
         let kinds: BTreeSet<&str> =
             (0..200).flat_map(|seed| script_of_users(seed, 40)).map(|request| request.kind()).collect();
-        // All of the above, 28 calls for users, members and maintenance, snapshots, and the change of the caller.
-        assert_eq!(kinds.len(), 21 + 28 + 2, "{kinds:?}");
+        // The above without the three for watches; 28 calls for users, members and maintenance; snapshots; and the change
+        // of the caller.
+        assert_eq!(kinds.len(), 21 - 3 + 28 + 2, "{kinds:?}");
     }
 }

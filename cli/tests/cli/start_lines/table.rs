@@ -77,6 +77,7 @@ pub static START_LINES: &[StartLine] = &[
                 --initial-cluster-state new --enable-pprof",
         expected: |config| {
             is_named(config, "infra1", "infra1.folkmoot");
+            config.enable_pprof = true;
             serves(config, "http://127.0.0.1", "http://127.0.0.1");
             config.initial_cluster = "infra1=http://127.0.0.1:2380,infra2=http://127.0.0.1:1".into();
             config.initial_cluster_token = "etcd-cluster-1".into();
@@ -142,6 +143,7 @@ tls-max-version: 'TLS1.3'
             is_named(config, "default", "/etcd/data");
             serves(config, "http://localhost", "http://localhost");
             config.strict_reconfig_check = false;
+            config.enable_pprof = true;
             config.log_level = LogLevel::Debug;
             config.log_outputs = list(&["stderr"]);
             config.auto_compaction_retention = "1".into();

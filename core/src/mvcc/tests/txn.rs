@@ -334,12 +334,15 @@ fn keys_and_values_do_not_hold_on_to_the_entry_they_came_in() {
     assert!(!inside(&kv.key) && !inside(&kv.value));
 }
 
-/// An engine that fails every read of a single row.
+/// An engine that fails every read of a single value.
 struct Broken(MemoryEngine);
 
 impl Engine for Broken {
-    fn get(&self, _: Family, _: &[u8]) -> Result<Option<Bytes>, crate::env::EngineError> {
-        Err(crate::env::EngineError("gone".into()))
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, crate::env::EngineError> {
+        match family {
+            Family::Rev => Err(crate::env::EngineError("gone".into())),
+            _ => self.0.get(family, key),
+        }
     }
     fn scan(
         &self,
