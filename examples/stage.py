@@ -1,4 +1,4 @@
-"""Test harness of the examples: a store, programs with expected output, and faults.
+"""Test harness for the examples: starts a store and programs, checks their output, and injects faults.
 
 It is not part of the examples themselves.
 """

@@ -1,4 +1,4 @@
-"""Runs all examples with Folkmoot and with etcd, and one of them with a running store."""
+"""Runs all examples with Folkmoot and with etcd, and one of them against a store that is already running."""
 
 from __future__ import annotations
 

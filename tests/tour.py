@@ -3,7 +3,7 @@
 
 usage: tour.py PATH-TO-FOLKMOOT
 
-The commands are the lines that begin with "$ " in the ```console blocks. One bash runs them in order, in a new
+The commands are the lines that begin with "$ " in the ```console blocks. One shell runs them in order, in a new
 directory, with a new server. The lines below a command are its expected output, in which "…" matches any text. The
 server listens on a free port, which is set in FOLKMOOT_ENDPOINTS and replaces 127.0.0.1:2379 in the expected output.
 """
@@ -19,7 +19,7 @@ import time
 
 
 def free_ports(count):
-    """Returns different ports: all are bound at the same time."""
+    """Returns distinct free ports. Binding them all at once rules out duplicates."""
     probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [probe.getsockname()[1] for probe in probes]
     for probe in probes:

@@ -47,7 +47,7 @@ impl Side {
     }
 }
 
-/// Returns the flag that sets the storage quota to `data_bytes`, but at least to 8 GiB.
+/// Returns the flag that sets the storage quota to `data_bytes` or 8 GiB, whichever is larger.
 pub fn quota_flag(data_bytes: u64) -> String {
     format!("--quota-backend-bytes={}", QUOTA_BYTES.max(data_bytes))
 }
@@ -148,7 +148,7 @@ impl Cluster {
         self.members[index..].iter().chain(&self.members[..index])
     }
 
-    /// Adds a member, by a request to the member at index `through`, and starts it. Does not wait until it serves
+    /// Sends `MemberAdd` to the member at index `through`, and starts the new member. Does not wait until it serves
     /// requests.
     pub async fn add(&mut self, through: usize, learner: bool) -> Result<Newcomer, ServerError> {
         let mut member = Member::new(&format!("m{}", self.members.len() + 1), &self.program)?;

@@ -1,10 +1,10 @@
-//! Compares Folkmoot and etcd: one after the other, never both at once, on the same machine and file system, with
-//! the same load and the same order of figures.
+//! Compares Folkmoot and etcd: one after the other, never both at once, on the same machine and file system, with the
+//! same load and the same order of measurements.
 //!
-//! Each round measures each side in a new cluster under load. With one member, it then measures memory and restart
-//! in another new cluster with many keys. The order of the sides alternates between rounds. Clients connect to the
-//! leader, or to all members in turn. A figure that cannot be measured, or during which the leader changed, is
-//! reported as a problem; the comparison continues.
+//! In each round, each side (Folkmoot or etcd) gets a fresh cluster and is measured under load. Single-member
+//! comparisons then measure memory usage and restart time on a second fresh cluster filled with many keys. The order of
+//! the sides alternates between rounds. Clients connect to the leader, or to all members in turn. A measurement that
+//! fails or is disturbed by a leader change is reported as a problem; the comparison continues.
 
 mod figures;
 mod output;
@@ -28,7 +28,7 @@ use crate::wire::Access;
 /// Timeout of one run of a workload.
 const RUN_MAX: Duration = Duration::from_secs(900);
 
-/// An error that prevents the whole comparison: the settings or the machine do not allow it.
+/// A problem with the settings or the machine that prevents the whole comparison from running.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CompareError(String);
@@ -95,7 +95,7 @@ pub async fn compare(args: &CompareArgs) -> Result<ExitCode, CompareError> {
     if let Some(path) = &args.out_md {
         write(path, &comparison.markdown())?;
     }
-    // A missed target is a result; a figure without a value is a failure.
+    // Missing a performance target still exits with success. Only a failed measurement is an error.
     Ok(if comparison.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(2) })
 }
 
@@ -181,7 +181,7 @@ impl Bench<'_> {
         self.problems.push(problem);
     }
 
-    /// Measures the groups with this setup in a new cluster.
+    /// Starts a fresh cluster with `setup` and runs every measurement group that needs that setup.
     async fn steady(&mut self, side: Side, setup: Setup) {
         let groups: Vec<Group> =
             self.plan.groups.iter().copied().filter(|group| group.setup() == setup).collect();
@@ -247,7 +247,7 @@ impl Bench<'_> {
         match group {
             Group::PutSingle => {
                 (spec.connections, spec.in_flight) = (1, 1);
-                // With `--spread`, measure a follower: the leader is already measured without that flag.
+                // With `--spread`, measure a follower: a run without the flag already covers the leader.
                 spec.endpoints.rotate_left(usize::from(self.plan.spread));
             }
             // Each list reads thousands of keys; more calls in flight would measure queueing.
@@ -360,8 +360,8 @@ impl Bench<'_> {
         let spec = Spec {
             workload: Workload::Fill,
             key_count: self.plan.big_key_count,
-            // Single puts, as clients send them. Batches would also change how much of its recent log a member
-            // keeps in memory.
+            // Use single puts, as real clients do. Batching would also change how much of the log a member keeps in
+            // memory.
             batch: 1,
             ..self.spec(cluster, cluster.leader().await?)
         };

@@ -29,7 +29,7 @@ pub use calls::{call_all, connect};
 pub use fill::count_keys;
 use fill::fill;
 
-/// Time after the window in which answers are still accepted.
+/// How long to keep waiting for outstanding responses after the measured window ends.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// Length of a window whose end is not known in advance; longer than any run.
@@ -75,10 +75,9 @@ impl Workload {
 pub struct Spec {
     /// Kind of load.
     pub workload: Workload,
-    /// Members as `host:port`; the connections are distributed round-robin. The first also receives all calls
-    /// outside the load.
+    /// Members as `host:port`; the connections are distributed round-robin. The first also receives all setup calls.
     pub endpoints: Vec<String>,
-    /// TLS and token of the unary gRPC workloads. Preloading does not use them.
+    /// TLS settings and auth token for the unary gRPC workloads. Preloading does not use them.
     pub access: Access,
     /// Number of connections.
     pub connections: usize,
@@ -104,7 +103,7 @@ pub struct Spec {
     pub streams: usize,
     /// Leases of the keepalive workload.
     pub leases: usize,
-    /// Puts in one transaction of fill; 1 for plain puts.
+    /// Puts per transaction in the fill workload; 1 sends plain puts.
     pub batch: usize,
     /// Whether missing keys are loaded before the run.
     pub preload: bool,
@@ -141,7 +140,7 @@ impl Default for Spec {
 }
 
 impl Spec {
-    /// Returns the member that receives all calls outside the load.
+    /// Returns the member that receives setup calls, such as counting the existing keys.
     fn endpoint(&self) -> &str {
         self.endpoints.first().map_or("", String::as_str)
     }
@@ -152,7 +151,7 @@ impl Spec {
     }
 }
 
-/// An error that prevents a report.
+/// An error that aborts a run before it can produce a report.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// A call during setup failed.
@@ -175,7 +174,7 @@ pub enum LoadError {
     Nothing(String),
 }
 
-/// A recorder that the tasks of one thread share, so its lock is never contended.
+/// A recorder shared by the tasks of a single thread. Its lock is therefore never contended.
 #[derive(Debug, Clone)]
 pub struct SharedRecorder(Arc<Mutex<Recorder>>);
 
@@ -260,7 +259,7 @@ impl Load {
     }
 }
 
-/// Loads the keys that the workload needs and the server lacks. [`run`] calls it itself.
+/// Creates any keys that the workload needs but the server does not have yet. [`run`] does this automatically.
 pub async fn prepare(spec: &Spec) -> Result<(), LoadError> {
     check(spec)?;
     match spec.workload {

@@ -1,7 +1,7 @@
 //! Start times of calls: right after an answer (closed loop) or at a fixed rate (open loop).
 //!
-//! The pacer sleeps on a timer file descriptor, because the runtime's own timer has a resolution of 1 ms, which
-//! would distort every latency. Its queue holds at most the calls of the schedule.
+//! The pacer sleeps on a timer file descriptor, because the runtime's own timer has a resolution of 1 ms, which would
+//! distort every latency. Its queue of due calls is bounded only by the total number of scheduled calls.
 
 use std::collections::VecDeque;
 use std::io;
@@ -83,7 +83,7 @@ impl Default for Queue {
 }
 
 impl Queue {
-    /// Closes the queue for new start times. Workers still take the remaining ones.
+    /// Closes the queue to new start times. Workers still take the remaining ones.
     pub fn close(&self) {
         self.count.close();
     }
@@ -125,7 +125,7 @@ pub async fn pace(mut schedule: Schedule, queue: Arc<Queue>) -> io::Result<()> {
         while let Some(at) = schedule.take_due(Instant::now()) {
             queue.push(at);
         }
-        // At a rate that the pacer cannot keep up with, it never sleeps: let the workers run.
+        // If the pacer falls behind it never sleeps, so yield explicitly to avoid starving the workers.
         tokio::task::yield_now().await;
     }
     queue.close();

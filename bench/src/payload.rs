@@ -1,7 +1,7 @@
 //! Keys, values and requests of the workloads.
 //!
-//! A [`Template`] is a framed request that is encoded once and copied for each call. Only the digits of its keys
-//! change. All keys have the same length, so every length prefix stays valid.
+//! A [`Template`] is a framed request that is encoded once and copied for each call. Each call supplies a key number,
+//! and only those digits are overwritten. All keys have the same length, so every length prefix stays valid.
 
 use std::ops::Range;
 
@@ -13,10 +13,10 @@ use crate::wire::frame;
 /// Decimal digits at the end of every key.
 const KEY_DIGITS: usize = 12;
 const ZEROS: &str = "000000000000";
-/// Size of the buffers from which requests are cut, so that one allocation serves many calls.
+/// Size of the buffers that requests are sliced from, so that one allocation serves many calls.
 const ARENA_CHUNK_BYTES: usize = 64 << 10;
 
-/// Prefix of the keys that the point workloads read and write.
+/// Prefix of the keys that the single-key workloads read and write.
 pub const KEY_PREFIX: &str = "bench/key-";
 /// Prefix of the list workload's keys; separate, so that the list's length does not depend on `--key-count`.
 pub const LIST_PREFIX: &str = "bench/list-";
@@ -28,8 +28,8 @@ pub fn key(prefix: &str, number: u64) -> Bytes {
     Bytes::from(format!("{prefix}{number:0width$}", width = KEY_DIGITS))
 }
 
-/// Returns a value of this size. It is pseudo-random, because a repeated letter would compress to almost nothing,
-/// and contains no digits that could be mistaken for those of a key.
+/// Returns a value of this size. It is pseudo-random, because a repeated letter would compress to almost nothing. It
+/// contains no digits, so a template cannot mistake part of it for a key.
 pub fn value(value_bytes: usize) -> Bytes {
     let mut state: u32 = 0x2545_F491;
     (0..value_bytes)
@@ -53,7 +53,7 @@ pub fn prefix_end(prefix: &str) -> Bytes {
     end.into()
 }
 
-/// Buffer from which requests are cut.
+/// A shared buffer that requests are sliced from, to avoid one allocation per call.
 #[derive(Debug, Default)]
 pub struct Arena {
     chunk: BytesMut,
@@ -63,7 +63,7 @@ pub struct Arena {
 #[derive(Debug, Clone)]
 pub struct Template {
     framed: Bytes,
-    /// Position of each key's digits, and the key's offset from the number of the call.
+    /// For each key: the byte range of its digits, and the offset to add to the call's key number.
     digits: Vec<(Range<usize>, u64)>,
 }
 
@@ -73,12 +73,12 @@ impl Template {
         Self { framed: frame(message), digits: Vec::new() }
     }
 
-    /// Creates a template in which every `key(prefix, 0)` gets the number of the call.
+    /// Creates a template in which the call's key number replaces the 0 in every `key(prefix, 0)`.
     pub fn numbered(message: &impl prost::Message, prefix: &str) -> Self {
         Self::find(message, prefix, |_| 0)
     }
 
-    /// Creates a template of several keys: the n-th, counted from zero, gets the number of the call plus n.
+    /// Creates a template whose keys are numbered consecutively, starting at the call's key number.
     pub fn counting(message: &impl prost::Message, prefix: &str) -> Self {
         Self::find(message, prefix, |nth| nth)
     }
@@ -96,7 +96,7 @@ impl Template {
         Self { framed, digits }
     }
 
-    /// Returns the request for the call with this number.
+    /// Returns a copy of the request with the key number `number` filled in.
     pub fn fill(&self, number: u64, arena: &mut Arena) -> Bytes {
         if self.digits.is_empty() {
             return self.framed.clone();
@@ -124,12 +124,12 @@ fn find_bytes(haystack: &[u8], needle: &[u8]) -> Option<usize> {
     haystack.windows(needle.len()).position(|window| window == needle)
 }
 
-/// Returns a put of the key with the call's number.
+/// Returns a template for a put of one numbered key.
 pub fn put(value: Bytes) -> Template {
     Template::numbered(&zero_put(KEY_PREFIX, &value), KEY_PREFIX)
 }
 
-/// Returns a read of the key with the call's number.
+/// Returns a template for a read of one numbered key.
 pub fn get(serializable: bool) -> Template {
     let request = pb::RangeRequest { key: key(KEY_PREFIX, 0), serializable, ..Default::default() };
     Template::numbered(&request, KEY_PREFIX)
@@ -145,7 +145,7 @@ pub fn list(prefix: &str, count_only: bool) -> Template {
     })
 }
 
-/// Returns a transaction that puts the key with the call's number if it exists.
+/// Returns a template for a transaction that overwrites one numbered key, if that key exists.
 pub fn compare_and_put(value: Bytes) -> Template {
     let compare = pb::Compare {
         key: key(KEY_PREFIX, 0),
@@ -162,8 +162,7 @@ pub fn compare_and_put(value: Bytes) -> Template {
     Template::numbered(&request, KEY_PREFIX)
 }
 
-/// Returns puts of `count` keys, numbered upwards from the call's number: a transaction, or a plain put for a
-/// single key.
+/// Returns a template that puts `count` consecutively numbered keys: a transaction, or a plain put if `count` is 1.
 pub fn put_batch(prefix: &str, count: usize, value: &Bytes) -> Template {
     if count == 1 {
         return Template::counting(&zero_put(prefix, value), prefix);
@@ -171,7 +170,7 @@ pub fn put_batch(prefix: &str, count: usize, value: &Bytes) -> Template {
     put_txn(prefix, count, value)
 }
 
-/// Returns a transaction that puts `count` keys, numbered upwards from the call's number.
+/// Returns a template for a transaction that puts `count` consecutively numbered keys.
 pub fn put_txn(prefix: &str, count: usize, value: &Bytes) -> Template {
     let request = pb::TxnRequest {
         success: (0..count).map(|_| put_op(zero_put(prefix, value))).collect(),

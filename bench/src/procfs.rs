@@ -53,8 +53,8 @@ pub struct ThreadTime {
     pub wait: Duration,
 }
 
-/// Returns the CPU times of a process's threads by thread name, without the number at its end. Threads that have
-/// ended are not included. The map is empty if the kernel does not record these times.
+/// Returns the CPU times of a process's threads, grouped by thread name with any numeric suffix removed. Threads that
+/// have ended are not included. The map is empty if the kernel does not record these times.
 pub fn threads(pid: u32) -> BTreeMap<String, ThreadTime> {
     let mut times = BTreeMap::<String, ThreadTime>::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
@@ -74,7 +74,7 @@ pub fn memory(pid: u32) -> Result<Memory, ProcError> {
     parse_memory(&read(&format!("/proc/{pid}/status"))?)
 }
 
-/// Returns the first CPU's model name and the kernel release, or "unknown" where a file does not contain it.
+/// Returns the first CPU's model name and the kernel release. Either is "unknown" if it cannot be read.
 pub fn machine() -> (String, String) {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();

@@ -19,7 +19,8 @@ pub struct Report {
     pub workload: Workload,
     /// Addresses of the members; the connections are distributed round-robin.
     pub endpoints: Vec<String>,
-    /// Whether calls started at a fixed rate or after the previous answer, which decides how to read the latencies.
+    /// Whether calls started at a fixed rate or after the previous answer. At a fixed rate, latencies include the time
+    /// that a call waited to be sent.
     #[serde(rename = "loop")]
     pub looping: Loop,
     /// Requested calls per second, in an open loop.
@@ -76,7 +77,7 @@ pub struct ServerUse {
 /// CPU time of all threads with the same name.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ThreadUse {
-    /// Name of the threads, without the number at its end.
+    /// Thread name, without its numeric suffix.
     pub name: String,
     /// Time on a CPU.
     #[serde(rename = "cpu_s", serialize_with = "seconds")]
@@ -109,7 +110,8 @@ pub fn seconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::O
 }
 
 impl Report {
-    /// Creates a report. `ops` is separate from the recorder, because one call may hold several operations.
+    /// Creates a report. `ops` is passed separately because the recorder counts calls, and one call can carry several
+    /// operations.
     pub fn new(spec: &Spec, total: &Recorder, ops: u64, used: &Used) -> Self {
         let per_op = |cpu: Duration| cpu.as_secs_f64() * 1e6 / ops.max(1) as f64;
         Self {

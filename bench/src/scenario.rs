@@ -1,7 +1,9 @@
-//! Scenarios on a cluster of their own: many leases, a new member, replaced certificates and floods.
+//! Benchmark scenarios that each start their own cluster: many leases, adding a member, certificate rotation, and
+//! connection and login floods.
 //!
-//! Each scenario prints its results as a table, writes them as JSON on request, and compares those of Folkmoot with
-//! targets. A scenario during which the leader changed or a call failed has no result, unless it counts failed calls.
+//! Each scenario prints its results as a table, writes them as JSON on request, and checks Folkmoot's results against
+//! targets. A leader change invalidates the run. So does a failed call, except in scenarios that exist to count
+//! failures.
 
 pub mod catch_up;
 pub mod certificates;
@@ -44,7 +46,7 @@ pub enum Error {
     Spoiled(String),
 }
 
-/// Runs `work` with a timeout, because a server may neither answer nor fail.
+/// Runs `work` with a timeout, because a server can hang without returning an error.
 pub async fn within<T, E: Into<Error>>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
@@ -85,7 +87,7 @@ pub trait ScenarioResults: Serialize {
     fn missed(&self) -> Vec<String>;
 }
 
-/// Runs a scenario on each given program, prints the results and writes the JSON file.
+/// Runs a scenario on each server binary in `args`, prints the results and writes the JSON file.
 pub async fn measure_each<S: ScenarioResults>(
     args: &ClusterArgs,
     data_bytes: u64,

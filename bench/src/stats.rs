@@ -1,11 +1,12 @@
 //! Counts and latencies of a load, limited to the measured window.
 //!
 //! In a closed loop, each worker sends its next call when the previous one is answered. Latency is measured from
-//! sending to answer. A server that stalls receives fewer calls meanwhile, which improves its percentiles.
+//! sending to answer. A server that stalls receives fewer calls meanwhile, which makes its percentiles look better than
+//! they are.
 //!
-//! In an open loop, calls start at a fixed rate. Latency is measured from the intended start to the answer, so a
-//! stall counts for every call that was due meanwhile (no "coordinated omission"). Calls without an answer count
-//! with the time that they have waited.
+//! In an open loop, calls start at a fixed rate. Latency is measured from the intended start to the answer, so a stall
+//! counts for every call that was due meanwhile (no "coordinated omission"). A call that is never answered is recorded
+//! with the time that it waited.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ const HIGHEST_NANOS: u64 = 600_000_000_000;
 const LOWEST_NANOS: u64 = 1_000;
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Rule by which calls start.
+/// How calls are paced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
@@ -81,7 +82,7 @@ impl Recorder {
         self.first_error.get_or_insert_with(|| error.to_string());
     }
 
-    /// Counts a call that had no answer at `gave_up`.
+    /// Records a call that was still unanswered when the client gave up on it, at `gave_up`.
     pub fn unfinished(&mut self, start: Instant, gave_up: Instant) {
         self.unfinished += 1;
         if self.looping == Loop::Open && self.window.holds(start) {

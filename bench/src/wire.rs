@@ -5,7 +5,8 @@
 //! interceptors, compression, timeouts in headers, and reconnects. The protocol is ordinary gRPC over HTTP/2:
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>. Compressed messages are rejected.
 //!
-//! Unary calls are most of the load, and [`UnaryChannel`] omits even more. Only it supports TLS and tokens.
+//! Unary calls make up most of the load, so they have an even leaner client, [`UnaryChannel`]. It is the only client
+//! here that supports TLS and auth tokens.
 
 mod access;
 mod unary;
@@ -36,7 +37,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const SEND_BUFFER_BYTES: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An error that prevents a usable answer.
+/// The reason why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {
     /// The connection or stream failed; nothing more can be sent on it.
@@ -147,8 +148,8 @@ impl Channel {
             .enable_push(false)
             .handshake(Gathered(socket))
             .await?;
-        // Ends when the last handle is dropped or the server closes the connection. Open calls return the error, so
-        // it is ignored here.
+        // The connection task ends when the last handle is dropped or the server closes the connection. Its error can
+        // be ignored, because every open call reports it too.
         tokio::spawn(async move {
             let _ = connection.await;
         });
@@ -169,7 +170,7 @@ impl Channel {
         Ok(self.send.send_request(request, false)?)
     }
 
-    /// Sends one framed message and returns the message of the answer, without its frame header.
+    /// Sends one framed message and returns the response message, without its frame header.
     pub async fn unary(&mut self, method: &Method, framed: Bytes) -> Result<Bytes, CallError> {
         let (response, mut outgoing) = self.open(method).await?;
         outgoing.send_data(framed, true)?;
@@ -231,7 +232,8 @@ impl Outgoing {
 /// The receiving half of a stream.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Awaited with the first message, because a server may delay the response headers until then.
+    /// The pending response headers. They are not awaited until the first read, because a server may hold them back
+    /// until it has a message to send.
     head: Option<ResponseFuture>,
     body: Option<RecvStream>,
     buffer: BytesMut,

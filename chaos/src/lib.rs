@@ -1,9 +1,9 @@
 //! Injects faults into clusters of real processes under load, and checks the histories of the clients.
 //!
-//! The same faults hit Folkmoot and etcd: members are observed only through their API and their exit status, and
-//! controlled only by signals. `network` injects faults into links, `cluster` starts and stops members, `nemesis`
-//! draws faults from a seed and carries them out, and `load` runs clients and records their histories. The rules for
-//! histories are in `folkmoot-check`.
+//! The same tests run against Folkmoot and etcd, because members are observed only through their API and their exit
+//! status, and controlled only by signals. `network` injects faults into links, `cluster` starts and stops members,
+//! `nemesis` draws faults from a seed and carries them out, and `load` runs clients and records their histories. The
+//! history checkers are in `folkmoot-check`.
 
 pub mod cluster;
 pub mod load;

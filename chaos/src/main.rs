@@ -17,7 +17,7 @@ use folkmoot_chaos::say;
 use folkmoot_check::Counts;
 use folkmoot_harness::{Kind, Program};
 
-/// One in this many seeds only pauses members, and fails if no write is acknowledged for too long.
+/// One in this many seeds runs a round whose only faults are pauses. Such a round fails if writes stall for too long.
 const PAUSES_ONE_IN: u64 = 5;
 
 #[derive(Parser)]
@@ -234,7 +234,8 @@ async fn measure(args: MeasureArgs, event: Event, carrier: Carrier) -> Result<bo
     Ok(true)
 }
 
-/// Runs `work` until it is done or SIGINT or SIGTERM arrives. Dropping it stops all members and removes their files.
+/// Runs `work` until it is done or SIGINT or SIGTERM arrives. Dropping `work` stops all members and removes their
+/// files.
 async fn until_interrupted(work: impl Future<Output = Result<bool, String>>) -> Result<bool, String> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate =

@@ -1,8 +1,9 @@
 //! Measures how long writes are interrupted by a change of leader.
 //!
 //! Writes go to every member at a steady rate, whether earlier ones were answered or not. Two durations are measured.
-//! The first runs from the event until a new leader (recognized by the term in its response) acknowledges a write that
-//! was sent after the event. The second is the longest gap between two acknowledged writes around the event.
+//! The first runs from the disruptive [`Event`] until a new leader (recognized by the term in its response)
+//! acknowledges a write that was sent after the event. The second is the longest gap between two acknowledged writes
+//! around the event.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ async fn measure(
     let mut samples = Vec::new();
     for _ in 0..runs {
         cluster.await_agreement(EVENT_PATIENCE).await?;
-        // The members' timers must not be synchronized with the measurement.
+        // Sleep for a random time, so that the event does not always fall at the same phase of the members' timers.
         tokio::time::sleep(Duration::from_millis(rng.random_range(200..1200))).await;
         let leader = cluster.await_leader(EVENT_PATIENCE).await?;
         samples.push(once(&cluster, leader, event, &mut rng).await?);

@@ -15,10 +15,10 @@ const ASK_PATIENCE: Duration = Duration::from_millis(500);
 /// Timeout of a connection attempt.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Returns a connection to one member. It connects on first use, and again after it broke.
+/// Returns a connection to one member. It connects on first use, and reconnects after a failure.
 pub fn channel(to: SocketAddr) -> Channel {
-    // Flow control windows keep their defaults (2 MiB a stream). Larger ones would hide a slow client
-    // from the member for longer.
+    // Flow control windows keep their defaults (2 MiB a stream). With larger windows, a slow client would take longer
+    // to put backpressure on the member.
     Endpoint::from(http_uri(to)).connect_timeout(CONNECT_PATIENCE).tcp_nodelay(true).connect_lazy()
 }
 

@@ -1,5 +1,5 @@
-//! Tests the program against real etcds: it reports nothing where nothing is wrong, notices falsified histories,
-//! finds known bugs of etcd 3.4, and leaves no process or file behind.
+//! Runs `folkmoot-chaos` against real etcd clusters, to check that it reports no false positives, notices falsified
+//! histories, finds known bugs of etcd 3.4, and leaves no process or file behind.
 //!
 //! Needs an etcd program (`ETCD`, default `/usr/bin/etcd`), so these tests run only on request:
 //! `cargo test --release -p folkmoot-chaos -- --ignored`.

@@ -20,7 +20,8 @@ use store::Keys;
 const KEYS: u32 = 10_000;
 const CLIENTS: u64 = 64;
 
-/// Creates a history whose operations take effect one after the other. Each was invoked up to 64 operations earlier.
+/// Creates a history whose operations take effect one after the other. To make them overlap, each is invoked up to 64
+/// operations before it takes effect.
 fn history(operations: usize) -> History {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut keys = Keys::default();

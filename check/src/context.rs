@@ -14,9 +14,9 @@ use crate::{Report, Rule, Settings};
 pub struct Context<'a> {
     pub history: &'a History,
     pub settings: &'a Settings,
-    /// Per operation, whether it is consistent in itself. All checkers skip the others.
+    /// For each operation, whether its record is well-formed. All checkers skip malformed operations.
     pub usable: Vec<bool>,
-    /// Last revision that the store can have reached.
+    /// The highest revision that the store could have reached.
     pub last: Revision,
     pub observed: Observed,
 }
@@ -61,9 +61,9 @@ impl<'a> Context<'a> {
         )
     }
 
-    /// Returns the last revision. With ground truth, this is the last committed one. Otherwise it is the largest
-    /// revision observed, limited to the number that all possible writes and lease ends could have created: a corrupt
-    /// response header must not make the checkers assume further revisions.
+    /// Returns the store's last revision. If the history includes the committed changes (ground truth), it is taken
+    /// from those. Otherwise it is the largest revision that a client observed, capped at what the recorded writes and
+    /// lease deletions could have produced. The cap keeps a corrupt response header from inflating the result.
     fn last_revision(&self) -> Revision {
         if let Some(truth) = &self.history.truth {
             let bound = i64::try_from(truth.len()).unwrap_or(i64::MAX).saturating_mul(2).saturating_add(1000);
@@ -73,7 +73,7 @@ impl<'a> Context<'a> {
         let mut writes: Revision = 0;
         let mut leases: HashSet<LeaseId> = HashSet::new();
         for (_, operation) in self.operations() {
-            // Count rejected writes too: one that took effect must be recognized as such.
+            // Count rejected writes too, so that the checkers can detect one that wrongly took effect.
             let may_write = match &operation.outcome {
                 Outcome::Ok(reply) => claimed(reply).is_some(),
                 Outcome::Unknown | Outcome::Refused(_) => {
@@ -89,7 +89,7 @@ impl<'a> Context<'a> {
                 _ => {}
             }
         }
-        // A lease id that is granted again can end again.
+        // A lease id can be granted several times, and each expiry or revocation can create a revision.
         let grants = self.operations().filter(|(_, operation)| {
             matches!(operation.request, Request::LeaseGrant { .. })
                 && !matches!(operation.outcome, Outcome::Refused(_))

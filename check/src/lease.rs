@@ -1,8 +1,9 @@
-//! Checks leases: none ends early or much too late, and none is renewed or used after its end.
+//! Checks that no lease expires early or far too late, and that none is renewed or used once it has ended (expired or
+//! been revoked).
 //!
 //! Clients do not observe the exact time at which a lease ends or is renewed. The checks therefore use the bound that
-//! favours the store. An acknowledged renewal happened after its request was sent, so the lease must live for at least
-//! its time to live, counted from the sending. The end of a lease happened before it was first observed.
+//! favours the store. A renewal is assumed to take effect as soon as its request is sent, so the lease must live for at
+//! least one TTL from then. A lease is assumed to end at the moment it is first seen to be gone.
 //!
 //! A lease id that was granted twice is not checked: replies do not show which of the two leases they refer to.
 
@@ -23,9 +24,9 @@ const SECOND: Nanos = 1_000_000_000;
 struct Life {
     /// Number of grants that were not rejected.
     grants: usize,
-    /// Acknowledged grant: index of the operation, and seconds.
+    /// Acknowledged grant: index of the operation, and TTL in seconds.
     granted: Option<(usize, i64)>,
-    /// Acknowledged renewals, including the grant: index of the operation, and seconds.
+    /// Acknowledged renewals, including the grant: index of the operation, and TTL in seconds.
     renewed: Vec<(usize, i64)>,
     /// Periods in which the lease may have been renewed: from the request until its latest possible effect.
     may_renew: Vec<(Nanos, Nanos)>,
@@ -65,7 +66,8 @@ struct Leases<'a> {
     context: &'a Context<'a>,
     timeline: &'a Timeline,
     lives: BTreeMap<LeaseId, Life>,
-    /// Whether a grant of unknown outcome let the store choose the id, so that a lease with an unknown id may exist.
+    /// Whether a lease with an unknown id may exist. This happens when a grant leaves the id to the store and gets no
+    /// reply.
     unnamed_grants: bool,
 }
 
@@ -194,8 +196,8 @@ impl Leases<'_> {
         }
     }
 
-    /// Records a reply that the lease does not exist. This proves that the lease has ended only if it was granted
-    /// before the request.
+    /// Records a "lease not found" reply. This proves that the lease has ended only if it was granted before the
+    /// request.
     fn gone(&mut self, lease: LeaseId, operation: &Operation, by: Nanos, known: Known) {
         let operations = &self.context.history.operations;
         let life = self.lives.entry(lease).or_default();
@@ -205,13 +207,13 @@ impl Leases<'_> {
         }
     }
 
-    /// Returns the shortest time in which a member's clock can count `ttl` seconds.
+    /// Returns the shortest real time that `ttl` seconds can take on a member whose clock runs fast.
     fn at_least(&self, ttl: i64) -> Nanos {
         let nanos = u64::try_from(ttl).unwrap_or(0).saturating_mul(SECOND);
         nanos - self.clock_error(nanos)
     }
 
-    /// Returns the longest time in which a member's clock can count `ttl` seconds.
+    /// Returns the longest real time that `ttl` seconds can take on a member whose clock runs slow.
     fn at_most(&self, ttl: i64) -> Nanos {
         let nanos = u64::try_from(ttl).unwrap_or(0).saturating_mul(SECOND);
         nanos.saturating_add(self.clock_error(nanos))
@@ -294,7 +296,8 @@ impl Leases<'_> {
             let Some((_, renewed)) = before.checked_sub(1).map(|index| may_renew[index]) else { continue };
             let overdue = settings.live.iter().find_map(|period| {
                 let bound = renewed.max(period.from).saturating_add(time);
-                // Outside live periods, a replaced leader may still reply that the lease exists.
+                // Count a reply only while the cluster is healthy (a live period). At other times, a deposed leader may
+                // still report that the lease exists.
                 let answer = matches!(known, Known::Operation(_));
                 (bound < *at && bound <= period.to && (!answer || *at <= period.to)).then_some(bound)
             });
@@ -333,7 +336,7 @@ impl Leases<'_> {
         }
     }
 
-    /// Checks by revision that no key was attached to a lease after its end.
+    /// Checks that no key was attached to a lease at a revision later than the one at which the lease ended.
     fn used_after_end(&self, report: &mut Report) {
         let mut ended: HashMap<LeaseId, Revision> = HashMap::new();
         for (revision, resolved) in self.timeline.iter() {

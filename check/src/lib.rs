@@ -1,8 +1,8 @@
-//! Checks histories of what clients of an etcd v3 compatible store observed.
+//! Consistency checkers for client histories recorded against an etcd v3 compatible store.
 //!
-//! A [`history`] consists of plain values: requests, replies, watch events. The checkers report where no correct
-//! store could have produced it. Every reported violation is certain: where an outcome is unknown, the checkers
-//! assume the one that favours the store.
+//! A [`history`] consists of plain values: requests, replies, watch events. The checkers report anything in it that a
+//! correct store could not have produced. Every reported violation is certain: where an outcome is unknown, the
+//! checkers assume the one that favours the store.
 //!
 //! The crate runs no store, reads no clock and decodes no wire format. It never panics on a malformed history:
 //! contradictions in it are reported as a [`Violation`] too.

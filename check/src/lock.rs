@@ -10,7 +10,7 @@ use crate::history::{EventKind, KeyRange, LockHold, Revision};
 use crate::witness::Timeline;
 use crate::{Report, Rule};
 
-/// Checks that each protected resource accepts only growing tokens.
+/// Checks that each protected resource never accepts a token smaller than one it has already accepted.
 pub fn check_fences(context: &Context, report: &mut Report) {
     let mut newest: HashMap<&Bytes, usize> = HashMap::new();
     let uses = &context.history.fence_uses;
@@ -40,8 +40,8 @@ pub fn check_fences(context: &Context, report: &mut Report) {
     }
 }
 
-/// Checks that the key of each holder was the oldest of its lock when the client acquired it, and that tokens grow
-/// from holder to holder.
+/// Checks that each holder had the oldest key among the contenders when it acquired the lock, and that tokens grow from
+/// holder to holder.
 ///
 /// Two clients may still use one lock at the same time: if a key is deleted by another client, or if a lease expires
 /// while its client is paused. Fencing tokens protect against that. A lease that expired too early is reported by the
@@ -83,7 +83,8 @@ fn check_hold(hold: &LockHold, keys: &[&Bytes], timeline: &Timeline, context: &C
         hold.token,
         hold.acquired_revision
     );
-    // Without ground truth, the key may also have been deleted without an observation of it.
+    // Unless the store's committed changes were recorded, the key may also have been deleted without any client seeing
+    // it.
     if live(&hold.key) != Some(hold.token) && !uncertain {
         let last = timeline.key_at(&hold.key, hold.acquired_revision);
         report.add(Rule::LockExclusion, || {

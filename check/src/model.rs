@@ -4,8 +4,8 @@
 //! second step, because some committed changes have no known request. The model stores which keys are attached to
 //! which lease, but no deadlines.
 //!
-//! A key is *uncertain* if it may have been changed without an observation of the change. Replies about uncertain
-//! keys cannot be checked.
+//! A key is *uncertain* if it may have been changed without any client seeing the change. Replies about uncertain keys
+//! cannot be checked.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -29,9 +29,10 @@ pub struct Model {
 /// Expected result of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// Expected reply. It is empty for reads at an old revision, which are checked at that revision.
+    /// Expected reply. It is empty for historical reads, which are checked separately against the revision that they
+    /// read.
     pub body: ReplyBody,
-    /// Expected changes, each with the previous key.
+    /// Expected changes, each with its `prev_kv`.
     pub events: Vec<Event>,
 }
 
@@ -78,7 +79,7 @@ impl Model {
         }
     }
 
-    /// Sets the state of one key, which is certain from now on.
+    /// Sets the state of one key and clears its uncertain mark.
     pub fn set(&mut self, key: &Bytes, kv: Option<KeyValue>) {
         if !self.uncertain.is_empty() {
             self.uncertain.remove(key);
@@ -118,7 +119,7 @@ impl Model {
         bounds(range).into_iter().flat_map(|bounds| self.uncertain.range::<Bytes, _>(bounds))
     }
 
-    /// Returns the deletes caused by the end of `lease`.
+    /// Returns the delete events that the expiry or revocation of `lease` would cause.
     pub fn plan_lease_end(&self, lease: LeaseId, revision: Revision) -> Vec<Event> {
         let keys = self.leased.get(&lease).into_iter().flatten();
         keys.map(|key| deleted(self.keys.get(key), key, revision)).collect()

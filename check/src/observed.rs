@@ -1,7 +1,7 @@
 //! Times at which revisions were observed, used by all checkers.
 //!
-//! A revision in a reply existed when the reply arrived. So each reply, and each message of a watch, gives a latest
-//! time for its revision and all earlier ones.
+//! A revision in a reply existed when the reply arrived. So each reply, and each message of a watch, puts an upper
+//! bound on the time at which that revision, and every earlier one, was created.
 
 use crate::history::{History, Nanos, Outcome, Revision, WatchMessage};
 

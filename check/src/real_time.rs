@@ -1,8 +1,9 @@
-//! Checks replies against real time: none may be older than what was observed before its request.
+//! Checks replies against real time: a reply must not carry an older revision than one that any client saw before the
+//! request was sent.
 //!
-//! The replay shows that the replies fit the order of revisions. Together, the two checks prove strict
-//! serializability: a write invoked after a revision was observed gets a newer one, and a linearizable read returns
-//! at least that revision.
+//! A separate check (`witness::replay`) verifies that the replies are consistent with revision order. Together, the two
+//! checks prove strict serializability: a write invoked after a revision was observed gets a newer one, and a
+//! linearizable read returns at least that revision.
 
 use crate::context::{Context, claimed};
 use crate::display::At;

@@ -1,6 +1,6 @@
 //! Checks that rejections are justified: the reason that the store gave must be true.
 //!
-//! Rejections because of leases are checked with the leases.
+//! Lease-related rejections are left to the lease checker.
 
 use crate::context::Context;
 use crate::history::{Nanos, OpRequest, Outcome, Refusal, Request, Revision, TxnRequest};
@@ -8,9 +8,9 @@ use crate::{Report, Rule};
 
 /// Compactions that were requested and not rejected.
 pub struct Compactions {
-    /// `(time of the request, largest revision until then)`, ordered by time.
+    /// `(request time, largest compaction revision requested so far)`, ordered by time.
     asked: Vec<(Nanos, Revision)>,
-    /// Whether compactions outside the history are possible.
+    /// Whether the store may also run compactions that the history does not record.
     others: bool,
 }
 

@@ -10,8 +10,8 @@ use crate::witness::{Cause, Timeline};
 /// Guarantee that was violated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Rule {
-    /// The history contradicts itself: a reply of another kind than its request, or a completion before the
-    /// invocation. This is an error of the recorder.
+    /// The history contradicts itself: a reply whose kind does not match its request, or a completion before the
+    /// invocation. This is a bug in the recording code, not in the store.
     Recording,
     /// The committed changes do not have consecutive revisions from 2 on.
     RevisionSequence,
@@ -19,21 +19,21 @@ pub enum Rule {
     RevisionClaimedTwice,
     /// A reply differs from the reference model at its revision.
     WrongReply,
-    /// A reply has an older revision than one observed before the operation was invoked. A write must even have a
-    /// newer one.
+    /// A reply has an older revision than one observed before the operation was invoked. For a write, an equal revision
+    /// is a violation too.
     StaleRevision,
     /// A reply has a revision that the store had not reached.
     FutureRevision,
     /// A change took effect after it was acknowledged or observed, or before it was requested.
     OutsideInterval,
-    /// No operation and no end of a lease explains a committed change.
+    /// A committed change cannot be attributed to any operation or lease expiry.
     UnexplainedChange,
     /// A rejected operation took effect.
     RefusedTookEffect,
     /// The reason for a rejection is false.
     WrongRefusal,
-    /// A change differs from the effect of the acknowledged operation at its revision, for example by a missing part
-    /// of a transaction.
+    /// A committed change does not match the write that was acknowledged at that revision, for example because part of
+    /// a transaction is missing.
     TornChange,
     /// An acknowledged write is missing from the committed changes.
     LostWrite,
@@ -45,11 +45,13 @@ pub enum Rule {
     WatchGap,
     /// A watch delivered only a part of a revision.
     WatchTorn,
-    /// A watch delivered an event that did not happen this way, or one outside its range, filters or start revision.
+    /// A watch delivered an event that matches no committed change, or one outside its range, filters or start
+    /// revision.
     WatchWrongEvent,
-    /// The previous key of an event is wrong or missing.
+    /// An event's `prev_kv` is wrong or missing.
     WatchPrevKv,
-    /// A progress message went back or was ahead of undelivered events, or a header was older than its events.
+    /// A progress notification moved backwards or overtook undelivered events, or a response header had an older
+    /// revision than its events.
     WatchProgress,
     /// A watch was cancelled by a compaction that did not happen or did not affect it, or it continued after the
     /// cancellation.
@@ -64,7 +66,7 @@ pub enum Rule {
     FenceOrder,
     /// A client considered a lock acquired, although according to the store it was not the holder.
     LockExclusion,
-    /// Linearizable replies of one member to one client went back in revision.
+    /// A client saw the revision decrease between two linearizable replies from the same member.
     SessionOrder,
     /// One key has two different contents at one revision.
     ContentDiffers,
@@ -102,7 +104,7 @@ pub struct Counts {
     pub unknown_took_effect: u64,
     /// Revisions created by the end of a lease.
     pub lease_ends: u64,
-    /// Revisions after the first.
+    /// Number of revisions, not counting the initial revision 1.
     pub revisions: u64,
     /// Revisions whose changes are not fully known, so that they could not be checked.
     pub doubtful_revisions: u64,
@@ -192,17 +194,17 @@ impl Report {
         self.found.is_empty()
     }
 
-    /// Returns the violations with a description, in the order found.
+    /// Returns the violations whose descriptions were kept, in the order found.
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// Returns the number of violations per rule, with or without a description.
+    /// Returns the number of violations per rule, including those beyond the cap.
     pub fn found(&self) -> &BTreeMap<Rule, u64> {
         &self.found
     }
 
-    /// Returns the number of all violations, with or without a description.
+    /// Returns the number of all violations, including those beyond the cap.
     pub fn total(&self) -> u64 {
         self.found.values().sum()
     }

@@ -1,5 +1,5 @@
-//! Checks that need no replay: the revisions that a client gets from a member never go back, and each revision of a key
-//! has one content.
+//! Two checks that need no reference model: the revisions that a client gets from one member never decrease, and all
+//! observations of a key at the same revision agree.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -51,7 +51,7 @@ pub fn check_order(context: &Context, report: &mut Report) {
     }
 }
 
-/// Checks that all observations of a key at one revision are equal and possible.
+/// Checks that all observations of a key at one revision agree with each other and have plausible metadata.
 pub fn check_content<'a>(context: &'a Context<'a>, report: &mut Report) {
     let mut contents = Contents { context, first: HashMap::new() };
     for (number, operation, reply) in context.answered() {
@@ -72,7 +72,7 @@ pub fn check_content<'a>(context: &'a Context<'a>, report: &mut Report) {
     }
 }
 
-/// Returns the keys that a reply contains completely, with their values.
+/// Returns the complete key-value pairs in a reply, skipping the results of `keys_only` reads.
 fn shown<'a>(operation: &'a Operation, body: &'a ReplyBody) -> Vec<&'a KeyValue> {
     let mut kvs: Vec<&KeyValue> = Vec::new();
     match (&operation.request, body) {

@@ -25,15 +25,15 @@ impl Default for Settings {
 pub struct LeaseSettings {
     /// Largest error of a member's clock rate compared to the clock of the history, in parts per million.
     pub clock_error_ppm: u64,
-    /// Periods in which the cluster was live: a majority was up and connected, and no disk was faulty. Leases must
-    /// end in time only within these.
+    /// Periods in which the cluster was live: a majority was up and connected, and no disk was faulty. Leases are
+    /// required to expire on time only during these periods.
     pub live: Vec<LivePeriod>,
     /// Time that a lease may exist beyond its time to live (etcd: an election timeout plus 2 seconds). The time to
     /// live counts from the last renewal, or from the start of the live period if that is later.
     pub slack: Nanos,
-    /// Time after the client's timeout in which a request may still take effect, because of packets in transit or
-    /// queues of a paused member. `None` for no limit: a lease with a renewal of unknown outcome is then not checked
-    /// for a late end.
+    /// How long after the client's timeout a request can still take effect, because it was in transit or queued at a
+    /// paused member. `None` means no limit. In that case, a lease is not checked for late expiry if one of its
+    /// renewals has an unknown outcome.
     pub linger: Option<Nanos>,
 }
 

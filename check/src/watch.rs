@@ -12,7 +12,7 @@ use crate::refusal::Compactions;
 use crate::witness::Timeline;
 use crate::{Report, Rule};
 
-/// Returns the ground truth collected by a watch on all keys from revision 2 on.
+/// Builds the list of committed changes (the ground truth) from a watch on all keys that started at revision 2.
 ///
 /// The watch must have delivered everything up to the last write, and its client must have resumed it without a gap.
 /// Events that it delivered again after a resume are dropped.
@@ -193,7 +193,8 @@ impl Judge<'_> {
         }
         if revision <= session.last_event {
             let (last, again) = (session.last_event, session.delivered.binary_search(&revision).is_ok());
-            // The revision was already reported as torn when its first part was delivered.
+            // This is the rest of a revision that was split across messages. Its first part already reported
+            // `WatchTorn`.
             if again && last == revision && !self.repeats(event) {
                 return;
             }
@@ -223,8 +224,8 @@ impl Judge<'_> {
         session.open = Some((revision, vec![event.clone()]));
     }
 
-    /// Whether `event` starts a repetition of its revision, instead of continuing a torn one. A repetition starts with
-    /// the revision's first event that matches the watch.
+    /// Whether `event` starts a duplicate delivery of its revision, as opposed to continuing a partly delivered one. A
+    /// duplicate starts with the revision's first event that matches the watch.
     fn repeats(&self, event: &Event) -> bool {
         let Some(resolved) = self.timeline.get(event.revision()) else { return true };
         let first = resolved.events.iter().find(|other| self.watch.request.wants(other));
@@ -351,8 +352,8 @@ impl Judge<'_> {
         if compact_revision > reach {
             self.violation(Rule::WatchCompaction, || {
                 format!(
-                    "it was cancelled at {} for a compaction to revision {compact_revision}, but until then none \
-                     beyond {reach} was requested",
+                    "it was cancelled at {} for a compaction to revision {compact_revision}, but the highest one \
+                     requested by then was to {reach}",
                     At(at)
                 )
             });
@@ -388,11 +389,7 @@ impl Judge<'_> {
         if let Some(missing) = self.first_wanted(from, to) {
             let (context, timeline) = (self.context, self.timeline);
             self.violation(rule, || {
-                format!(
-                    "until {} it {did} {what}, but left out {}",
-                    At(at),
-                    timeline.describe(missing, context)
-                )
+                format!("by {} it {did} {what}, but left out {}", At(at), timeline.describe(missing, context))
             });
         }
     }

@@ -20,7 +20,7 @@ use crate::serve::ServeArgs;
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Prefixes of the environment variables that stand in for flags; the first variable that is set counts.
+/// Prefixes of the environment variables that stand in for flags; if both are set, the first wins.
 const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
 
 /// A key-value and coordination store that speaks the etcd v3 API: server and client
@@ -169,7 +169,8 @@ impl Globals {
             |given: &Option<PathBuf>, name| given.clone().or_else(|| variable(name).map(PathBuf::from));
         let flag = |given, name| flag_or_variable(given, name, &variable, boolean);
         let time = |given, name| flag_or_variable(given, name, &variable, duration);
-        // An empty `--endpoints`, as from an unset shell variable, must not fall back to the store on this machine.
+        // An empty `--endpoints` usually comes from an unset shell variable. Falling back to localhost could run the
+        // command against the wrong store.
         if self.endpoints.as_ref().is_some_and(|given| split_endpoints(given).is_empty()) {
             return Err(Failure::usage("no available endpoints: --endpoints is empty"));
         }
@@ -221,7 +222,7 @@ fn from_environment(name: &str) -> Option<String> {
     VARIABLE_PREFIXES.iter().find_map(|prefix| env::var(format!("{prefix}{name}")).ok())
 }
 
-/// Returns the TLS options, or `None` if neither a file nor `is_encrypted` requires encryption.
+/// Returns the TLS options, or `None` if no TLS file is given and `is_encrypted` is false.
 ///
 /// # Errors
 /// Fails if a certificate is given without its key, or a key without its certificate.
@@ -244,7 +245,7 @@ pub fn tls_options(
     Ok(is_wanted.then_some(TlsOptions { authorities, identity, skip_verify }))
 }
 
-/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. `ask` returns a missing password.
+/// Returns name and password; `user` may hold both, as `NAME:PASSWORD`. Calls `ask` if no password is given.
 ///
 /// # Errors
 /// Fails if a password is given without a user, or if `ask` fails.

@@ -53,7 +53,8 @@ impl Running {
     ) -> Result<Self> {
         let mut running = Self::spawn(command, variables, Stdio::piped())?;
         let stdin = running.0.stdin.take();
-        // Write in a separate task, because the child may read late. A child that exits without reading is no error.
+        // Write in a separate task, because the child may not read its input right away. It is not an error if the
+        // child exits without reading it.
         tokio::spawn(async move {
             if let Some(mut stdin) = stdin {
                 let _ = stdin.write_all(&input).await;
@@ -109,8 +110,9 @@ impl Running {
         self.wait().await
     }
 
-    /// Waits until the process exits. If `lost` resolves first, stops the process and returns that failure. Stop
-    /// requests are forwarded as SIGTERM; the caller holds its lock or leadership until the process has exited.
+    /// Waits until the process exits. If `lost` resolves first, stops the process and returns that failure. If this
+    /// process is signalled to stop, it sends the child SIGTERM; the caller holds its lock or leadership until the
+    /// process has exited.
     ///
     /// The exit code is converted by [`outcome`].
     pub async fn run_while_held(
@@ -133,8 +135,8 @@ impl Running {
     }
 }
 
-/// Converts an exit status: this process ends with the same code, or with 128 plus the signal's number, as a shell
-/// does.
+/// Converts the child's exit status into this process's result: the same exit code or, as in a shell, 128 plus the
+/// signal number.
 pub fn outcome(status: ExitStatus) -> Result<()> {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     match code {

@@ -1,7 +1,7 @@
 //! Connects to the store through the client library, which fails over between members.
 //!
-//! Retries and sessions belong to the library. This module adds a check for interactive use: a command fails at once
-//! if no endpoint accepts connections.
+//! The library handles retries and sessions. This module adds a check for interactive use: a command fails at once if
+//! no endpoint accepts connections.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use folkmoot_client::{Client, ClientBuilder, ErrorKind, Tls};
 
 use crate::failure::{Failure, Result};
 
-/// Time without a response after which the endpoints are probed for a listener.
+/// How long to wait for a response before checking whether any endpoint is listening at all.
 const PROBE_AFTER: Duration = Duration::from_millis(100);
 
 /// Endpoints, timeouts, encryption and credentials.
@@ -33,7 +33,7 @@ pub struct ConnectOptions {
 /// TLS settings; files are PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// Trusted authorities; `None` stands for those of the system.
+    /// CA bundle to trust; `None` uses the system's root certificates.
     pub authorities: Option<PathBuf>,
     /// Client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -56,7 +56,7 @@ impl TlsOptions {
 }
 
 impl ConnectOptions {
-    /// Returns a client after a member has responded.
+    /// Connects, and returns the client once any member has responded.
     pub async fn store(&self) -> Result<Client> {
         self.unless_unreachable(self.builder().connect()).await
     }
@@ -80,7 +80,7 @@ impl ConnectOptions {
         builder
     }
 
-    /// Runs the first call of a client.
+    /// Runs a client's first call, failing fast if no endpoint is reachable.
     ///
     /// The library retries until the call times out. If the server is not running or the port is wrong, the user
     /// should see the error at once, so the endpoints are probed in parallel.
@@ -112,7 +112,8 @@ impl ConnectOptions {
             let dial = folkmoot_client::dial(endpoint, tls.as_ref(), self.dial_timeout);
             let reason = match tokio::time::timeout(self.dial_timeout, dial).await {
                 Ok(Ok(_)) => return Ok(std::future::pending().await),
-                // The name stands for several members: the library resolves it or reports the error.
+                // An endpoint that resolves to several members cannot be dialled directly. Leave it to the library,
+                // which reports any error itself.
                 Ok(Err(error)) if error.kind() == ErrorKind::InvalidArgument => {
                     return Ok(std::future::pending().await);
                 }
@@ -125,7 +126,7 @@ impl ConnectOptions {
     }
 }
 
-/// Splits a comma-separated list, without blanks and empty entries.
+/// Splits a comma-separated list, trimming whitespace and dropping empty entries.
 pub fn split_endpoints(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()).map(str::to_owned).collect()
 }

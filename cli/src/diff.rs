@@ -1,10 +1,10 @@
 //! Line-by-line difference of two texts.
 
-/// Largest comparison table, in pairs of lines. Beyond it, all lines between the common beginning and the common end
-/// count as replaced.
+/// Maximum size of the LCS table (old lines times new lines). For larger inputs, everything between the common prefix
+/// and the common suffix is reported as replaced.
 const PAIRS_MAX: usize = 4 << 20;
 
-/// A line and the texts that contain it.
+/// One line of a diff, tagged with the side that it comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Line<'a> {
     /// In both texts.
@@ -15,7 +15,7 @@ pub enum Line<'a> {
     New(&'a str),
 }
 
-/// Returns the lines of both texts, with as many in common as possible within [`PAIRS_MAX`].
+/// Returns the diff of the two texts. It is minimal unless the inputs exceed [`PAIRS_MAX`].
 pub fn lines<'a>(old: &'a str, new: &'a str) -> Vec<Line<'a>> {
     let (old, new): (Vec<_>, Vec<_>) = (old.split('\n').collect(), new.split('\n').collect());
     let head = old.iter().zip(&new).take_while(|(old, new)| old == new).count();

@@ -1,4 +1,5 @@
-//! Further global flags of etcdctl: discovery by DNS, the form of keys, logs, and flags that have no effect here.
+//! etcdctl's less common global flags: DNS discovery, hex output, debug logging, and flags that are accepted but
+//! ignored.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub struct EtcdctlFlags {
     keepalive_timeout: Option<Duration>,
 }
 
-/// SRV records that name the members.
+/// Settings for discovering the members through DNS SRV records.
 pub struct Discovery {
     domain: String,
     name: Option<String>,
@@ -59,7 +60,7 @@ impl Discovery {
 }
 
 impl EtcdctlFlags {
-    /// Returns the records that name the members, or `None` if the endpoints are given.
+    /// Returns the DNS discovery settings, or `None` if `--discovery-srv` is not set.
     ///
     /// # Errors
     /// Fails if an environment variable holds an invalid value.
@@ -78,15 +79,15 @@ impl EtcdctlFlags {
     /// Whether keys and values are printed in hexadecimal.
     ///
     /// # Errors
-    /// Fails if the environment variable holds no boolean.
+    /// Fails if the environment variable is not a valid boolean.
     pub fn is_hex(&self, variable: impl Fn(&str) -> Option<String>) -> Result<bool> {
         Ok(flag_or_variable(self.hex, "HEX", variable, boolean)? == Some(true))
     }
 
-    /// Starts the log of the client library if the user wants it.
+    /// Enables the client library's logging if `--debug` is set.
     ///
     /// # Errors
-    /// Fails if the environment variable holds no boolean.
+    /// Fails if the environment variable is not a valid boolean.
     pub fn start_log(&self, variable: impl Fn(&str) -> Option<String>) -> Result<()> {
         if flag_or_variable(self.debug, "DEBUG", variable, boolean)? == Some(true) {
             let config =

@@ -29,7 +29,7 @@ impl Failure {
         Self { exit: 2, message: message.into() }
     }
 
-    /// Changes the exit code to 2, for comparisons, where 1 means that the two sides differ.
+    /// Changes the exit code to 2. Used by diff-like commands, which reserve 1 for "the inputs differ".
     pub fn into_exit_code_2(self) -> Self {
         Self { exit: 2, ..self }
     }
@@ -57,7 +57,7 @@ impl Failure {
 
 impl From<folkmoot_client::Error> for Failure {
     /// Keeps the store's message unchanged, because users search for it. If no response arrived, adds the endpoint,
-    /// and for a write whether it may have been applied.
+    /// and, for a write, states whether it may have been applied.
     fn from(error: folkmoot_client::Error) -> Self {
         let mut message = error.message().to_owned();
         let Some(endpoint) = error.endpoint() else {

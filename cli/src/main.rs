@@ -1,5 +1,5 @@
-//! The `folkmoot` binary: `serve` runs a member, all other commands are clients. Under the names `etcd`, `etcdctl` and
-//! `etcdutl` it replaces those programs.
+//! The `folkmoot` binary: `serve` runs a member, all other commands are clients. When invoked as `etcd`, `etcdctl` or
+//! `etcdutl`, it acts as a drop-in replacement for that program.
 //!
 //! Results go to standard output, as text or with `-w json` as JSON; everything else goes to standard error. Exit
 //! codes: 0 success, 1 failure, 2 wrong usage. Protocol logic belongs to the server and the client library.
@@ -33,7 +33,7 @@ mod txn_text;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Returns the unused memory of the calling thread, and that which all threads share, to the system.
+/// Returns unused memory to the operating system, both from the calling thread's heap and from the shared pool.
 fn release_memory() {
     // SAFETY: the function has no preconditions.
     unsafe { libmimalloc_sys::mi_collect(true) };
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message().is_empty() {
-                // There is no other place to report to if standard error is closed.
+                // Ignore write errors: if stderr is closed, there is nowhere to report them.
                 let _ = writeln!(io::stderr(), "Error: {}", failure.message());
             }
             failure.exit_code()

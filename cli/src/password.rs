@@ -22,10 +22,11 @@ impl PasswordArgs {
     /// Reads a new password for this user.
     ///
     /// # Errors
-    /// Returns a usage error if there is none, or if the second one differs from the first.
+    /// Returns a usage error if no password is entered, or if the confirmation does not match.
     pub fn read(&self, user: &str) -> Result<String> {
         if self.interactive == Some(false) {
-            // An empty line is an empty password, as in etcdctl. Without a line, the program before the pipe has failed.
+            // An empty line is an empty password, as in etcdctl. No input at all is an error: it usually means that an
+            // earlier command in the pipeline failed.
             return read_line("")?.ok_or_else(|| {
                 Failure::usage("password missing: pass it on standard input, followed by a line feed")
             });
@@ -45,7 +46,7 @@ impl PasswordArgs {
 /// Asks for the password of the user that runs the command.
 ///
 /// # Errors
-/// Returns a usage error if standard input is no terminal.
+/// Returns a usage error if standard input is not a terminal.
 pub fn of_user(user: &str) -> Result<String> {
     ask("Password: ")?.ok_or_else(|| {
         Failure::usage(format!(
@@ -54,7 +55,8 @@ pub fn of_user(user: &str) -> Result<String> {
     })
 }
 
-/// Asks for an existing password. Returns `None` if standard input is no terminal: it may hold the value of a key.
+/// Prompts for an existing password. Returns `None` if standard input is not a terminal, because piped input may be
+/// meant for the command itself, such as the value of a `put`.
 pub fn ask(prompt: &str) -> Result<Option<String>> {
     match io::stdin().is_terminal() {
         true => Ok(Some(read_line(prompt)?.unwrap_or_default())),
@@ -78,11 +80,11 @@ fn read_line(prompt: &str) -> Result<Option<String>> {
     Ok((length > 0).then(|| text.to_owned()))
 }
 
-/// Disables the echo of the terminal until it is dropped. Holds the original settings.
+/// A guard that turns off terminal echo, and restores the saved settings when dropped.
 struct Hidden(Termios);
 
 impl Hidden {
-    /// Returns `None` if standard input is no terminal.
+    /// Returns `None` if standard input is not a terminal.
     fn start() -> Result<Option<Self>> {
         if !io::stdin().is_terminal() {
             return Ok(None);

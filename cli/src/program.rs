@@ -1,5 +1,5 @@
-//! The programs of etcd that this binary replaces. A symbolic link with the name `etcd`, `etcdctl` or `etcdutl` is
-//! enough.
+//! Selects a program from the name that this binary is invoked under, so that a symbolic link named `etcd`, `etcdctl`
+//! or `etcdutl` can replace that tool.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::failure::{Failure, Result};
 use crate::serve;
 
-/// Commands of `etcdutl` that exist here.
+/// The `etcdutl` subcommands that Folkmoot supports.
 const ETCDUTL_COMMANDS: [&str; 5] = ["snapshot", "defrag", "version", "completion", "help"];
 
 /// Program that a command line runs.
@@ -19,7 +19,7 @@ pub enum Program {
     Command(Vec<OsString>),
 }
 
-/// Returns the name that this process was started by, without the directory.
+/// Returns the name that this process was invoked under, without the directory.
 pub fn name() -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned()
@@ -28,7 +28,7 @@ pub fn name() -> String {
 /// Selects the program by the name of this binary and the first word after it.
 ///
 /// # Errors
-/// A command of etcd or etcdutl that does not exist here.
+/// Fails for an etcd or etcdutl subcommand that Folkmoot does not support.
 pub fn select(words: Vec<OsString>) -> Result<Program> {
     let name = words.first().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
     let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();

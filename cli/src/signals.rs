@@ -4,8 +4,8 @@ use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives SIGINT (Ctrl-C) and SIGTERM. Once this exists, they no longer terminate the process, and a signal that
-/// arrives between two calls of [`StopRequests::next`] is not lost.
+/// Receives SIGINT (Ctrl-C) and SIGTERM. Once this struct has been created, these signals no longer terminate the
+/// process, and a signal that arrives between two calls of [`StopRequests::next`] is not lost.
 pub struct StopRequests {
     interrupt: Signal,
     terminate: Signal,

@@ -1,21 +1,22 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin boot u64 le | commands…`, and a command is
-//! `kind u8 | [caller] | request uv | length uv | body`. `boot` is the number of the member's process start. The body
-//! of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
-//! `request` let the member that accepted a request route the response to its client; they never influence what is
-//! applied.
+//! `kind u8 | [caller] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian. The
+//! origin is the member that accepted the requests, and `boot` increases each time its process starts. The body of a
+//! client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and `request`
+//! let that member route each response to its client; they never influence what is applied.
 //!
-//! The highest bit of `kind` is set if a caller follows: `auth revision uv | length uv | user name`, or a single 0
-//! for [`Caller::Member`]. A command gets a caller only while authentication is enabled.
+//! The highest bit of `kind` is set if the `caller` field is present. That field is
+//! `auth revision uv | length uv | user name`, or a single 0 for [`Caller::Member`]. Commands carry a caller only while
+//! authentication is enabled.
 //!
 //! # Mixed versions
 //!
-//! [`ENTRY_FORMAT`] counts the extensions of this format. A build that knows only format 1 stops at a command of
-//! format 2. Therefore members reject such commands with `NotCapable` until the cluster has agreed on format 2
-//! ([`Kind::EntryFormat`]). New clusters start with it; in older ones, the leader proposes it once all members have
-//! reported that they can read it. Older builds ignore these reports. A member with an older build that joins later
-//! stops at the first such command.
+//! [`ENTRY_FORMAT`] increases each time the format is extended. A build that supports only format 1 halts when it
+//! reaches a format 2 command, so members reject such commands with `NotCapable` until the cluster has agreed on format
+//! 2 ([`Kind::EntryFormat`]). New clusters start at format 2. In older clusters, the leader proposes the upgrade once
+//! every member has reported that it supports format 2; older builds ignore these reports. If a member with an older
+//! build joins after the upgrade, it halts at the first format 2 command.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 
@@ -32,7 +33,7 @@ pub const ENTRY_VERSION: u8 = 1;
 /// kinds up to 29, and callers.
 pub const ENTRY_FORMAT: u64 = 2;
 
-/// Bit of the kind's byte that is set if a caller follows.
+/// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;
 
 /// Command kinds. The numbers are stored on disk: never reuse one.
@@ -51,7 +52,7 @@ pub enum Kind {
     LeaseGrant = 5,
     /// `etcdserverpb.LeaseRevokeRequest`
     LeaseRevoke = 6,
-    /// Expired leases: proposing term u64 le, then for each lease its id i64 le and the log index u64 le of its grant
+    /// Expired leases: the proposing leader's term (u64 le), then each lease's id (i64 le) and grant log index (u64 le)
     LeaseExpire = 7,
     /// `etcdserverpb.LeaseCheckpointRequest`
     LeaseCheckpoint = 8,
@@ -69,7 +70,7 @@ pub enum Kind {
     MemberPromote = 14,
     /// `etcdserverpb.Member` with id and new peer URLs
     MemberUpdate = 15,
-    /// Id of a member, u64 le, and the random number that identifies its data directory, u64 le
+    /// Member id (u64 le), then the random number that identifies the member's data directory (u64 le)
     MemberDisk = 16,
     /// `etcdserverpb.AuthEnableRequest`
     AuthEnable = 17,
@@ -93,7 +94,7 @@ pub enum Kind {
     RoleGrantPermission = 26,
     /// `etcdserverpb.AuthRoleRevokePermissionRequest`
     RoleRevokePermission = 27,
-    /// Auth revision at which the password was checked, u64 le, SHA-256 of the new token, 32 bytes, and the user name
+    /// Auth revision at the password check (u64 le), SHA-256 of the new token (32 bytes), then the user name
     Login = 28,
     /// Entry format that all members can read, uv
     EntryFormat = 29,
@@ -142,7 +143,7 @@ impl Kind {
     }
 
     /// Returns whether the command changes the set of voters or learners. Only the leader may propose such a command,
-    /// one at a time, in an entry of `raft`'s configuration change type.
+    /// one at a time, in a Raft configuration-change entry.
     pub fn changes_membership(self) -> bool {
         matches!(self, Self::MemberAdd | Self::MemberRemove | Self::MemberPromote)
     }
@@ -186,7 +187,7 @@ pub struct EntryBuilder {
 }
 
 impl EntryBuilder {
-    /// Creates an entry without commands for member `origin` in its generation `boot`.
+    /// Creates an empty entry for member `origin`, whose generation is `boot`.
     pub fn new(origin: MemberId, boot: u64) -> Self {
         let mut buf = BytesMut::with_capacity(1024);
         buf.put_u8(ENTRY_VERSION);
@@ -235,7 +236,7 @@ impl EntryBuilder {
 pub struct Entry {
     /// Member that accepted the requests.
     pub origin: MemberId,
-    /// Generation of that member: the number of its process start.
+    /// Generation of that member: a counter that increases each time its process starts.
     pub boot: u64,
     /// Commands in order, each with the origin's request number.
     pub commands: Vec<(u64, Command)>,
@@ -288,13 +289,13 @@ fn get_caller(buf: &mut Bytes) -> Option<Caller> {
     }
 }
 
-/// Appends a byte string with its length.
+/// Appends a length-prefixed byte string.
 pub fn put_bytes(buf: &mut impl BufMut, bytes: &[u8]) {
     put_uv(buf, bytes.len() as u64);
     buf.put_slice(bytes);
 }
 
-/// Reads a byte string with its length as a slice of `buf`; `None` if it is truncated.
+/// Reads a length-prefixed byte string as a slice of `buf`; `None` if it is truncated.
 pub fn get_bytes(buf: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(get_uv(buf)?).ok().filter(|length| *length <= buf.len())?;
     Some(buf.split_to(length))

@@ -1,7 +1,8 @@
 //! Interface to the storage engine: the [`Engine`] trait, with an implementation on RocksDB (storage crate) and one
 //! in memory.
 //!
-//! Time reaches this crate as [`crate::types::Instant64`], randomness as a seed.
+//! The crate's other inputs need no trait: callers pass in the time as a [`crate::types::Instant64`], and randomness as
+//! a seed.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -20,7 +21,7 @@ pub enum Family {
     Lease,
     /// Small cluster state: members, alarms, cluster version, users and roles.
     Sys,
-    /// The applied position and related data.
+    /// The position of the last applied log entry, and related metadata.
     Meta,
 }
 
@@ -56,7 +57,7 @@ impl Family {
     }
 }
 
-/// A failed read or write of the engine. No client can cause it; the member stops.
+/// A storage engine read or write failed. Clients cannot trigger this error, and it stops the member.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("storage engine failed: {0}")]
 pub struct EngineError(pub String);
@@ -81,8 +82,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the value of a row.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Calls `visit` for the rows with `from <= key`, and `key < to` if given, in key order, on a consistent view of
-    /// the family.
+    /// Calls `visit` in key order for each row in `from..to`, with no upper bound if `to` is `None`. The scan sees a
+    /// consistent view of the family.
     fn scan(
         &self,
         family: Family,
@@ -186,8 +187,8 @@ impl WriteBatch {
         self.buf.len()
     }
 
-    /// Returns the encoded changes from byte `from` on, where `from` is an earlier [`Self::size_bytes`]. Equal
-    /// changes have equal bytes, so the result can be hashed.
+    /// Returns the encoded changes that were added since [`Self::size_bytes`] returned `from`. Equal changes have equal
+    /// bytes, so the result can be hashed.
     pub fn bytes_from(&self, from: usize) -> &[u8] {
         &self.buf[from.min(self.buf.len())..]
     }

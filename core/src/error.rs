@@ -1,9 +1,9 @@
-//! Errors returned to clients, one variant for each message of etcd's catalogue that this server can return, plus a
-//! few that etcd does not have.
+//! Errors returned to clients. There is one variant for each etcd error that this server can return, plus a few that
+//! etcd does not have.
 //!
-//! Clients recognise an error by its message, so the messages match etcd's byte for byte; the status codes only decide
-//! about retries. A failure that is not a response to a client (a failed disk, a broken invariant) is a [`Fatal`] and
-//! stops the member.
+//! Clients recognise an error by its message, so the messages match etcd's byte for byte; the status codes only
+//! determine whether a client retries. A failure that is not a response to a client (a failed disk, a broken invariant)
+//! is a [`Fatal`] and stops the member.
 
 use crate::env::EngineError;
 
@@ -116,8 +116,8 @@ errors! {
     RequestTooLarge = InvalidArgument, "etcdserver: request is too large";
     /// A transaction or deletion would read more than `ANSWER_BYTES_MAX` and was not executed. Not in etcd.
     AnswerTooLarge = InvalidArgument, "etcdserver: request would read more than 64 MiB, nothing was done; use single ranges, or a deletion without prev_kv";
-    /// A write was applied, but its response exceeds `ANSWER_BYTES_MAX`, or values in it have been compacted since.
-    /// The status code is one that clients do not retry. Not in etcd.
+    /// A write was applied, but its response exceeds `ANSWER_BYTES_MAX`, or the values that the response needs were
+    /// compacted in the meantime. The status code is one that clients do not retry. Not in etcd.
     AppliedWithoutAnswer = OutOfRange, "etcdserver: request applied, but its answer is above 64 MiB or no longer available; do not repeat it, read the keys";
     /// Too many accepted requests are pending. Sent as `Unknown`, as in etcd.
     TooManyRequests = Unknown, "etcdserver: too many requests";
@@ -139,13 +139,13 @@ errors! {
     RoleEmpty = InvalidArgument, "etcdserver: role name is empty";
     /// The user is unknown, or the password is wrong.
     AuthFailed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    /// The request to grant a permission contains none.
+    /// A `RoleGrantPermission` request does not specify a permission.
     PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
     /// The user lacks a permission that the request needs.
     PermissionDenied = PermissionDenied, "etcdserver: permission denied";
     /// The role to revoke was not granted to the user.
     RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";
-    /// The permission to revoke was not granted to the role with exactly this range.
+    /// The role has no permission with exactly the range being revoked.
     PermissionNotGranted = FailedPrecondition, "etcdserver: permission is not granted to the role";
     /// `Authenticate` was called while authentication is disabled.
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
@@ -153,7 +153,7 @@ errors! {
     InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
     /// The change would lock out `root`, or the range of a permission is invalid.
     InvalidAuthMgmt = InvalidArgument, "etcdserver: invalid auth management";
-    /// The user was deleted or got another password after this login. Clients log in again.
+    /// The user was deleted, or the password changed, after this login. Clients respond by logging in again.
     AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
     /// The user has no password, or the given hash of a password is not base64.
     NoPasswordUser = Unknown, "auth: authentication failed, password was given for no password user";
@@ -161,7 +161,7 @@ errors! {
     PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
     /// The member can verify tokens, but not sign them.
     SigningKeyMissing = Unknown, "auth: token signing attempted with verify-only key";
-    /// The member knows no leader.
+    /// The member currently has no leader.
     NoLeader = Unavailable, "etcdserver: no leader";
     /// The request can be served by the leader only.
     NotLeader = FailedPrecondition, "etcdserver: not leader";
@@ -201,8 +201,8 @@ errors! {
     Canceled = Canceled, "etcdserver: request canceled";
 }
 
-/// A failure of this member alone that no client caused. The member must stop: the others do not share the failure,
-/// and its state could diverge from theirs.
+/// A failure that is local to this member and not caused by a client. The member must stop, because its state could
+/// otherwise diverge from that of the unaffected members.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fatal {
     /// The storage engine failed.

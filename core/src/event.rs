@@ -21,7 +21,7 @@ pub enum EventKind {
 pub struct Event {
     /// Put or delete.
     pub kind: EventKind,
-    /// Position within the command, from 0.
+    /// Sub revision: the zero-based position of this change among the command's changes.
     pub sub: u32,
     /// The record after the change; for a deletion, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
@@ -34,13 +34,13 @@ pub struct Event {
 pub struct PrevVersion {
     /// Revision that wrote this version.
     pub revision: Revision,
-    /// `create_revision` of this version.
+    /// The key's `create_revision` before the change.
     pub create_revision: i64,
-    /// `version` of this version.
+    /// The key's `version` before the change.
     pub version: i64,
     /// Lease of this version.
     pub lease: Option<LeaseId>,
-    /// Value if it was in memory; otherwise the engine stores it under `revision`.
+    /// The value, if it was in memory. Otherwise it must be read from the engine at `revision`.
     pub value: Option<Bytes>,
 }
 
@@ -70,8 +70,9 @@ impl EventBatch {
 ///
 /// Implemented by the key store's reader, and by a slow model in the tests of [`crate::watch`].
 pub trait History: Send + Sync {
-    /// Returns the batches of the main revisions `from..to` in order: whole revisions only, at most `revisions_max`
-    /// of them and about `bytes_max` bytes. All revisions below `to` must already be stored.
+    /// Returns the batches of the main revisions `from..to` in order. The result is limited to `revisions_max`
+    /// revisions and about `bytes_max` bytes, but a revision is never split. All revisions below `to` must already be
+    /// stored.
     ///
     /// # Errors
     /// `Compacted` if `from` is below the compacted revision. `Timeout` while a snapshot replaces the rows; retry

@@ -1,17 +1,18 @@
-//! Limits of a member, and how they relate.
+//! A member's size, count and time limits, with compile-time checks that they are consistent.
 
 use std::time::Duration;
 
-/// Largest encoded command of a client in bytes, default of `--max-request-bytes` (1.5 MiB, as in etcd).
+/// Default for `--max-request-bytes`: the maximum encoded size of a client command (1.5 MiB, as in etcd).
 pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
-/// Bytes that a gRPC message may be larger than its command (512 KiB, as in etcd).
+/// A gRPC message may exceed the command size limit by this many bytes (512 KiB, as in etcd).
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
-/// Largest number of compares, success operations or failure operations of a transaction, default of `--max-txn-ops`.
+/// Default for `--max-txn-ops`: the maximum length of each of a transaction's compare, success and failure lists.
 pub const TXN_OPS_MAX_DEFAULT: usize = 128;
 /// Maximum nesting depth of transactions; deeper ones fail with "too many operations". etcd has no explicit limit:
 /// there, `--max-txn-ops` and the decoder's recursion limit bound the depth.
 pub const TXN_DEPTH_MAX: usize = 16;
-/// Largest length of a user name in bytes. The name is logged with each command of the user. etcd has no limit.
+/// Largest length of a user name in bytes. The name is written to the Raft log with every command the user sends. etcd
+/// has no limit.
 pub const USER_NAME_BYTES_MAX: usize = 1024;
 /// Largest time to live of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -20,7 +21,8 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub const ENTRY_BYTES_TARGET: usize = 64 * 1024;
 /// Largest number of commands in a log entry.
 pub const ENTRY_COMMANDS_MAX: usize = 512;
-/// Size in bytes at which row changes are handed to the storage thread while further entries are applied.
+/// Once applied entries have produced this many bytes of row changes, the changes are handed to the storage thread
+/// without waiting for the remaining entries.
 pub const APPLY_BYTES_BUDGET: usize = 256 * 1024;
 
 /// Largest number of commands that are accepted and not yet applied; further ones fail with "too many requests". etcd
@@ -28,10 +30,10 @@ pub const APPLY_BYTES_BUDGET: usize = 256 * 1024;
 pub const PENDING_COMMANDS_MAX: usize = 65_536;
 /// Largest size in bytes of commands that are accepted and not yet applied.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Bytes of committed entries that are applied before the member processes its inputs again. Bounds memory while a
-/// long log is replayed after a restart.
+/// The member applies up to this many bytes of committed entries, then goes back to processing its inputs. Bounds
+/// memory while a long log is replayed after a restart.
 pub const COMMITTED_BYTES_PER_DRAIN: usize = 8 << 20;
-/// Bytes of row changes handed to the storage thread and not yet written; above this, new commands wait.
+/// New commands wait while the storage thread has more than this many bytes of row changes left to write.
 pub const UNSTORED_BYTES_MAX: usize = 64 << 20;
 
 /// Applied log entries that are always kept in memory, for followers that lag slightly.
@@ -53,21 +55,21 @@ pub const TAIL_BYTES_FOR_SNAPSHOT: usize = 256 << 20;
 pub const STATE_HASHES_KEPT: usize = 16_384;
 /// Bytes of entries in one append message to a follower; a larger entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 512 * 1024;
-/// Largest number of unacknowledged append messages in flight to one follower. All of them together, each with an entry
-/// of maximum size, must fit into the transport's queue for the follower (64 MiB); otherwise the entries after a
-/// snapshot would be sent and dropped repeatedly.
+/// Largest number of unacknowledged append messages in flight to one follower. This many maximum-size messages must fit
+/// into the transport's 64 MiB queue for that follower. Otherwise the entries that follow a snapshot would be sent and
+/// dropped repeatedly.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 40;
 /// Size of a write-ahead log segment in bytes.
 pub const WAL_SEGMENT_BYTES: usize = 64 << 20;
-/// Bytes written to the log after which the engine is flushed.
+/// The engine is flushed each time this many bytes have been written to the log.
 pub const LOG_BYTES_BETWEEN_FLUSHES: u64 = 128 << 20;
 /// Longest time between two flushes of the engine while there are writes.
 pub const TIME_BETWEEN_FLUSHES: Duration = Duration::from_secs(60);
 
 /// Largest number of leases revoked by one log entry.
 pub const LEASE_REVOKE_IDS_MAX: usize = 4_096;
-/// Bytes that a transaction, or a deletion that returns the deleted records, may read; larger ones are rejected
-/// before they enter the log. A single range has no such limit.
+/// Maximum bytes read by one transaction, or by one deletion with `prev_kv`. Requests that would read more are rejected
+/// before they enter the log. A standalone range request has no such limit.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Bytes charged against [`ANSWER_BYTES_MAX`] per key, in addition to the sizes of the key and its value.
 pub const ANSWER_KEY_BYTES: usize = 128;
@@ -75,7 +77,7 @@ pub const ANSWER_KEY_BYTES: usize = 128;
 pub const CONDITION_KEY_BYTES: usize = 16;
 /// Bytes charged per value that a compare reads, in addition to the value's size.
 pub const CONDITION_VALUE_BYTES: usize = 4096;
-/// Bytes that a transaction may read on the caller's runtime; larger ones run on a separate thread.
+/// A transaction that reads at most this many bytes runs on the caller's runtime. Larger ones run on a separate thread.
 pub const ANSWER_BYTES_LIGHT: usize = 256 * 1024;
 
 /// Default size in bytes of the cache that keeps values in memory beside the key index.
@@ -89,30 +91,30 @@ pub const WATCH_CATCH_UP_REVISIONS: i64 = 1_000;
 /// Rows examined by one step of physical compaction, default of `--compaction-batch-limit`.
 pub const GC_ROWS_PER_STEP: usize = 1_000;
 
-/// Free disk space in bytes that is reserved for the log and the engine. With less, the member rejects requests that
-/// take space.
+/// Free disk space in bytes that is reserved for the log and the engine. When less than this is free, the member
+/// rejects requests that would grow the store.
 pub const DISK_RESERVED_BYTES_MAX: u64 = 512 << 20;
 /// On a small disk, the reserved space is at most the size of the disk divided by this number.
 pub const DISK_RESERVED_SHARE: u64 = 8;
 
-/// Largest number of long-running operations (reads, hashes, encodings) that one connection may have at a time,
-/// including those whose large responses the client has not read yet; further calls wait.
+/// Maximum number of concurrent long-running operations (reading, hashing, encoding) per connection. An operation with
+/// a large response counts until the client has read that response. Further calls wait.
 pub const LONG_CALLS_PER_CONNECTION_MAX: usize = 4;
 /// Threads per runtime for long-running operations.
 pub const LONG_WORK_THREADS: usize = 2 * LONG_CALLS_PER_CONNECTION_MAX;
 /// Threads per runtime for operations that take milliseconds, so that they do not wait behind long-running ones.
 pub const SHORT_WORK_THREADS: usize = 2;
-/// Largest number of keys that an operation may iterate over to count as short.
+/// An operation counts as short if it iterates over at most this many keys.
 pub const SHORT_WORK_KEYS_MAX: usize = 10_000;
-/// Bytes of small responses that all connections together may leave unread; above this, each connection is limited to
-/// [`UNSENT_BYTES_PER_CONNECTION_MIN`].
+/// Budget in bytes, across all connections, for small responses that clients have not read yet. Once it is exceeded,
+/// each connection is limited to [`UNSENT_BYTES_PER_CONNECTION_MIN`].
 pub const UNSENT_BYTES_MAX: usize = 256 << 20;
-/// Bytes of small responses that a connection may leave unread in any case.
+/// Each connection may always buffer this many bytes of small unread responses.
 pub const UNSENT_BYTES_PER_CONNECTION_MIN: usize = 1 << 20;
 
 /// Largest number of store copies on disk for `Maintenance.Snapshot` calls; further calls wait.
 pub const SNAPSHOT_COPIES_MAX: usize = 4;
-/// Time after which a store copy is dropped if its client has stopped reading and another call waits to make a copy.
+/// If a snapshot client stops reading for this long while another call is waiting, its store copy is dropped.
 pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 
 const _: () = assert!(ENTRY_BYTES_TARGET < REQUEST_BYTES_MAX_DEFAULT);

@@ -1,14 +1,14 @@
 //! Mutants: known bugs that can be compiled in, to verify that the simulator finds them.
 //!
-//! `mutant!("name")` is the constant `false` in ordinary builds. With `--cfg mutant="name"` it is `true` for that
-//! name. With `--cfg mutant="any"` it is `true` for the mutant [chosen](choose) at run time, so that one build serves
-//! all of them.
+//! `mutant!("name")` is the constant `false` in ordinary builds. With `--cfg mutant="name"` it is `true` for that name.
+//! With `--cfg mutant="any"` it is `true` for the mutant [chosen](choose) at run time, so that one build can test every
+//! mutant.
 
 #[cfg(mutant = "any")]
 static CHOSEN: std::sync::RwLock<Option<String>> = std::sync::RwLock::new(None);
 
-/// Chooses the mutant of this process and returns `true`. Without `--cfg mutant="any"` it does nothing and returns
-/// `false`.
+/// Activates the named mutant for this process and returns `true`. Without `--cfg mutant="any"` it does nothing and
+/// returns `false`.
 pub fn choose(name: Option<&str>) -> bool {
     #[cfg(mutant = "any")]
     {

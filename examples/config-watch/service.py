@@ -28,7 +28,7 @@ def validate(_: Settings | None, new: Settings) -> None:
 
 async def main(endpoints: str, cache: str) -> None:
     """Print each change of the configuration."""
-    # `async with` would wait for the store.
+    # No `async with`: it would wait for the store, and the service must be able to start without it.
     client = folkmoot.Client(endpoints)
     shop = client.config("example-shop")
     async with shop.typed(Settings, validate=validate, cache_dir=cache, initial_timeout=2) as config:

@@ -1,4 +1,4 @@
-"""Load generator for the gateway: ``load.py URL [SECONDS]``. Counts responses by backend, and failures."""
+"""Load generator for the gateway: ``load.py URL [SECONDS]``. Counts failures and each backend's responses."""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ def written(stage: Stage, first_revision: int) -> list[tuple[int, str, int]]:
             for event in batch.events:
                 number, name, token = event.kv.value.decode().split()
                 found.append((int(number), name, int(token)))
-            # The job continues, so there is always a later write.
+            # The job continues, so a write at or after `last` is certain to arrive.
             if batch.revision >= last:
                 return found
     raise AssertionError("the watch ended")

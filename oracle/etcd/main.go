@@ -1,5 +1,5 @@
-// Command etcd is the newest etcd as its maintainers publish it, built from its modules because
-// distributions are years behind. The differential test compares with it.
+// Command etcd is the latest upstream etcd, built from its Go modules because distribution packages are years behind.
+// The differential test uses it as the reference.
 package main
 
 import (

@@ -1,4 +1,4 @@
-//! Requests of the services Auth, Cluster and Maintenance, which all have one response with a header.
+//! Requests to the Auth, Cluster and Maintenance services. Each returns a single response with a header.
 
 use folkmoot_proto::etcdserverpb as pb;
 
@@ -94,7 +94,8 @@ calls! {
 }
 
 impl AdminAnswer {
-    /// Removes everything that two correct servers may return differently. Fields that are set stay set.
+    /// Replaces values that may differ between two correct servers with placeholders, which still show whether a field
+    /// was set.
     pub fn anonymise(&mut self) {
         match self {
             AdminAnswer::Authenticate(response) => blank(&mut response.token),

@@ -63,9 +63,10 @@ pub enum Answer {
     },
     /// The server did not answer before the timeout.
     Silence,
-    /// The request was not sent, because it is invalid in the current state (possible after shrinking).
+    /// The request was not sent, because it is invalid in the current state (possible after a failing test case has
+    /// been shrunk).
     Skipped,
-    /// Messages that one watcher (or the rejections of a stream) received in response to one control request.
+    /// The response to one watch control request: the messages for its watcher, or the rejections on its stream.
     Control(Vec<WatchItem>),
     /// Everything that all watchers received since the last comparison.
     Watched(Vec<WatcherLog>),
@@ -113,7 +114,8 @@ pub enum WatchItem {
     },
     /// One event.
     Event(mvccpb::Event),
-    /// A violation of the watch API's guarantees. It makes any comparison fail, even with an equal item.
+    /// A violation of the watch API's guarantees. It makes any comparison fail, even if both servers show the same
+    /// violation.
     Broken(String),
 }
 

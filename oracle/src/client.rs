@@ -19,7 +19,8 @@ use crate::watching::WatchStream;
 
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// Timeout of `Lock` and `Campaign`. They can block forever, but only in scripts that the shrinker has shortened.
+/// Timeout of `Lock` and `Campaign`. They can block forever, but only when a failing test script has been shrunk by
+/// removing requests.
 const PATIENCE_BLOCKING: Duration = Duration::from_secs(1);
 /// Token that no server has issued.
 const FORGED_TOKEN: &str = "forged";
@@ -37,7 +38,7 @@ pub async fn connect(url: &str) -> Result<Channel, String> {
 pub struct Client {
     transport: Transport,
     caller: Caller,
-    /// Token of the last login of each user.
+    /// Each user's most recent auth token.
     tokens: BTreeMap<String, String>,
     streams: BTreeMap<StreamIndex, WatchStream>,
     version: [u64; 3],
@@ -83,7 +84,7 @@ impl Client {
         self.version
     }
 
-    /// Sends the following requests as this caller.
+    /// Sets the user on whose behalf subsequent requests are sent.
     pub fn call_as(&mut self, caller: Caller) {
         self.caller = caller;
     }
@@ -118,7 +119,7 @@ impl Client {
             Request::HashKv(r) =>
                 self.call(rpc(MAINTENANCE, "HashKV", "/v3/maintenance/hashkv"), r, Answer::HashKv).await,
             Request::Grant(r) => self.grant(r).await,
-            // The gateway serves some calls for leases at two paths.
+            // The gateway serves some lease calls at two paths.
             Request::Revoke(r) =>
                 self.call(rpc(LEASE, "LeaseRevoke", "/v3/kv/lease/revoke"), r, Answer::Revoke).await,
             Request::KeepAlive(r) => self.keep_alive(r).await,
@@ -156,8 +157,8 @@ impl Client {
         self.transport.unary(rpc, request, token.as_deref()).await.map_or_else(Answer::from, wrap)
     }
 
-    /// Merges the parts of a streamed range. Only the last part has a header and a count; the counts of all parts are
-    /// added up, so that a count in an earlier part shows as a difference.
+    /// Merges the parts of a streamed range. Only the last part should have a header and a count. The counts of all
+    /// parts are summed anyway, so that a stray count in an earlier part fails the comparison.
     async fn range_stream(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
         let (call, token) = (rpc(KV, "RangeStream", ""), self.token());
         let mut parts = self.transport.stream(call, request, token.as_deref()).await?;
@@ -173,8 +174,8 @@ impl Client {
         Ok(whole)
     }
 
-    /// Grants a lease. A lease with a random id would make the servers differ for the rest of the script, so it is
-    /// revoked before its answer is returned.
+    /// Grants a lease. If the server chose the id, the lease is revoked straight away: each server picks a different
+    /// id, so their states would differ for the rest of the test.
     async fn grant(&mut self, request: pb::LeaseGrantRequest) -> Answer {
         let random_id = request.id == 0;
         let granted = self.call(rpc(LEASE, "LeaseGrant", "/v3/lease/grant"), request, Answer::Grant).await;
@@ -253,8 +254,8 @@ impl Client {
         }
     }
 
-    /// Creates a watcher that the server rejects, at once or soon after its creation, on a separate stream. Returns
-    /// everything that the server sent.
+    /// Opens a separate stream for a watcher that the server is expected to reject, either immediately or soon after
+    /// creating it. Returns everything that the server sent.
     async fn watch_in_vain(&mut self, stream: StreamIndex, create: pb::WatchCreateRequest) -> Answer {
         let request = RequestUnion::CreateRequest(create);
         let mut open = match self.open(request).await {
@@ -298,7 +299,8 @@ impl Client {
         open.progress().await.map_or(Answer::Silence, |item| Answer::Control(vec![item]))
     }
 
-    /// Waits until each watcher `(stream, id, revision)` has received its revision or was cancelled.
+    /// Waits until each watcher in `targets`, given as `(stream, id, revision)`, has reached that revision or been
+    /// cancelled.
     pub async fn reach(&mut self, targets: &[(StreamIndex, i64, i64)]) {
         for (index, open) in &mut self.streams {
             let of_stream = |target: &&(StreamIndex, i64, i64)| target.0 == *index;

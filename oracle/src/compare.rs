@@ -2,9 +2,9 @@
 //!
 //! Both answers are converted to a canonical form, which omits only what may differ between two correct servers:
 //! the values of cluster id, member id and term (but not whether they are set), the remaining time of leases, the
-//! order of unordered lists, and the order of keys with equal sort values. Everything else is compared exactly. The
-//! table of known differences is then applied to the remaining differences. Any that it does not cover is a
-//! finding.
+//! order of unordered lists, and the order of keys with equal sort values. Everything else is compared exactly. If the
+//! answers still differ, the table of known differences is consulted. A difference that it does not list is reported as
+//! a finding.
 
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb::KeyValue;
@@ -19,7 +19,7 @@ use crate::request::{Context, Request};
 /// The outcome of a comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
-    /// Equal, if necessary after applying these known differences.
+    /// Equivalent. Lists the known differences, if any, that had to be ignored.
     Same(Vec<&'static str>),
     /// Not equal.
     Different,
@@ -50,13 +50,13 @@ fn is_broken(answer: &Answer) -> bool {
     match answer {
         Answer::Watched(logs) => logs.iter().flat_map(|log| &log.items).any(broken),
         Answer::Control(items) => items.iter().any(broken),
-        // If neither server answers, nothing was compared.
+        // If neither server answers, there is nothing to compare, which must not count as a match.
         Answer::Silence | Answer::Malformed(_) => true,
         _ => false,
     }
 }
 
-/// Returns the answer without everything that may differ between two correct servers.
+/// Returns the answer stripped of anything that may differ between two correct servers.
 fn canonical(request: &Request, answer: &Answer) -> Answer {
     let mut answer = answer.clone();
     if let Some(header) = answer.header_mut() {
@@ -88,8 +88,8 @@ fn anonymise(header: &mut pb::ResponseHeader) {
     header.raft_term = header.raft_term.min(1);
 }
 
-/// Normalises the headers inside a transaction. They should contain only a revision, so an id that is set anyway is
-/// replaced by 1 and can still cause a difference.
+/// Normalises the headers inside a transaction. They should contain only a revision. Any id is replaced by 1 rather
+/// than cleared, so the comparison still fails if only one server sets it.
 fn anonymise_inner(txn: &mut pb::TxnResponse) {
     for response in &mut txn.responses {
         let header = match &mut response.response {
@@ -167,8 +167,8 @@ fn sort_ties(range: &pb::RangeRequest, kvs: &mut [KeyValue]) {
     }
 }
 
-/// Clears the last group of keys with equal sort values in an answer that a limit has cut, because each server may
-/// return other keys of this group. The number of keys stays, so that the caller still compares it.
+/// If a limit truncated the response, blanks the keys that tie with the last one in the sort order: each server may
+/// return a different subset of them. The blank entries remain, so their number is still compared.
 pub fn blank_last_tie(range: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     if !response.more || !sorts_with_ties(range) {
         return;

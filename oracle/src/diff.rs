@@ -1,7 +1,8 @@
-//! The differential test: runs the scripts of many seeds against two servers and reports the differences.
+//! The differential test: generates a script of random requests from each seed, runs it against two servers, and
+//! reports the differences.
 //!
 //! Several seeds share a pair of servers, because starting a server takes longer than a script. Both servers
-//! receive the same requests, so their revisions stay equal while they behave equally. After a difference, their
+//! receive the same requests, so their revisions stay equal as long as they behave the same. After a difference, their
 //! states are no longer comparable: both servers are restarted with empty data, the script is replayed alone and,
 //! if the difference recurs, shortened.
 
@@ -61,7 +62,7 @@ pub struct DiffConfig {
 pub struct Finding {
     /// Seed of the script.
     pub seed: u64,
-    /// Number of requests in the script, without those that the driver adds.
+    /// Number of requests in the script, not counting setup and check requests added at run time.
     pub script_len: usize,
     /// The executed requests with their answers.
     pub text: String,
@@ -76,7 +77,7 @@ pub struct Report {
     pub exchanges: u64,
     /// Number of answers, by kind of request and outcome.
     pub coverage: BTreeMap<(&'static str, String), u64>,
-    /// Number of uses of each known difference.
+    /// How often each known difference was tolerated.
     pub known: BTreeMap<&'static str, u64>,
     /// Reproducible differences, with shortened scripts.
     pub findings: Vec<Finding>,
@@ -156,7 +157,7 @@ impl<'a> Lane<'a> {
         Ok(Lane { config, pair, servers, directory: Some(directory) })
     }
 
-    /// Returns whether the oracle has started both servers, and thus can restart them.
+    /// Returns whether this process started both servers, and can therefore restart them.
     fn can_restart(&self) -> bool {
         self.servers.len() == 2
     }
@@ -205,8 +206,8 @@ impl<'a> Lane<'a> {
         let mut problem = None;
         let tries = self.config.tries_max;
         let script = crate::shrink::shrink(script, tries, async |candidate: &[Request]| {
-            // A run without a difference leaves both servers in equal states, so the next one can reuse them. Every
-            // run checks this first.
+            // A run without a difference leaves both servers in equal states, so the next one can reuse them. Every run
+            // starts by checking that the states match.
             if !fresh && let Err(e) = self.restart().await {
                 problem = Some(e);
                 return false;
@@ -263,7 +264,7 @@ fn format_exchanges(exchanges: &[Exchange]) -> String {
         }
         let (left, right) = (text::answer(&exchange.left), text::answer(&exchange.right));
         let (left, right): (Vec<&str>, Vec<&str>) = (left.lines().collect(), right.lines().collect());
-        // The logs of watchers can be long, so the equal lines at their start are only counted.
+        // Watcher logs can be long, so print only the number of leading lines that match.
         let alike = left.iter().zip(&right).take_while(|(l, r)| l == r).count();
         if alike > 0 {
             let _ = writeln!(text, "  both:  {alike} lines");
@@ -282,7 +283,7 @@ pub fn run(config: &DiffConfig) -> Result<Report, String> {
     let began = Instant::now();
     let next = AtomicU64::new(config.start);
     let report = Mutex::new(Report::default());
-    // A server that is given by its URL cannot be shared by several lanes.
+    // Each lane needs its own pair of servers, so an external server (given by URL) allows only one lane.
     let ours = [&config.left, &config.right].iter().all(|target| matches!(target, Target::Program(_)));
     let lanes = if ours { config.lanes.max(1) } else { 1 };
     let results: Vec<Result<(), String>> = std::thread::scope(|scope| {

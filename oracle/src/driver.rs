@@ -3,7 +3,7 @@
 //! Every script starts by deleting all keys and revoking all leases, and ends by reading the complete state. These
 //! requests are compared like any other.
 //!
-//! The watch API does not define the order between the answer to a request and the events of earlier requests. Some
+//! The watch API does not define whether a response arrives before or after the events of earlier requests. Some
 //! requests depend on this order, such as cancelling a watcher or compacting history that it still needs. Before
 //! these, the driver lets the watchers *settle*: it writes to the first key of every watcher and waits until each
 //! one has received the event. The received events can then be compared exactly.
@@ -35,7 +35,7 @@ pub struct Pair {
 /// A request with both answers.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    /// The request as sent, with resolved revisions.
+    /// The request as sent, with symbolic revisions replaced by real ones.
     pub request: Request,
     /// Answer of the left server.
     pub left: Answer,
@@ -50,7 +50,7 @@ pub struct Run {
     pub exchanges: Vec<Exchange>,
     /// Whether the last exchange is a difference.
     pub differs: bool,
-    /// Number of uses of each known difference.
+    /// How often each known difference was tolerated.
     pub known: BTreeMap<&'static str, u64>,
 }
 
@@ -65,7 +65,7 @@ struct Watcher {
     no_delete: bool,
     start_revision: i64,
     prev_kv: bool,
-    /// Whether it has not yet received all events since its start revision.
+    /// Whether it is still catching up on events since its start revision.
     behind: bool,
 }
 
@@ -92,7 +92,7 @@ struct Driver<'a> {
     watchers: BTreeMap<(StreamIndex, i64), Watcher>,
     /// Ids for which the server answers a cancel request. They include watchers that a compaction has cancelled.
     taken: BTreeSet<(StreamIndex, i64)>,
-    /// Whether a compaction may still be deleting revisions, possibly one of an earlier script.
+    /// Whether a compaction, possibly from an earlier script, may still be deleting revisions.
     sweeping: bool,
     /// Sender of the next request.
     caller: Caller,
@@ -101,7 +101,7 @@ struct Driver<'a> {
     run: Run,
 }
 
-/// Runs a script, at most up to the first difference.
+/// Runs a script, stopping at the first difference.
 pub async fn run(pair: &mut Pair, script: &[Request], config: &DiffConfig) -> Run {
     let context = Context { reference: pair.left.version(), ..Context::default() };
     let mut driver = Driver {
@@ -178,7 +178,7 @@ impl Driver<'_> {
         self.pair.right.call_as(caller);
     }
 
-    /// Sends the following requests as root, after a login if the servers require one. Returns the previous caller.
+    /// Switches to root for subsequent requests, logging in first if necessary. Returns the previous caller.
     async fn become_root(&mut self) -> Result<Caller, Differs> {
         let caller = self.caller;
         if self.auth_enabled {
@@ -250,7 +250,7 @@ impl Driver<'_> {
                 return self.record(request, Answer::Skipped, Answer::Skipped).map(|_| ());
             }
             Request::RangeStream(_) if self.context.reference < [3, 7, 0] => return Ok(()),
-            // etcd 3.4 cancels such a watcher only if there was a compaction; without one, the watcher stays.
+            // etcd 3.4 cancels a watcher with a negative start revision only if the store has been compacted.
             Request::Watch { create, .. } if create.start_revision < 0 => {
                 if self.context.compacted > 0 {
                     self.exchange(request).await?;

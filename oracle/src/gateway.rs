@@ -1,8 +1,8 @@
-//! The JSON gateway of a server.
+//! A client for a server's JSON gateway.
 //!
 //! Messages are converted with their descriptors. A response must be exactly the JSON that protobuf defines for its
-//! message: field names as in the `.proto` files, 64-bit numbers as strings, no fields with default values. So two
-//! responses have the same content if their messages are equal.
+//! message: field names as in the `.proto` files, 64-bit numbers as strings, no fields with default values. Comparing
+//! two decoded messages is therefore as strict as comparing their JSON.
 
 use std::sync::OnceLock;
 
@@ -33,20 +33,20 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Returns a gateway at `HOST:PORT`, without connecting to it.
+    /// Creates a client for the gateway at `HOST:PORT`, without connecting to it.
     pub fn new(address: &str) -> Gateway {
         Gateway { address: address.to_owned(), idle: None }
     }
 
-    /// Sends a request with one response.
+    /// Makes a unary call.
     pub async fn unary<Q, A>(&mut self, rpc: Rpc, request: &Q, token: Option<&str>) -> Result<A, Failure>
     where
         Q: Message,
         A: Message + Default,
     {
         let [input, output] = descriptors(rpc)?;
-        // A cancelled call must not leave its response to the next one, so the connection is stored again only after
-        // the response.
+        // Put the connection back only once the response has arrived. Otherwise, if this call is cancelled, the next
+        // call could receive its response.
         let mut connection = match self.idle.take() {
             Some(idle) => idle,
             None => self.dial().await?,
@@ -64,7 +64,7 @@ impl Gateway {
         if status == StatusCode::OK { decode(output, &value) } else { Err(failure(&value, Some(status))) }
     }
 
-    /// Sends a request with any number of responses, on a connection of its own.
+    /// Makes a server-streaming call on a dedicated connection.
     pub async fn stream<Q, A>(
         &mut self,
         rpc: Rpc,
@@ -170,8 +170,8 @@ fn to_json(message: &DynamicMessage) -> Result<Value, Failure> {
 fn encode(descriptor: MessageDescriptor, message: &impl Message) -> Result<String, Failure> {
     let bytes = message.encode_to_vec();
     let message = DynamicMessage::decode(descriptor, bytes.as_slice()).map_err(Failure::malformed)?;
-    // A server must accept field names in both camelCase and snake_case. Choosing by the encoded length gives a request
-    // the same spelling on every run.
+    // A server must accept field names in both camelCase and snake_case. To test both reproducibly, pick the spelling
+    // from the parity of the encoded length.
     if bytes.len().is_multiple_of(2) {
         return serde_json::to_string(&message).map_err(Failure::malformed);
     }
@@ -206,7 +206,7 @@ fn item<A: Message + Default>(
     }
 }
 
-/// Converts the JSON of an error, which must have the HTTP status of its code.
+/// Parses a JSON error, and checks that the HTTP status matches its gRPC code.
 fn failure(value: &Value, status: Option<StatusCode>) -> Failure {
     let code = value.get("code").and_then(Value::as_i64).and_then(|code| i32::try_from(code).ok());
     let message = value.get("message").map_or(Some(""), Value::as_str);
@@ -217,11 +217,13 @@ fn failure(value: &Value, status: Option<StatusCode>) -> Failure {
         {
             Failure { code: Some(Code::from_i32(code)), message: message.to_owned() }
         }
-        _ => Failure::malformed(format!("not an error with this status status={status:?} body={value}")),
+        _ => Failure::malformed(format!(
+            "error body does not match the HTTP status: status={status:?} body={value}"
+        )),
     }
 }
 
-/// Returns the HTTP status that belongs to a code of gRPC.
+/// Returns the HTTP status for a gRPC status code.
 fn http_status(code: i32) -> StatusCode {
     let status = match Code::from_i32(code) {
         Code::Ok => 200,

@@ -1,9 +1,8 @@
 //! Known differences between older versions of etcd, which distributions package, and the newest one. Where they
 //! differ, Folkmoot follows the newest one.
 //!
-//! Each entry is as narrow as possible: it applies only to versions of the reference that have the difference,
-//! checks the request, changes only the affected fields, and is applied only if two answers differ. The report
-//! counts every use.
+//! Each entry is as narrow as possible. It applies only to the affected etcd versions and requests, and only if the two
+//! answers differ. It then changes only the affected fields. The report counts every use.
 
 use folkmoot_proto::etcdserverpb as pb;
 

@@ -1,4 +1,4 @@
-//! `folkmoot-oracle`: black-box tests of Folkmoot as real processes, over the public API only.
+//! `folkmoot-oracle`: black-box tests that run real Folkmoot processes and use the public API only.
 //!
 //! `diff` sends the same random requests to a real etcd and to Folkmoot and compares every answer. `crash` kills a
 //! server repeatedly under load and checks that no acknowledged write is lost. Both also accept etcd as the server

@@ -1,4 +1,4 @@
-//! Profiles of the comparison: the scripts that it runs, and the way they reach the servers.
+//! Profiles for the differential test. A profile selects the kind of request scripts and the transport (gRPC or JSON).
 
 use crate::generator;
 use crate::request::{Request, StreamIndex};
@@ -16,7 +16,7 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// Returns the script of a seed, with about `steps` requests.
+    /// Generates a script of about `steps` requests from a seed.
     pub fn script(self, seed: u64, steps: usize) -> Vec<Request> {
         match self {
             Profile::Keys => generator::script(seed, steps),

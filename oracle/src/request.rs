@@ -24,7 +24,7 @@ pub const OWN_URL: &str = "own";
 pub enum Caller {
     /// No token.
     Nobody,
-    /// The token of this user's last login; before the first one, no token.
+    /// This user's most recent token, or no token if the user has not logged in yet.
     User(&'static str),
     /// A token that no server has issued.
     Forged,
@@ -47,7 +47,8 @@ pub enum Request {
     Compact(pb::CompactionRequest),
     /// `Maintenance.HashKV`.
     HashKv(pb::HashKvRequest),
-    /// `Lease.LeaseGrant`. A lease granted with id 0 is revoked at once, because its id is random.
+    /// `Lease.LeaseGrant`. A lease granted with id 0 is revoked at once, because each server picks a different random
+    /// id for it.
     Grant(pb::LeaseGrantRequest),
     /// `Lease.LeaseRevoke`.
     Revoke(pb::LeaseRevokeRequest),
@@ -92,7 +93,7 @@ pub enum Request {
     Admin(AdminRequest),
     /// The first message of `Maintenance.Snapshot`.
     Snapshot,
-    /// Sends the following requests as this caller.
+    /// Switches the identity used for subsequent requests.
     CallAs(Caller),
     /// Waits until every live watcher has received all events, then compares everything received since the last
     /// comparison.
@@ -207,7 +208,7 @@ impl Request {
         request
     }
 
-    /// Returns a short name for reports, which also distinguishes kinds of differences.
+    /// Returns a short name for the request type, as shown in reports.
     pub fn kind(&self) -> &'static str {
         match self {
             Request::Range(_) => "range",

@@ -1,4 +1,4 @@
-//! The servers that the oracle queries: running ones, or processes that it starts.
+//! The servers under test: either already running, or started by this tool (the oracle).
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use folkmoot_harness::{Kind, Member, Program};
 
 use crate::client::Client;
 
-/// Longest time from the start of a server until it is ready.
+/// How long to wait for a server to become ready after starting it.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// One side of a comparison.

@@ -1,6 +1,6 @@
 //! Shortens a failing script.
 //!
-//! The search is greedy: as long as the difference persists, it removes ever smaller chunks of requests, then parts
+//! The search is greedy: as long as the script still fails, it removes ever smaller chunks of requests, then parts
 //! of single requests. The number of tries is limited, so the result is short, but not necessarily minimal.
 
 use folkmoot_proto::etcdserverpb as pb;
@@ -58,7 +58,7 @@ where
     best
 }
 
-/// Returns requests that do slightly less than this one.
+/// Returns slightly simpler variants of a request.
 fn simpler(request: &Request) -> Vec<Request> {
     match request {
         Request::Txn(txn) => simpler_txn(txn).into_iter().map(Request::Txn).collect(),

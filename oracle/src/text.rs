@@ -280,7 +280,7 @@ fn item(item: &WatchItem) -> String {
     }
 }
 
-/// Formats an answer as one line, or the logs of watchers as one line for each item.
+/// Formats an answer as one line. Watcher logs take one line per item.
 pub fn answer(answer: &Answer) -> String {
     let only_header = || Text::new("ok").child(header(answer.header())).end();
     match answer {

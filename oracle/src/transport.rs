@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use crate::gateway::Gateway;
 
-/// A call of the API.
+/// Identifies an API method.
 #[derive(Clone, Copy, Debug)]
 pub struct Rpc {
     /// Full name of the gRPC service.
@@ -26,7 +26,7 @@ pub struct Rpc {
     pub path: &'static str,
 }
 
-/// Returns the call of a service's method, with its path in the gateway.
+/// Creates an [`Rpc`] from a service name, a method name and a gateway path.
 pub const fn rpc(service: &'static str, method: &'static str, path: &'static str) -> Rpc {
     Rpc { service, method, path }
 }
@@ -61,7 +61,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Returns the failure of a response that no correct server sends.
+    /// Creates the error for a response that no correct server sends.
     pub fn malformed(problem: impl fmt::Display) -> Failure {
         Failure { code: None, message: problem.to_string() }
     }
@@ -80,7 +80,7 @@ pub struct Exchange<Q, A> {
 }
 
 impl<Q, A> Exchange<Q, A> {
-    /// Sends one more request. The gateway accepts only the first one.
+    /// Sends another request. Fails over the gateway, which allows only one request per call.
     pub async fn send(&mut self, request: Q) -> Result<(), Failure> {
         let closed = || Failure::from(Status::unavailable("stream is closed"));
         self.requests.as_ref().ok_or_else(closed)?.send(request).await.map_err(|_| closed())
@@ -101,7 +101,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// Sends a request with one response.
+    /// Makes a unary call.
     pub async fn unary<Q, A>(&mut self, rpc: Rpc, request: Q, token: Option<&str>) -> Result<A, Failure>
     where
         Q: Message + 'static,
@@ -118,7 +118,7 @@ impl Transport {
         }
     }
 
-    /// Sends the only request of a call with several responses.
+    /// Starts a server-streaming call.
     pub async fn stream<Q, A>(
         &mut self,
         rpc: Rpc,
@@ -132,7 +132,7 @@ impl Transport {
         self.open(rpc, request, token, false).await
     }
 
-    /// Sends the first request of a call with several requests and responses. A server may send the headers only with
+    /// Opens a bidirectional stream and sends its first request. A server may hold back its headers until
     /// the first response, so opening a stream without a request might never complete.
     pub async fn duplex<Q, A>(
         &mut self,

@@ -14,8 +14,8 @@ use pb::watch_request::RequestUnion;
 use crate::answer::WatchItem;
 use crate::transport::{Exchange, Failure, Transport, rpc, service};
 
-/// Timeout of an expected watch response. etcd serves watchers that need history ten times a second, so a response
-/// that takes this long will not arrive.
+/// How long to wait for an expected watch response. etcd serves lagging watchers every 100 ms, so a response that has
+/// not arrived by then never will.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Everything that the watchers of one stream received.
@@ -101,7 +101,7 @@ impl WatchLog {
         self.seen.get(&watch_id).copied().unwrap_or_default()
     }
 
-    /// Returns whether the watcher was cancelled after its last creation.
+    /// Returns whether the watcher was cancelled and its id has not been reused since.
     pub fn canceled(&self, watch_id: i64) -> bool {
         self.seen(watch_id).canceled
     }

@@ -1,5 +1,6 @@
-//! Tests the oracle itself with a real etcd: two etcds do not differ, corrupted answers are detected and their
-//! scripts shortened, and a crash test passes unless a revision is missing.
+//! Tests the oracle (the differential and crash test tool) against real etcd. Two etcd servers must compare equal.
+//! Corrupted answers must be detected, and the failing script shrunk. The crash test must pass unless a revision is
+//! missing.
 //!
 //! Needs an etcd program (`ETCD`, by default `/usr/bin/etcd`, where `scripts/setup test` installs it).
 

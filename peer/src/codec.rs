@@ -1,8 +1,8 @@
 //! Encoding of handshakes and control frames: numbers are little-endian; strings, byte strings and lists have a `u32`
 //! length before them.
 //!
-//! Any bytes give a value or [`Malformed`]. No memory is reserved for a length or a count that the received bytes
-//! cannot contain.
+//! Decoding never panics: it returns a value or [`Malformed`]. Lengths and counts are checked against the size of the
+//! input before any memory is allocated.
 
 use bytes::BufMut;
 
@@ -71,8 +71,8 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| Malformed(field))
     }
 
-    /// Reads the number of elements that follow. Rejects more than `count_max`, and more than the remaining bytes can
-    /// contain if each element takes at least `each_min` bytes.
+    /// Reads the number of elements that follow. Fails if it exceeds `count_max`, or if the remaining input is too
+    /// short for that many elements of `each_min` bytes.
     pub fn count(
         &mut self,
         count_max: usize,
@@ -95,7 +95,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends a byte string after its length.
+/// Appends a length-prefixed byte string.
 ///
 /// # Panics
 ///

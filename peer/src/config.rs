@@ -17,7 +17,7 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// Member id.
     pub member: MemberId,
-    /// Number of this start of the process; grows with each start on the same disk.
+    /// Generation: a counter that increases each time the process starts on the same disk.
     pub boot: u64,
     /// Random id of the disk: a member that restarts on an emptied disk has a different one.
     pub disk_id: u64,
@@ -28,19 +28,19 @@ pub struct Identity {
 pub struct PeerConfig {
     /// Certificates for connections to and from other members.
     pub tls: PeerTls,
-    /// Largest message in bytes; a larger one that arrives closes its connection.
+    /// Maximum message size in bytes. Receiving a larger message closes the connection.
     pub frame_bytes_max: usize,
-    /// Bytes of messages that may wait for one peer; further messages are dropped and reported.
+    /// Capacity of each peer's send queue in bytes; further messages are dropped and reported.
     pub queue_bytes_max: usize,
-    /// Number of messages that may wait for one peer; further messages are dropped and reported.
+    /// Capacity of each peer's send queue in messages; further messages are dropped and reported.
     pub queue_frames_max: usize,
     /// Timeout for resolving one URL and connecting to it.
     pub dial_timeout: Duration,
     /// Timeout for the handshake, on both sides.
     pub handshake_timeout: Duration,
-    /// Longest time without a write: an idle side sends a ping.
+    /// A ping is sent when nothing has been written for this long.
     pub ping_interval: Duration,
-    /// Time without any received byte after which a connection is closed.
+    /// A connection is closed when nothing has been received for this long.
     pub read_timeout: Duration,
     /// How long reading from a peer pauses after [`Flow::Pause`](crate::Flow::Pause).
     pub pause: Duration,

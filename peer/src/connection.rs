@@ -27,7 +27,7 @@ const GATHER_BYTES_MAX: usize = 32 * 1024;
 /// Timeout for sending the last frame, and then for the peer to close its side.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// Content of a ping that measures the round trip: the peer sends it back.
+/// Payload of a ping. The peer echoes it, so that the sender can measure the round-trip time.
 pub(crate) type PingContent = [u8; 8];
 
 /// Why a connection ended.
@@ -84,7 +84,8 @@ pub(crate) async fn read_block(
     }
 }
 
-/// Writes a handshake block and returns its checksum, which becomes part of the salt. The caller sets the timeout.
+/// Writes a handshake block and returns its checksum, which is used to salt the checksums of later frames. The caller
+/// sets the timeout.
 pub(crate) async fn write_block(
     half: &mut WriteHalf,
     versions: Versions,
@@ -202,8 +203,8 @@ impl FrameWriter {
         self.send(Kind::Ping, &[]).await
     }
 
-    /// Sends pings and never returns. After a failed write it only waits: the reading side ends the connection, once it
-    /// has read the peer's remaining frames.
+    /// Sends pings and never returns. If a write fails, it stops pinging and leaves it to the reader to end the
+    /// connection, so that the peer's remaining frames are still read.
     pub async fn keep_alive(&mut self) -> Infallible {
         loop {
             sleep(self.ping_interval).await;
@@ -213,7 +214,7 @@ impl FrameWriter {
         }
     }
 
-    /// Like [`Self::keep_alive`], and also sends the content of received pings back.
+    /// Like [`Self::keep_alive`], but also echoes the payload of received pings.
     pub async fn keep_alive_and_return(&mut self, mut pings: watch::Receiver<PingContent>) -> Infallible {
         loop {
             let sent = match timeout(self.ping_interval, pings.changed()).await {
@@ -234,8 +235,8 @@ impl FrameWriter {
     /// Waits for `work` and sends pings meanwhile.
     pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
-            // The ping timer is polled first: `work` that is always ready would otherwise use up the task's cooperative
-            // budget.
+            // Poll the ping timer first. If `work` is always ready, it would otherwise use up tokio's cooperative
+            // budget and starve the pings.
             biased;
             never = self.keep_alive() => match never {},
             done = work => done,

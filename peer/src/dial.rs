@@ -131,7 +131,7 @@ pub(crate) async fn dial_member(
                 *first = at;
                 return Ok(link);
             }
-            // A refusal by a member explains more than a URL that is unreachable from here.
+            // Prefer to report a refusal: it is more informative than a failure to reach one of the URLs.
             Err(error) if failure.refusal().is_none() || error.refusal().is_some() => failure = error,
             Err(_) => {}
         }

@@ -51,7 +51,7 @@ pub enum Event {
     Connected {
         /// The peer.
         peer: MemberId,
-        /// Generation of the peer: the number of its process start.
+        /// Generation of the peer: a counter that increases each time its process starts.
         boot: u64,
         /// Id of the peer's disk.
         disk_id: u64,
@@ -75,8 +75,8 @@ pub enum Event {
         /// The reason.
         refusal: Refusal,
     },
-    /// A server of this cluster that is neither a member nor a removed one was refused. It may have been added while
-    /// this member was offline. Reported for every attempt.
+    /// This member refused a server that has the right cluster id but is neither a current nor a removed member. It may
+    /// have been added while this member was offline. Reported for every attempt.
     Stranger {
         /// Member id that the refused server sent.
         member: MemberId,
@@ -96,7 +96,7 @@ pub enum Event {
         /// Total size of the files.
         bytes: u64,
     },
-    /// A snapshot was accepted by its receiver, or given up. Reported exactly once for each snapshot.
+    /// A snapshot was accepted by its receiver, or the transfer was abandoned. Reported exactly once for each snapshot.
     SnapshotSent {
         /// The receiver.
         to: MemberId,
@@ -115,7 +115,7 @@ pub enum Flow {
     /// For [`Event::Message`]: pause reading from this peer for [`PeerConfig::pause`](crate::PeerConfig::pause). The
     /// message is not delivered again.
     Pause,
-    /// For [`Event::SnapshotArrived`]: the files are unusable, for this reason, and the callback has removed them.
-    /// The sender receives the reason.
+    /// For [`Event::SnapshotArrived`]: the files are unusable, and the callback has removed them. The string is the
+    /// reason, which is passed on to the sender.
     Refuse(String),
 }

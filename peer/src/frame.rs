@@ -9,12 +9,12 @@
 //! frame from another connection, or one reflected to its sender, fails the check. The header has its own checksum,
 //! so that the payload's length is verified before the payload arrives.
 //!
-//! No I/O: bytes in, frames or an error out. No memory is reserved for a length that was only announced.
+//! This module does no I/O, and never allocates memory for a payload before it has arrived.
 //!
 //! Invariants:
 //! - Sequence numbers start at 1 in each direction of a connection and have no gaps: a lost, repeated or reordered
 //!   frame is an error.
-//! - Any bytes give a frame, a request for more bytes, or an error; a frame with a changed bit is an error.
+//! - For any input, the decoder returns a frame, needs more bytes, or fails. A flipped bit always makes it fail.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -29,15 +29,15 @@ const COPY_BYTES_MAX: usize = 4 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// Keep-alive. Its payload is empty or 8 bytes. On a connection for messages, the acceptor echoes these bytes.
+    /// Keep-alive. Its payload is empty or 8 bytes. On a message connection, the accepting side echoes these bytes.
     Ping = 0,
-    /// Opaque message of the transport's user.
+    /// An opaque message from the transport's user.
     Message = 1,
-    /// The receiver ends the connection, for this reason.
+    /// A refusal, which ends the connection. The payload is the reason.
     Refused = 2,
     /// Description of a snapshot: its message, and the names and sizes of its files.
     Offer = 3,
-    /// Progress of the receiver in each file of the snapshot.
+    /// How much of each snapshot file the receiver already has.
     Resume = 4,
     /// A piece of a file.
     Chunk = 5,
@@ -137,7 +137,7 @@ impl Encoder {
     ///
     /// # Panics
     ///
-    /// If the payload is 4 GiB or larger; callers check it against the configured bound before.
+    /// If the payload is 4 GiB or larger; callers check it against the configured limit first.
     pub fn header(&mut self, kind: Kind, payload: &[u8]) -> [u8; HEADER_BYTES] {
         let length = u32::try_from(payload.len()).expect("frames are bounded far below 4 GiB");
         let mut header = [0; HEADER_BYTES];
@@ -203,7 +203,7 @@ impl Decoder {
         Ok(Some(Frame { kind: header.kind, payload }))
     }
 
-    /// Returns how many bytes the next step needs in addition to the `buffered` ones.
+    /// Returns how many more bytes, beyond `buffered`, are needed to complete the current header or payload.
     pub fn missing(&self, buffered: usize) -> usize {
         self.header.map_or(HEADER_BYTES, |header| header.payload_bytes).saturating_sub(buffered)
     }

@@ -140,8 +140,8 @@ impl PeerHandle {
         self.shared.peer(peer).map(|peer| peer.take_round_trips().into()).unwrap_or_default()
     }
 
-    /// Returns why the last connection, or attempt to connect, to a peer ended; `None` while connected and before the
-    /// first attempt has ended.
+    /// Returns why the last connection to a peer ended, or why the last attempt to connect failed; `None` while
+    /// connected and before the first attempt has ended.
     pub fn problem(&self, peer: MemberId) -> Option<String> {
         self.shared.peer(peer)?.problem.lock().text.clone()
     }

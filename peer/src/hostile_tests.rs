@@ -24,7 +24,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const BOUND: usize = 1 << 20;
-/// Message of the snapshots that the victim's callback rejects.
+/// The member under test rejects any snapshot that carries this message.
 const USELESS: &[u8] = b"useless";
 
 fn plain(listener: TcpListener) -> PeerListener {
@@ -131,7 +131,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Encodes an offer: transfer, id, message, names and sizes.
+/// Encodes a snapshot offer: transfer id, snapshot id, message, and file names and sizes.
 fn offer_of(transfer: u64, files: &[(&str, u64)]) -> Vec<u8> {
     offer_with(b"message", transfer, files)
 }

@@ -21,7 +21,8 @@ pub(crate) async fn run(shared: Arc<Shared>, accepted: Accepted) {
         biased;
         // The sending half of the `close` channel cannot be dropped while the connection is registered.
         refusal = &mut registered.close => Ok(refusal.ok().flatten()),
-        // Polled before delivery, which uses up the task's cooperative budget while messages keep arriving.
+        // Poll this before `deliver`, or a steady flow of messages would use up tokio's cooperative budget and starve
+        // the pings.
         never = writer.keep_alive_and_return(pings) => match never {},
         error = deliver(&shared, hello.from, &current, &mut reader) => Err(error),
     };

@@ -2,7 +2,7 @@
 //! before it is a member.
 //!
 //! Messages are opaque bytes and snapshots are directories of files: the crate depends on neither Raft nor a storage
-//! engine. It decides which members may connect, from the membership that its caller set last.
+//! engine. The caller supplies the membership, which determines who may connect.
 //!
 //! Each pair of members has two connections for messages, one for each direction: a member sends on the connection it
 //! dialled and receives on the one it accepted. A snapshot has a connection of its own.
@@ -10,8 +10,8 @@
 //! Invariants:
 //! - Messages of one connection arrive in order, each at most once and unchanged. A message may be lost with its
 //!   connection; it is never repeated.
-//! - Messages are exchanged only with current members whose disk id matches the recorded one and, with TLS, that
-//!   present their own certificate.
+//! - Messages are exchanged only with current members whose disk id matches the recorded one. With TLS, each must also
+//!   present its own certificate.
 //! - No input causes a panic. Memory grows only with bytes that arrived, up to a bound.
 //! - Sending never blocks. A message that does not fit into the queue is dropped and reported.
 

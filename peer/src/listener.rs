@@ -36,7 +36,7 @@ pub(crate) struct Accepted {
 pub struct PeerListener {
     /// The listener.
     pub listener: StdListener,
-    /// Prepares its connections: with TLS, without, or both.
+    /// Sets up accepted connections, and determines whether they use TLS, plain text or either.
     pub acceptor: Acceptor,
 }
 
@@ -93,7 +93,7 @@ fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAdd
     shared.tasks.spawn(task);
 }
 
-/// Answers the handshake. Returns the connection if frames may follow.
+/// Answers the handshake. Returns the connection if it stays open to carry messages or a snapshot.
 async fn greet(
     shared: &Arc<Shared>,
     acceptor: &Acceptor,
@@ -165,7 +165,7 @@ async fn refuse(write: &mut WriteHalf, versions: Versions, refusal: &Refusal) ->
     write.shutdown().await
 }
 
-/// `member` is the id that the dialler sent; it is not verified.
+/// Logs a refused connection. `member` is the id that the dialler sent; it is not verified.
 fn warn_refused(shared: &Shared, from: IpAddr, member: Option<MemberId>, refusal: &Refusal) {
     let about = member.map_or(About::Address(from), About::Peer);
     if let Some(suppressed) = shared.warnings.admit(about, refusal.name()) {

@@ -25,8 +25,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for sending the remaining messages to a peer that has left the membership.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Keeps a connection to a peer until the peer has left the membership and its queued messages are sent: the last one
-/// may contain the removal itself.
+/// Keeps a connection to a peer until the peer has left the membership and its queued messages are sent. The last of
+/// them may be the one that informs the peer of its removal.
 pub(crate) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
     let farewell = async {
         peer.gone.notified().await;
@@ -114,7 +114,8 @@ async fn talk(shared: &Shared, peer: &Peer, link: Link) -> ConnectionError {
     let _open = Open::new(shared, peer, &welcome);
     let (start, pings) = (Instant::now(), reader.pings());
     tokio::select! {
-        // Writing is polled last: with a full queue it would use up the task's cooperative budget first.
+        // Writing is polled last: with a full queue it would use up tokio's cooperative budget and starve the other
+        // branches.
         biased;
         refusal = wrong_disk(peer, welcome.disk_id) => ConnectionError::Refusing(refusal),
         error = listen(&mut reader) => error,
@@ -153,7 +154,8 @@ async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter, start: In
                 return error.into();
             }
         }
-        // Read this flag before the queue: a peer is marked as left only after its last message was queued.
+        // Read this flag before the queue, so that no message is missed: the flag is set only after the peer's last
+        // message has been queued.
         let has_left = peer.has_left();
         let batch = peer.outbox.lock().take(BATCH_BYTES);
         let written = if !batch.is_empty() {

@@ -1,7 +1,7 @@
 //! Queue of messages for one peer.
 //!
-//! Bounded in number and bytes. Without a connection nothing is queued: a late Raft message is of little use, and its
-//! sender repeats it.
+//! The queue limits both the number of messages and their total size. Without a connection nothing is queued: a late
+//! Raft message is of little use, and Raft retransmits anyway.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -42,7 +42,7 @@ impl Outbox {
         true
     }
 
-    /// Removes the oldest messages until they have at least `bytes` bytes together, or the queue is empty.
+    /// Removes and returns the oldest messages, stopping once their total size reaches `bytes` or the queue is empty.
     pub fn take(&mut self, bytes: usize) -> Vec<Bytes> {
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
         while taken_bytes < bytes

@@ -1,5 +1,5 @@
-//! Accepted connections that have not finished their handshake. Their number is bounded, and shared fairly between
-//! addresses, so that silent connections from one machine cannot lock the other members out.
+//! Accepted connections that have not finished their handshake. Their number is bounded, and the available slots are
+//! shared fairly between addresses, so that silent connections from one machine cannot lock the other members out.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,11 @@ use tokio::sync::oneshot;
 pub(crate) struct PendingHandshakes(Mutex<Vec<(IpAddr, oneshot::Sender<()>)>>);
 
 impl PendingHandshakes {
-    /// Adds a handshake until the result is dropped. The result resolves if the handshake must be abandoned.
+    /// Registers a handshake for as long as the returned receiver lives. The receiver resolves if the handshake is
+    /// evicted.
     ///
-    /// If `count_max` are pending, the oldest one of the address with the most is abandoned. Returns `None` if no address
-    /// has more than `from`.
+    /// If `count_max` handshakes are already pending, evicts the oldest one from the address that has the most. Returns
+    /// `None` instead if `from` itself has at least as many as any other address.
     pub fn admit(&self, from: IpAddr, count_max: usize) -> Option<oneshot::Receiver<()>> {
         let mut pending = self.0.lock();
         pending.retain(|(_, abandon)| !abandon.is_closed());

@@ -1,7 +1,7 @@
 //! Checks connecting members against the current membership.
 //!
-//! No I/O. Invariants: a removed id is always refused with `Removed`, never with `UnknownMember`. Once a process of a
-//! member has connected, earlier processes on the same disk are refused.
+//! No I/O. Invariants: a removed id is always refused with `Removed`, never with `UnknownMember`. Once a member has
+//! connected, any older process of that member with the same disk id is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub(crate) struct Roster {
     /// The other members, each with the id of its disk if known.
     members: BTreeMap<MemberId, Option<u64>>,
     removed: BTreeSet<MemberId>,
-    /// Disk id and start number of the newest process of each member that has connected.
+    /// For each member, the disk id and generation (higher at each start) of its newest process to have connected.
     newest: BTreeMap<MemberId, (u64, u64)>,
 }
 
@@ -64,8 +64,8 @@ impl Roster {
         self.newest.insert(hello.from, (hello.disk_id, hello.boot));
     }
 
-    /// Checks that the member that answered is the one that was dialled. The acceptor has checked the same, but a
-    /// member on a wiped disk cannot detect that its data is missing.
+    /// Checks that the member that answered is the one that was dialled. The other side runs a similar check, but
+    /// cannot detect that its own disk was wiped, so the disk id must be checked here.
     pub fn check_answer(&self, wanted: &PeerMember, welcome: &Welcome) -> Result<(), Refusal> {
         if welcome.cluster != self.me.cluster {
             return Err(Refusal::WrongCluster { acceptor: welcome.cluster, dialler: self.me.cluster });

@@ -49,7 +49,7 @@ pub(crate) struct Peer {
     pub gone: Notify,
     left: AtomicBool,
     pub problem: Mutex<Problem>,
-    /// Measured round trips that were not taken yet, oldest first.
+    /// Round-trip times measured since the last `take_round_trips`, oldest first.
     round_trips: Mutex<VecDeque<Duration>>,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct Inbound {
 }
 
 impl Inbound {
-    /// Ends the connection: with a refusal for its dialler, or with `None` if a newer connection replaces it.
+    /// Ends the connection and sends `refusal` to the peer. Pass `None` if a newer connection is replacing this one.
     fn end(self, refusal: Option<Refusal>) {
         self.current.store(false, Ordering::Release);
         // Fails if the connection has already ended.
@@ -131,7 +131,7 @@ pub(crate) struct Registered {
     key: (MemberId, Purpose),
     serial: u64,
     current: Arc<AtomicBool>,
-    /// Receives the order to end the connection, with the refusal to send.
+    /// Resolves when the connection must end, with the refusal to send, if any.
     pub close: oneshot::Receiver<Option<Refusal>>,
 }
 
@@ -269,7 +269,7 @@ impl Shared {
         }
     }
 
-    /// Checks the certificate that another member has sent. A server that is not a member is refused by
+    /// Checks the certificate that another member has sent. Non-members pass this check, and are then refused by
     /// [`Self::register`].
     pub fn check_certificate(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
         let Some(peer) = self.peer(hello.from) else { return Ok(()) };
@@ -312,7 +312,8 @@ impl Shared {
     pub async fn tell_unreachable(self: Arc<Self>) {
         loop {
             self.unreachable_changed.notified().await;
-            // Taken out before the callbacks: these may send messages and thereby report peers again.
+            // Release the lock before running the callbacks: they may send messages, which can call
+            // `report_unreachable` and take it again.
             let lost = std::mem::take(&mut *self.unreachable.lock());
             for peer in lost {
                 self.emit(Event::Unreachable { peer });

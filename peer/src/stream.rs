@@ -1,7 +1,7 @@
-//! Byte streams between members: TCP, with or without TLS. Only this module depends on them.
+//! Byte streams between members: TCP, with or without TLS. This module hides the difference from the rest of the crate.
 //!
-//! A member that connects with a certificate must have one that covers a host of its own peer URLs, so that a member
-//! cannot pose as another one.
+//! If a connecting member presents a certificate, it must cover a host in that member's peer URLs. This stops one
+//! member from posing as another.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
-    /// Reads the files for connections that this member opens.
+    /// Loads the certificate and key files for outgoing connections.
     ///
     /// # Errors
     /// A setting is invalid, or a file cannot be used. The error names it.

@@ -1,4 +1,4 @@
-//! Tracks the tasks of the transport, so that shutdown can abort them and wait for their end.
+//! Tracks the tasks of the transport, so that shutdown can abort them and wait for them to finish.
 
 use std::future::Future;
 use std::time::Duration;
@@ -33,7 +33,8 @@ impl Tasks {
         });
     }
 
-    /// Starts blocking work, which cannot be aborted: it must end soon after the task that uses it.
+    /// Starts blocking work, which cannot be aborted. It must return promptly by itself once the async task that
+    /// depends on it has ended.
     pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
         self.add(|running| {
             running.spawn_blocking_on(work, &self.runtime);

@@ -1,5 +1,5 @@
-//! Rate limit for warnings that repeat with every attempt: one per interval is logged, with the number of those
-//! suppressed before it.
+//! Rate limit for warnings that recur on every connection attempt. One warning per interval is logged, along with a
+//! count of those suppressed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use folkmoot_core::types::MemberId;
 use parking_lot::Mutex;
 
-/// Bounds the table: every address that connects may add entries.
+/// Maximum number of tracked warnings. Without a limit, the table would grow with every address that connects.
 const ENTRIES_MAX: usize = 256;
 
 /// Subject of a warning.

@@ -6,7 +6,7 @@
 //! All `bytes` fields are [`bytes::Bytes`]: decoding from a `Bytes` shares its memory instead of copying it. Clients
 //! and servers are built only with the feature `grpc`.
 //!
-//! `src/gen/` is committed. After a change of a `.proto` file, `cargo run -p folkmoot-proto-gen` writes it again;
+//! `src/gen/` is committed. After you change a `.proto` file, `cargo run -p folkmoot-proto-gen` regenerates it;
 //! with `-- --check` it reports files that are out of date.
 
 /// Keys, values and events.

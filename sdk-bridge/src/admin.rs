@@ -37,7 +37,7 @@ stream! {
 }
 
 /// Leases, members and maintenance. Calls that are safe to repeat are retried; others are sent once and may return
-/// `AMBIGUOUS`. If the future of a change is dropped, the change may or may not be applied.
+/// `AMBIGUOUS`. If the future of a mutating call is dropped, the change may or may not be applied.
 impl Client {
     /// Grants a lease that expires after `ttl` unless it is renewed. The store chooses the id unless `id` is given.
     pub async fn lease_grant(&self, ttl: Duration, id: Option<i64>) -> Result<sdk::Lease, BridgeError> {
@@ -137,7 +137,7 @@ impl Client {
         ffi_future(async { Ok(client.defragment(&endpoint).await?) }).await
     }
 
-    /// Returns a hash of the keys and values of the member at this endpoint up to a revision; 0 means the latest.
+    /// Returns a hash of one member's keys and values up to `revision`; 0 means the latest.
     pub async fn hash_kv(&self, endpoint: String, revision: i64) -> Result<sdk::HashKv, BridgeError> {
         let client = self.sdk()?;
         ffi_future(async { Ok(client.hash_kv(&endpoint, revision).await?) }).await
@@ -165,8 +165,8 @@ impl Client {
     }
 }
 
-/// Manages the users, roles and permissions of the store. Keys are those of the store, without the client's
-/// namespace. Changes are sent once.
+/// Manages the users, roles and permissions of the store. The client's namespace prefix is not applied to keys here.
+/// Mutating calls are not retried.
 #[derive(Clone, Debug)]
 pub struct Auth(Client);
 

@@ -12,7 +12,8 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{Result, ffi_call, ffi_future};
 
 /// TLS options. Each certificate or key is given either as a file or as PEM text.
-// `folkmoot_client::Tls` cannot hold invalid combinations; here they are errors that name the argument.
+// Unlike `folkmoot_client::Tls`, this type can hold invalid combinations, so that the bridge can reject them with an
+// error that names the argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// File with the trusted authorities. Without this and `ca_pem`, those of the system are trusted.
@@ -29,13 +30,14 @@ pub struct TlsOptions {
     pub key_pem: Option<Bytes>,
     /// Name expected in the members' certificates, instead of the endpoint's host.
     pub server_name: Option<String>,
-    /// Accepts any server certificate, so an attacker can read and change the traffic; for tests only. Excludes
-    /// `ca_file` and `ca_pem`.
+    /// Accepts any server certificate, so an attacker can read and change the traffic; for tests only. Cannot be
+    /// combined with `ca_file` or `ca_pem`.
     pub skip_verify: bool,
 }
 
 /// Endpoints, credentials and timeouts. `None` means the default of `folkmoot-client`.
-// `folkmoot_client::ClientBuilder` cannot hold a user without a password; here that error names the argument.
+// Unlike `folkmoot_client::ClientBuilder`, this type can hold a user without a password, so that the bridge can reject
+// that with an error that names the argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectOptions {
     /// `host:port`, `http://…`, `https://…` or `dns:///host:port`. One string may hold several endpoints, separated
@@ -104,7 +106,8 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.life.pid != std::process::id() {
-            // In a forked child, inherited connections belong to the parent. The child's own close when it exits.
+            // In a forked child, leak the client: the inherited connections belong to the parent. Any connections that
+            // the child opened are closed when it exits.
             return;
         }
         // SAFETY: the client is dropped only here, and not used afterwards.
@@ -177,7 +180,7 @@ impl Client {
         Ok(&self.0.client)
     }
 
-    /// Waits until a member answers a request, which shows early whether the options are right.
+    /// Waits until a member answers a request, so that wrong options are detected early.
     ///
     /// # Cancel safety
     /// The future may be dropped and the method called again; nothing is lost.

@@ -1,7 +1,7 @@
 //! Typed configuration, for types that exist only in another language.
 //!
-//! `folkmoot-client` follows the items, merges namespaces, and keeps the last valid value and the cache on disk. Its
-//! value here is the merged JSON text; a [`ConfigCheck`] decides whether that is valid.
+//! `folkmoot-client` watches the items, merges namespaces, keeps the last valid value and maintains the disk cache.
+//! Here that value is just the merged JSON text, which the language binding validates through a [`ConfigCheck`].
 
 use std::any::Any;
 use std::fmt;
@@ -21,7 +21,8 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::stream::{Cell, Source, stream};
 
-/// Longest wait for a check. `folkmoot-client` rejects after 5 s; the thread is released soon afterwards.
+/// How long a thread blocks waiting for a check. `folkmoot-client` rejects the configuration after 5 s anyway, so this
+/// only frees the thread.
 const CHECK_MAX: Duration = Duration::from_secs(6);
 
 /// The object that a language binding has created from a configuration. All later events about that configuration carry
@@ -168,7 +169,7 @@ pub struct ConfigState {
 pub enum ConfigEventRecord {
     /// There is a new configuration.
     Changed {
-        /// The configuration before, as this stream received it; `None` in the first event.
+        /// The previous configuration that this stream delivered; `None` in the first event.
         old: Option<ConfigDocument>,
         /// The new configuration.
         new: ConfigDocument,
@@ -266,8 +267,8 @@ impl Config {
         ffi_future(async { Ok(config.items().await?) }).await
     }
 
-    /// Sets items atomically, or removes those without a value, and returns the revision. Fails with `CONFLICT` if an
-    /// item was set after `based_on`.
+    /// Updates items atomically and returns the revision. An item whose value is `None` is removed. Fails with
+    /// `CONFLICT` if an item was set after `based_on`.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
@@ -345,7 +346,8 @@ impl ConfigReader {
                 source: change.source,
                 stale: copy.is_stale(),
             }),
-            // Not expected while the reader is open: the first event of a new reader is available at once.
+            // This should not happen while the reader is open: a fresh copy always yields the current configuration
+            // immediately.
             _ => Err(BridgeError::closed("the configuration")),
         })
     }

@@ -19,7 +19,8 @@ pub(crate) struct Leaders(sdk::Observer);
 
 impl Source for Leaders {
     type Item = sdk::LeaderEvent;
-    // Polling may start a request to the store, which `take` would cancel at once by dropping the future.
+    // Polling may start a request to the store, so the future must not be polled once and then dropped: that would
+    // cancel the request.
     const QUICK: bool = false;
 
     async fn pull(&mut self) -> Option<Result<sdk::LeaderEvent>> {
@@ -28,7 +29,7 @@ impl Source for Leaders {
 }
 
 stream! {
-    /// Follows the leader of an election. The first event is the current leader, or that there is none.
+    /// Follows the leader of an election. The first event reports the current leader, or that there is none.
     LeaderStream(Leaders) -> sdk::LeaderEvent
 }
 
@@ -52,7 +53,7 @@ impl Client {
     }
 }
 
-/// An election by name.
+/// A named election.
 #[derive(Clone, Debug)]
 pub struct Election(Arc<OwnedByProcess<sdk::Election>>);
 
@@ -68,7 +69,7 @@ impl Election {
     /// withdrawn, and the error is `DEADLINE_EXCEEDED`. With `None`, the call waits for as long as the session lasts.
     ///
     /// # Cancel safety
-    /// Dropping the future withdraws the candidacy. If the leadership was won at that moment, it is resigned.
+    /// Dropping the future withdraws the candidacy. If the campaign had just been won, the client resigns.
     pub async fn campaign(&self, value: Bytes, timeout: Option<Duration>) -> Result<Leadership, BridgeError> {
         let election = self.0.get()?;
         ffi_future(async {

@@ -19,8 +19,8 @@ pub struct BridgeError {
     pub maybe_applied: bool,
     /// Endpoint at which the call failed, if there is one.
     pub endpoint: Option<String>,
-    /// Further values, as the text of a JSON object: `compact_revision` of `COMPACTED`, `resume_revision` of
-    /// `OVERFLOW`, and `argument` of `INVALID_ARGUMENT` if this crate rejected the argument.
+    /// Extra fields, as a JSON object. `COMPACTED` has `compact_revision`, and `OVERFLOW` has `resume_revision`.
+    /// `INVALID_ARGUMENT` has `argument` if it was this crate that rejected the argument.
     pub details: String,
 }
 
@@ -51,7 +51,7 @@ impl BridgeError {
         Self::new(ErrorKind::Forked, text)
     }
 
-    /// Returns the error for a timeout after which nothing remains in the store.
+    /// Returns a timeout error for a call that has left nothing behind in the store.
     pub(crate) fn late(message: impl Into<String>) -> Self {
         Self { maybe_applied: false, ..Self::new(ErrorKind::DeadlineExceeded, message) }
     }

@@ -1,4 +1,5 @@
-//! The language boundary: futures for any executor, panics as errors, and values that belong to one process.
+//! Wrappers for the FFI boundary. They let any executor poll a future, turn panics into errors, and stop a forked child
+//! from using its parent's values.
 
 use std::future::Future;
 use std::mem::ManuallyDrop;
@@ -42,12 +43,12 @@ impl<T, F: Future<Output = Result<T>>> Future for FfiFuture<F> {
     }
 }
 
-/// Prepares a call for any executor, and converts panics to errors.
+/// Wraps a future so that any executor can poll it, and converts panics to errors.
 pub(crate) fn ffi_future<T, F: Future<Output = Result<T>>>(future: F) -> FfiFuture<F> {
     FfiFuture { handle: runtime(), future: Box::pin(future) }
 }
 
-/// Runs code that does not wait, and converts panics to errors.
+/// Runs synchronous code, and converts panics to errors.
 pub(crate) fn ffi_call<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let handle = runtime()?;
     let _entered = handle.enter();
@@ -106,7 +107,7 @@ mod tests {
     use std::time::Duration;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
-        // Not the executor of tokio, because any executor may poll a call.
+        // Avoid tokio's executor, to show that any executor can poll these futures.
         let parker = std::thread::current();
         struct Unpark(std::thread::Thread);
         impl std::task::Wake for Unpark {

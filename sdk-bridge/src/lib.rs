@@ -1,8 +1,8 @@
-//! The common base of the clients for other languages: `folkmoot-client` in types that cross a language boundary.
+//! The shared base of the language bindings. It wraps `folkmoot-client` in types that can cross a language boundary.
 //!
-//! `folkmoot-client` has futures that borrow, generics and methods that consume their value, which other languages
-//! cannot call. This crate offers the same functions in other types and adds nothing: recipes, retries and default
-//! values belong to `folkmoot-client`.
+//! `folkmoot-client` uses generics, borrowing futures and methods that consume `self`, none of which other languages
+//! can call. This crate offers the same functions in other types and adds nothing: recipes, retries and default values
+//! belong to `folkmoot-client`.
 //!
 //! # Types
 //!
@@ -10,13 +10,13 @@
 //! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Auth`]. They are `Clone + Send + Sync`,
 //! and clones refer to the same object. Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
-//! connections, also for its [`Registry`], [`Config`] and [`Auth`]. All other handles return `FORKED` there, and
+//! connections, which its [`Registry`], [`Config`] and [`Auth`] use too. All other handles return `FORKED` there, and
 //! dropping them has no effect, because the locks and sessions behind them belong to the parent.
 //!
 //! **Calls** are `async fn`s. Any executor may poll them, they may be dropped at any time, and they never block.
-//! Their timers and sockets are those of the [`runtime`], of which each process has one. A binding without an
-//! executor runs calls there with [`spawn`], and puts with [`spawn_short`]. Code of other languages never runs on
-//! these threads: a callback that blocks would stop the keepalives.
+//! Their timers and sockets belong to the per-process [`runtime`]. A binding that has no executor can run calls on that
+//! runtime with [`spawn`], or with [`spawn_short`] for put requests. Code of other languages never runs on these
+//! threads: a callback that blocks would stop the keepalives.
 //!
 //! **Streams**: [`WatchStream`], [`StateStream`], [`LeaderStream`], [`RegistrationStream`], [`ServiceStream`],
 //! [`ConfigStream`], [`SnapshotStream`]. They have four methods, and no `next`:
@@ -26,31 +26,31 @@
 //! - `done()` returns whether the stream has ended.
 //! - `stop()` ends the stream and wakes all callers that wait in `ready`.
 //!
-//! A consumer calls `take`; if the result is `None`, it leaves the loop if `done`, and otherwise waits for `ready`
-//! and starts again. `take` returns an error once, and the stream has ended then.
+//! A consumer calls `take` in a loop. On `None`, it exits if `done` is true, and otherwise awaits `ready`. If `take`
+//! returns an error, the stream has ended.
 //!
 //! **Guards**: [`Guard`], [`Leadership`], [`Registration`], [`Pick`]. They represent something that is held. When the
-//! last clone is dropped, it is released in the background. A result is therefore not leaked if its caller was
-//! cancelled just before, and a garbage collector releases forgotten guards.
+//! last clone is dropped, it is released in the background. A guard therefore does not leak if its caller is cancelled
+//! just before receiving it, and a forgotten guard is released when it is garbage-collected.
 //!
 //! **Callbacks**: [`ConfigCheck`] and [`HealthCheck`] are traits that bindings implement. They are called on a thread
-//! that may block, for example to wait for the lock of an interpreter. Their argument takes the answer, at once or
-//! later ([`Candidate::accept`], [`Candidate::reject`], [`Probe::answer`]); dropping it without an answer counts as a
-//! negative one. An accepted configuration may carry an [`Attachment`], the object that the language has created from
-//! it, which is part of all later events about it.
+//! that may block, for example to wait for an interpreter lock. They report their result through their argument,
+//! immediately or later ([`Candidate::accept`], [`Candidate::reject`], [`Probe::answer`]); dropping the argument
+//! without a result counts as a failed check. An accepted configuration may carry an [`Attachment`]: the object that
+//! the binding built from it. All later events for that configuration include the attachment.
 //!
 //! **Logs**: [`log_to`] passes the log records of the client to a [`Log`], which bindings implement with the logger
 //! of their language.
 //!
-//! **Records**, all other types, are those of `folkmoot-client`, so that a new option or result needs no code here.
-//! Where a type of this crate has a similar one there, a comment states why both exist. Keys and values are [`Bytes`],
-//! revisions and lease ids `i64`, cluster and member ids `u64`, times `Duration`.
+//! **Records** are all the remaining types. They are re-exported from `folkmoot-client`, so a new option or result
+//! needs no code here. Where this crate defines its own version of such a type, a comment explains why. Keys and values
+//! are [`Bytes`], revisions and lease ids `i64`, cluster and member ids `u64`, times `Duration`.
 //!
 //! **Errors** are always a [`BridgeError`]: a stable `code` (listed in `folkmoot_client::ErrorKind::code`), a
-//! `message`, whether it is `retryable`, whether the call `maybe_applied`, the `endpoint`, and `details`, the text of
-//! a JSON object. A panic becomes the error `INTERNAL` and never leaves this crate.
+//! `message`, the flags `retryable` and `maybe_applied`, the `endpoint`, and `details` as JSON. A panic becomes the
+//! error `INTERNAL` and never leaves this crate.
 //!
-//! The functions of this crate have no generics and no lifetimes, except for those of `async`. No method is named
+//! The functions of this crate have no generics and no lifetimes, except those implied by `async`. No method is named
 //! `close`, `next`, `return`, `throw` or `finalize`, which some binding generators reserve.
 
 mod admin;

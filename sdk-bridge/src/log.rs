@@ -34,8 +34,8 @@ pub struct LogRecord {
     pub message: String,
 }
 
-/// Receives log records. It is called on threads that may block, so records of about the same time may arrive in any
-/// order.
+/// Receives log records. It is called from a pool of blocking threads, so records logged close together may arrive out
+/// of order.
 pub trait Log: Send + Sync {
     /// Receives one record.
     fn log(&self, record: LogRecord);
@@ -71,7 +71,8 @@ impl Subscriber for Listener {
         let mut text = Text::default();
         event.record(&mut text);
         let record = LogRecord { level, message: text.message + &text.fields };
-        // The calling thread may renew leases or hold the lock of an interpreter, so the logger runs on another one.
+        // Run the logger on another thread. This one must not block: it may be renewing leases or holding an
+        // interpreter lock.
         let Ok(runtime) = runtime() else { return };
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::Relaxed);

@@ -14,7 +14,7 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::session::Session;
 
-/// A lock by name.
+/// A named lock.
 #[derive(Clone, Debug)]
 pub struct Mutex(Arc<OwnedByProcess<sdk::Mutex>>);
 
@@ -26,7 +26,8 @@ impl Session {
     }
 }
 
-/// Waits for `future`, at most for `timeout`. Futures of locks and elections leave the queue when they are dropped.
+/// Awaits `future` with an optional timeout. On timeout the future is dropped, which removes the caller from the lock
+/// or election queue.
 pub(crate) async fn within<T>(
     timeout: Option<Duration>,
     what: &str,
@@ -46,7 +47,7 @@ impl Mutex {
     /// `DEADLINE_EXCEEDED`. With `None`, the call waits for as long as the session lasts.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue. If the lock was acquired at that moment, it is released.
+    /// Dropping the future removes the caller from the queue. If the lock had just been acquired, it is released.
     pub async fn lock(&self, timeout: Option<Duration>) -> Result<Guard, BridgeError> {
         let mutex = self.0.get()?;
         ffi_future(async { Ok(Guard::new(within(timeout, "lock not acquired", mutex.lock()).await?)) }).await
@@ -171,8 +172,8 @@ impl Guard {
         .await
     }
 
-    /// As [`Guard::lost`], but the returned value does not keep the lock. Listeners in the background need it, so
-    /// that a forgotten lock is still released.
+    /// Like [`Guard::lost`], but the returned value does not keep the guard alive. Use it for background listeners,
+    /// which would otherwise stop a forgotten guard from releasing its lock.
     pub fn watch_lost(&self) -> Result<LostWatch, BridgeError> {
         let state = self.0.get()?;
         let lost = state.guard.lock().as_ref().map(sdk::Guard::watch_lost);

@@ -18,12 +18,13 @@ use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future, runtime};
 use crate::stream::{Cell, Source, stream};
 
-/// The request for a result of a health check. Dropping it without an answer counts as [`Health::Down`].
+/// The handle through which a health check reports its result. Dropping it without an answer counts as
+/// [`Health::Down`].
 #[derive(Debug)]
 pub struct Probe(Lock<Option<oneshot::Sender<Health>>>);
 
 impl Probe {
-    /// Returns the result. Only the first answer counts.
+    /// Reports the result. Only the first answer counts.
     pub fn answer(&self, health: Health) {
         if let Some(answer) = self.0.lock().take() {
             // The receiver is gone if the answer comes too late.
@@ -61,7 +62,8 @@ pub(crate) struct Services(recipe::Subscription);
 
 impl Source for Services {
     type Item = ServiceEvent;
-    // Polling may start a request to the store, which `take` would cancel at once by dropping the future.
+    // Polling may start a request to the store, so the future must not be polled once and then dropped: that would
+    // cancel the request.
     const QUICK: bool = false;
 
     async fn pull(&mut self) -> Option<Result<ServiceEvent>> {
@@ -151,15 +153,16 @@ impl Registry {
     }
 }
 
-/// Runs one health check. `asked` is true while the last check still occupies a thread: a check that hangs must not
-/// occupy one thread after another.
+/// Runs one health check. `asked` is true while the previous check is still running. No new check starts in that case,
+/// or a hanging check would tie up more and more threads.
 async fn ask(check: Arc<dyn HealthCheck>, asked: Arc<AtomicBool>) -> Health {
     if asked.swap(true, Ordering::AcqRel) {
         return Health::Down;
     }
     let (answer, answered) = oneshot::channel();
     let probe = Probe(Lock::new(Some(answer)));
-    // On a thread that may block, for example to wait for the lock of an interpreter. A panic drops the probe.
+    // The check may block, for example on an interpreter lock. If it panics, the probe is dropped, which counts as
+    // `Down`.
     tokio::task::spawn_blocking(move || {
         let _ended = Ended(asked);
         check.check(probe);
@@ -167,7 +170,7 @@ async fn ask(check: Arc<dyn HealthCheck>, asked: Arc<AtomicBool>) -> Health {
     answered.await.unwrap_or(Health::Down)
 }
 
-/// Allows the next check when it is dropped, even after a panic.
+/// Clears the `asked` flag on drop, so that the next check can run even if this one panicked.
 struct Ended(Arc<AtomicBool>);
 
 impl Drop for Ended {
@@ -240,7 +243,7 @@ impl Registration {
                 _ = over.wait_for(|over| *over) => Ok(()),
                 drained = registration.drain(grace) => drained,
             };
-            // Drop the reference now: a deregistration waits until it has the only one.
+            // Drop the reference now: `deregister` waits until all other references are gone.
             drop(registration);
             Ok(drained?)
         })
@@ -323,7 +326,7 @@ impl Pick {
         Ok(self.0.get()?.instance.clone())
     }
 
-    /// Reports the result of the call. Without a `latency`, the time since the pick counts. Only the first report
+    /// Reports the result of the call. `latency` defaults to the time since the pick. Only the first report
     /// counts.
     pub fn finish(&self, success: bool, latency: Option<Duration>) -> Result<(), BridgeError> {
         let picked = self.0.get()?;

@@ -63,7 +63,7 @@ impl Session {
         Ok(self.sdk()?.ttl())
     }
 
-    /// Returns the last known state, which may be outdated. Use [`Session::check`] to rely on the session.
+    /// Returns the last known state, which may be outdated. Call [`Session::check`] before relying on the session.
     pub fn state(&self) -> Result<sdk::SessionState, BridgeError> {
         Ok(self.sdk()?.state())
     }

@@ -1,8 +1,8 @@
 //! Runs short calls in one shared task.
 //!
 //! A put takes a few microseconds of work. With one task per put, waking a thread would double that cost. A shared task
-//! handles all queued calls in one wake-up. In return, each call waits for the work of the others, so only calls with
-//! little work and a small answer belong here.
+//! handles all queued calls in one wake-up. The drawback is that each call waits for the work of the others, so only
+//! calls with little work and a small answer belong here.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,8 +23,8 @@ struct PerProcess {
     arrivals: UnboundedSender<Short>,
 }
 
-/// Replaced in a forked child. A pointer instead of a lock, which another thread could have held at the moment of the
-/// fork.
+/// This process's shared task; a forked child replaces it with its own. An atomic pointer is used because a lock held
+/// by another thread during the fork would stay locked forever in the child.
 static CURRENT: AtomicPtr<PerProcess> = AtomicPtr::new(std::ptr::null_mut());
 
 fn current() -> Result<&'static PerProcess> {
@@ -65,7 +65,7 @@ async fn run(mut arriving: UnboundedReceiver<Short>) {
     .await;
 }
 
-/// Aborts a running call.
+/// A handle for aborting a running call.
 #[derive(Clone, Debug)]
 pub struct Running(Kind);
 
@@ -90,7 +90,7 @@ pub fn spawn(call: impl Future<Output = ()> + Send + 'static) -> Result<Running,
     Ok(Running(Kind::OwnTask(runtime()?.spawn(call).abort_handle())))
 }
 
-/// Runs a call on the [`runtime`], in one task with others. It must not panic, and must be short: a put, not a range
+/// Runs a call on the [`runtime`], in the shared task. It must not panic, and must be short: a put, not a range
 /// read.
 pub fn spawn_short(call: impl Future<Output = ()> + Send + 'static) -> Result<Running, BridgeError> {
     let (handle, registration) = AbortHandle::new_pair();

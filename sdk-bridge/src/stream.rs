@@ -1,4 +1,4 @@
-//! Streams in which waiting and taking are two calls, so that a cancelled call loses no item.
+//! Streams in which waiting for an item and taking it are separate calls, so that a cancelled call loses no item.
 //!
 //! A single call that does both loses an item if its caller is cancelled after the item was moved into the result. In
 //! Python, with random timeouts, that happened to every third item.
@@ -19,7 +19,7 @@ pub(crate) trait Source: fmt::Debug + Send + 'static {
     type Item: fmt::Debug + Send + 'static;
 
     /// Whether a future of [`Source::pull`] may be dropped after one poll at no cost. If so, [`Cell::take`] polls the
-    /// source itself, and an item that is available needs no wait.
+    /// source itself, and returns an available item without a prior call to `ready`.
     const QUICK: bool;
 
     /// Returns the next item, or `None` at the end. An error is the last item. The future may be dropped and the
@@ -115,7 +115,7 @@ impl<S: Source> Cell<S> {
                 shared.finish();
                 return Ok(None);
             }
-            // If the lock is taken, a caller of `ready` waits for the source, and there is no item.
+            // If the lock is taken, a caller of `ready` is still waiting for the source, and there is no item.
             let Ok(mut state) = shared.state.try_lock() else { return Ok(None) };
             if S::QUICK && state.slot.is_none() {
                 let pulled = state.source.as_mut().and_then(|source| source.pull().now_or_never());

@@ -167,7 +167,8 @@ on_each! {
         let mutex = session.mutex("m/y".into(), MutexOptions::default()).expect("no fork");
         let mut delivered = 0;
         for turn in 0..200_u64 {
-            // Spawned as in a binding: the result may be ready and never be fetched.
+            // Spawn the call as a language binding would, so that it can complete without its result ever being
+            // collected.
             let mutex = mutex.clone();
             let task = tokio::spawn(async move { mutex.lock(None).await });
             tokio::time::sleep(Duration::from_micros(turn * 7919 % 4000)).await;
@@ -344,7 +345,7 @@ async fn next_or_done(stream: &StateStream) -> Option<SessionState> {
     }
 }
 
-/// Accepts timeouts of at most 1000, and attaches the number.
+/// Accepts a configuration if its timeout is at most 1000, and uses that timeout as the attachment.
 #[derive(Debug, Default)]
 struct AtMost {
     asked: Mutex<Vec<(Option<u64>, u64)>>,
@@ -375,7 +376,7 @@ impl ConfigCheck for AtMost {
         let new = parse(&candidate.document());
         let old = candidate.old().as_ref().map(attached);
         self.asked.lock().expect("no panic").push((old, new));
-        // Answers from another thread, like a language with a single thread.
+        // Answers from another thread, as the event loop of a single-threaded language would.
         std::thread::spawn(move || {
             if new > 1000 {
                 candidate.reject(format!("{new} is too much"));

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::Notify;
 
-/// Objects that JavaScript refers to by number. A number is reused only after four billion others.
+/// Objects that JavaScript refers to by number. A number is reused only when the 32-bit counter wraps.
 pub struct Table<T> {
     last: AtomicU32,
     entries: Mutex<Option<HashMap<u32, T>>>,
@@ -163,7 +163,7 @@ impl folkmoot_bridge::Log for Warnings {
             return;
         }
         let mut listeners = LISTENERS.lock();
-        // The function of a thread that has ended returns an error.
+        // Calling a listener fails if its thread has exited. Remove it and try the next one.
         while let Some(first) = listeners.first() {
             if first.call(record.message.clone(), ThreadsafeFunctionCallMode::NonBlocking) == Status::Ok {
                 return;

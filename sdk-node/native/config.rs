@@ -1,4 +1,4 @@
-//! Typed configuration. TypeScript creates the value, and stores it under the id of its document.
+//! Typed configuration. TypeScript builds the typed value from a JSON document, and stores it under the document's id.
 
 use std::sync::Arc;
 

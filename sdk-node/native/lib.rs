@@ -1,8 +1,8 @@
 //! `folkmoot-bridge` for Node. This module is private: its only caller is the package's TypeScript, which has already
 //! validated the types and ranges of arguments. It contains no recipes, retries or default values.
 //!
-//! - A call is a function that returns a promise. It accepts the number of a cancellation ([`cancel_new`]). When
-//!   [`cancel_fire`] is called with that number, the call is dropped and the promise rejects.
+//! - A call is a function that returns a promise. It accepts a number that identifies a cancellation token
+//!   ([`cancel_new`]). When [`cancel_fire`] is called with that number, the call is dropped and the promise rejects.
 //! - The message of an error is the text of a JSON object ([`call::fail`]), because napi passes only the message of an
 //!   error from an async function.
 //! - Background listeners (`ready_weak`, `on_lost`, checks) use weak threadsafe functions, which do not keep the

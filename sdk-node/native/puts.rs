@@ -1,7 +1,8 @@
 //! Puts whose responses are passed to JavaScript in batches.
 //!
 //! A promise that is settled from another thread requires its own threadsafe function, which costs more than the put.
-//! Plain puts therefore have numbers: JavaScript stores the promises, and is woken once for all completed puts.
+//! So each plain put gets a number instead. JavaScript stores the promises by number, and is woken once per batch of
+//! completed puts.
 
 use std::sync::Arc;
 

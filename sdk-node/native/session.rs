@@ -169,8 +169,8 @@ impl Guard {
     }
 }
 
-/// Calls the function once with the error when the lock or leadership is lost, but not when it is released. Does not
-/// keep it held.
+/// Calls the function once with the error when the lock or leadership is lost, but not when it is released. The
+/// callback does not keep the guard alive.
 macro_rules! on_lost {
     ($held:expr, $callback:expr) => {{
         let callback = weak(&$callback)?;

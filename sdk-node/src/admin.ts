@@ -22,7 +22,7 @@ export interface LeaseTtl {
   keys: Buffer[]
 }
 
-/** Leases that are not renewed automatically. Use a session for one that is. */
+/** Leases that are not renewed automatically. For automatic renewal, use a session. */
 export class Leases {
   readonly #native: native.Client
   /** @internal */
@@ -42,7 +42,7 @@ export class Leases {
     const lease = check.int64('id', id)
     return call(options, (cancel) => this.#native.leaseRevoke(lease, cancel))
   }
-  /** Returns the remaining TTL of a lease, and with `keys` its keys; `undefined` if it does not exist. */
+  /** Returns a lease's remaining TTL, or `undefined` if it does not exist. Set `keys` to list its keys too. */
   async timeToLive(
     id: Int64,
     options?: CallOptions & { keys?: boolean | undefined },
@@ -152,7 +152,7 @@ export class Maintenance {
   async alarms(options?: CallOptions): Promise<Alarm[]> {
     return (await call(options, (cancel) => this.#native.alarms(cancel))) as Alarm[]
   }
-  /** Clears an alarm. Returns it, or nothing if it was not active. */
+  /** Clears an alarm. Returns the cleared alarm, or an empty list if it was not active. */
   async disarm(alarm: Alarm, options?: CallOptions): Promise<Alarm[]> {
     check.record('alarm', alarm)
     const memberId = check.id('memberId', alarm.memberId)

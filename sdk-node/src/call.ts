@@ -49,19 +49,19 @@ export async function call<T>(
 }
 
 /**
- * @internal Like {@link call}, for calls that release something. If the signal was aborted before, the
+ * @internal Like {@link call}, for calls that release something. If the signal is already aborted, the
  * release still runs in the background: a caller whose time is up must not keep a lock.
  */
 export function giveBack<T>(
   options: CallOptions | undefined,
   native: (cancel: number | undefined) => Promise<T>,
 ): Promise<T> {
-  // The caller gets the reason of its signal, so the result is ignored.
+  // Ignore the result of this background release: the call below rejects with the signal's reason.
   if (options?.signal?.aborted) call(undefined, native).catch(() => {})
   return call(options, native)
 }
 
-/** @internal Like {@link call}, for calls that do not wait. */
+/** @internal Like {@link call}, for synchronous calls. */
 export function atOnce<T>(native: () => T): T {
   try {
     return native()
@@ -70,7 +70,7 @@ export function atOnce<T>(native: () => T): T {
   }
 }
 
-/** @internal Adds a listener to a signal. Many calls may share a signal, so Node must not report a leak. */
+/** @internal Adds an abort listener. Turns off Node's leak warning, because many calls may share a signal. */
 export function onAbort(signal: AbortSignal, abort: () => void): void {
   setMaxListeners(0, signal)
   signal.addEventListener('abort', abort, { once: true })

@@ -98,7 +98,7 @@ export function record(name: string, value: unknown): Record<string, unknown> {
   return value as Record<string, unknown>
 }
 
-/** Rejects unknown options, which are usually typing errors. */
+/** Rejects unknown options, which are usually typos. */
 export function known(name: string, options: object | undefined, allowed: readonly string[]): void {
   if (options === undefined) return
   for (const key of Object.keys(record(name, options))) {

@@ -29,7 +29,7 @@ export interface TlsOptions {
   /** Expected name in the members' certificates, instead of the host of the endpoint. */
   serverName?: string | undefined
   /**
-   * Accepts any server certificate; replaces `ca`. **Dangerous:** an attacker in the middle can read and
+   * Accepts any server certificate; cannot be combined with `ca`. **Dangerous:** an attacker in the middle can read and
    * change all data. Use it only for tests.
    */
   skipVerify?: boolean | undefined
@@ -54,7 +54,7 @@ export interface ClientOptions {
   requestTimeoutMs?: number | undefined
   /**
    * Interval in milliseconds, at least 1000, at which the client reads the member list and adds new members
-   * to its endpoints. By default it does not.
+   * to its endpoints. Disabled by default.
    */
   autoSyncMs?: number | undefined
 }
@@ -79,7 +79,7 @@ export interface WatchOptions extends StreamOptions {
 
 /** Options of a session. */
 export interface SessionOptions extends CallOptions {
-  /** Seconds until the session is lost without contact to the store; 15 by default, at least 5. */
+  /** Seconds that the session survives without contact with the store; 15 by default, at least 5. */
   ttl?: number | undefined
   /** Allows a TTL below 5 s. A short interruption may then end the session. */
   allowShortTtl?: boolean | undefined
@@ -154,7 +154,7 @@ export class Client implements AsyncDisposable {
     this.auth = new Auth(client.auth())
   }
 
-  /** Creates a client, and waits for a response of the store. Wrong options therefore fail here. */
+  /** Creates a client, and waits for the store to respond, so that wrong options are detected here. */
   static async connect(options: ClientOptions & CallOptions = {}): Promise<Client> {
     const client = Client.create(options)
     try {
@@ -188,13 +188,13 @@ export class Client implements AsyncDisposable {
   get closed(): boolean {
     return this.#native.isStopped()
   }
-  /** @internal For tests of leaks. */
+  /** @internal Used by leak tests. */
   get watchStreamCount(): number {
     return this.#native.watchStreamCount()
   }
   /**
-   * Closes the client and its namespaces: calls fail, and streams end. Close sessions first: the leases of
-   * open sessions expire after their TTL.
+   * Closes the client and its namespaces: calls fail, and streams end. Close sessions first: otherwise their leases
+   * remain until the TTL expires.
    */
   async close(): Promise<void> {
     this.#native.stop()
@@ -234,7 +234,7 @@ export class Client implements AsyncDisposable {
     const physical = check.truth('physical', options?.physical ?? false)
     return call(options, (cancel) => this.#native.compact(before, physical, cancel))
   }
-  /** Watches keys. Every later change is delivered once, in order, in whole revisions. */
+  /** Watches keys. Every later change is delivered once, in order, grouped by revision. */
   watch(keys: kv.KeysLike, options?: WatchOptions): Promise<Stream<kv.WatchBatch>> {
     check.known('options of watch', options, [
       'fromRevision',
@@ -283,7 +283,7 @@ export class Client implements AsyncDisposable {
     const election = check.text('name', name)
     return opened(options, (cancel) => this.#native.observe(election, cancel), leaderEvent)
   }
-  /** Returns the registry of this namespace. `zone` is that of this process; balancers prefer it. */
+  /** Returns the registry of this namespace. `zone` is this process's zone, which balancers prefer. */
   registry(namespace: string, options?: { zone?: string | undefined }): Registry {
     check.known('options of registry', options, ['zone'])
     const zone = check.text('zone', options?.zone ?? '')

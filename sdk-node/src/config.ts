@@ -9,20 +9,20 @@ import { parseJson } from './json.js'
 import { Stream, type StreamOptions } from './stream.js'
 
 /**
- * Converts parsed JSON to a typed value, or throws: a function, or an object with a method `parse`, such as a
- * zod schema. It may be called more than once for the same configuration.
+ * Converts parsed JSON to a typed value, or throws. It is either a function or an object with a `parse` method, such as
+ * a zod schema. It may be called more than once for the same configuration.
  */
 export type Parser<T> = ((value: unknown) => T) | { parse(value: unknown): T }
 
 /** Options of a typed configuration. */
 export interface ConfigOptions<T> extends CallOptions {
-  /** Further namespaces, whose items are defaults. Earlier ones take precedence. */
+  /** Other namespaces whose items serve as defaults. Earlier ones take precedence. */
   extends?: string[] | undefined
   /** Directory for the last valid configuration, which is used if the store is unreachable at the start. */
   cacheDir?: string | undefined
   /** Time to wait for the store before the cache is used, in milliseconds; 5000 by default. */
   initialTimeoutMs?: number | undefined
-  /** Changes are applied together after a pause of this many milliseconds; 50 by default. */
+  /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
   debounceMs?: number | undefined
   /** Validates a new configuration, and throws to reject it. Its timeout is 5 s. */
   validate?: ((old: T | undefined, candidate: T) => void | Promise<void>) | undefined
@@ -156,7 +156,7 @@ async function judge<T>(
   }
 }
 
-/** Converts documents to values. It caches the latest ones, so that a document always has the same object. */
+/** Converts documents to values. Recent ones are cached, so the same document yields the same object. */
 class Values<T> {
   readonly #parse: (value: unknown) => T
   readonly #known = new Map<number, T>()
@@ -198,15 +198,15 @@ export class ConfigReader<T> implements AsyncDisposable {
   }
   /**
    * The revision and the source of the last valid configuration. `stale` is true while the store is
-   * unreachable, so that the configuration may be stale.
+   * unreachable, because the configuration may then be out of date.
    */
   get state(): { revision: bigint; source: ConfigSource; stale: boolean } {
     const { revision, source, stale } = atOnce(() => this.#native.state())
     return { revision, source: source as ConfigSource, stale }
   }
   /**
-   * Watches the configuration: first the current one, then the changes, the rejected configurations, and the
-   * store's reachability. It may skip configurations, but never the last one.
+   * Watches the configuration. The stream starts with the current one, and then reports changes, rejected
+   * configurations, and whether the store is reachable. It may skip configurations, but never the last one.
    */
   watch(options?: StreamOptions): Stream<ConfigEvent<T>> {
     const event = (out: native.ConfigEvent): ConfigEvent<T> => {

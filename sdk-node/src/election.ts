@@ -55,13 +55,13 @@ export class Election {
   async leader(options?: CallOptions): Promise<Leader | undefined> {
     return (await call(options, (cancel) => this.#native.leader(cancel))) ?? undefined
   }
-  /** Observes the election: the current leader or none, then each change. */
+  /** Observes the election. Reports the current leader (or that there is none), then each change. */
   observe(options?: StreamOptions): Promise<Stream<LeaderEvent>> {
     return opened(options, (cancel) => this.#native.observe(cancel), leaderEvent)
   }
   /**
-   * Runs `work` while this process is the leader, and then resigns, also if `work` throws. Rejects with
-   * `NOT_LEADER` or `SESSION_LOST` if the leadership was lost meanwhile. An error of `work` takes precedence.
+   * Runs `work` while this process is the leader, and then resigns, even if `work` throws. Rejects with
+   * `NOT_LEADER` or `SESSION_LOST` if the leadership was lost meanwhile. An error thrown by `work` takes precedence.
    */
   async lead<T>(
     value: Bytes,

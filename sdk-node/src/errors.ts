@@ -47,7 +47,7 @@ export class DeadlineExceededError extends FolkmootError {
 export class UnavailableError extends FolkmootError {
   override name = 'UnavailableError'
 }
-/** The response to a write was lost. The write may have been applied, or may still be. */
+/** The response to a write was lost. The write may have been applied, or may be applied later. */
 export class AmbiguousError extends FolkmootError {
   override name = 'AmbiguousError'
 }
@@ -67,11 +67,11 @@ export class SessionLostError extends SessionError {
 export class LockError extends FolkmootError {
   override name = 'LockError'
 }
-/** The lock is not held, or no longer. */
+/** The lock was never acquired, or is no longer held. */
 export class NotHeldError extends LockError {
   override name = 'NotHeldError'
 }
-/** The leadership is not held, or no longer. */
+/** The caller is not the leader, or has lost the leadership. */
 export class NotLeaderError extends LockError {
   override name = 'NotLeaderError'
 }
@@ -152,7 +152,7 @@ function made(said: Said): FolkmootError {
   return new (CLASSES[said.code] ?? FolkmootError)(said)
 }
 
-/** @internal Creates an error of the TypeScript part. */
+/** @internal Creates an error that originates in TypeScript rather than in the native layer. */
 export function errorWith(code: string, message: string): FolkmootError {
   return made({ code, message, retryable: false, maybeApplied: false })
 }

@@ -7,7 +7,7 @@ import { fencedTxn, type Txn } from './kv.js'
 
 /** A fencing token: a number that grows with every holder. Tokens of the same cluster can be compared. */
 export interface FencingToken {
-  /** Id of the cluster. After a restore, it changes, and the numbers may start again. */
+  /** Id of the cluster. It changes after a restore from backup, when token numbers may start over. */
   clusterId: bigint
   /** The number. */
   revision: bigint
@@ -78,7 +78,7 @@ export abstract class Held implements AsyncDisposable {
     abandoned.register(this, this.#forgettable, this)
   }
 
-  /** The number of the fencing token. Send it to other resources, which must reject smaller ones. */
+  /** The number of the fencing token. Send it to other resources, which must then reject older tokens. */
   get token(): bigint {
     return this.#token.revision
   }
@@ -95,8 +95,8 @@ export abstract class Held implements AsyncDisposable {
     return fencedTxn(this.#held)
   }
   /**
-   * Aborted when the lock or leadership is lost, with the error as its reason, but not when it is released.
-   * Keep a reference to this object while you use the signal: if the object is garbage-collected, it is
+   * A signal that is aborted when the lock or leadership is lost, with the error as its reason. A normal release does
+   * not abort it. Keep a reference to this object while you use the signal: if the object is garbage-collected, it is
    * released and the signal aborted.
    */
   get lostSignal(): AbortSignal {
@@ -108,12 +108,12 @@ export abstract class Held implements AsyncDisposable {
     atOnce(() => this.#held.onLost(aborting(lost)))
     return lost.signal
   }
-  /** @internal Called when the holder releases or detaches it. */
+  /** @internal Called when the holder releases or detaches the lock or leadership. */
   protected over(): void {
     this.#over = true
     abandoned.unregister(this)
   }
-  /** @internal Releases it, and returns whether it was still held. */
+  /** @internal Releases the lock or leadership, and returns whether it was still held. */
   protected abstract leave(): Promise<boolean>
 
   /** Releases the lock or leadership, unless already released. Rejects if it was lost before. */
@@ -125,7 +125,7 @@ export abstract class Held implements AsyncDisposable {
   }
 }
 
-/** @internal Runs `work` while this is held, and then releases it, also if `work` throws. */
+/** @internal Runs `work` and then releases `held`, even if `work` throws. */
 export async function during<H extends Held, T>(held: H, work: (held: H) => Promise<T> | T): Promise<T> {
   let done: T
   try {
@@ -134,7 +134,7 @@ export async function during<H extends Held, T>(held: H, work: (held: H) => Prom
     try {
       await held[Symbol.asyncDispose]()
     } catch (trouble) {
-      // The error of `work` is more important.
+      // Only warn, so that this does not mask the error thrown by `work`.
       warn(`release failed: ${(trouble as Error).message}`)
     }
     throw thrown

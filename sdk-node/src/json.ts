@@ -1,16 +1,17 @@
 /** @internal JSON parser with exact integers. */
 
-// The beginning of an unsafe integer. A match within a string only causes the slow path.
+// Matches the start of an integer that may be too large for a `number`. A false match inside a string is harmless: it
+// only triggers the slow path.
 const LONG = /(?:^|[\s:,[-])\d{16}/
-// A quote, with the colon after it if it ends a key; an escape, which may contain a quote; or a number.
+// Matches a quote (plus the following colon, if it ends a key), an escape sequence such as `\"`, or a number.
 const TOKEN = /"(\s*:)?|\\.|-?\d[\d.eE+-]*/g
 const INTEGER = /^-?\d+$/
 
 /** @internal Like `JSON.parse`, but integers that a `number` cannot represent exactly become a `bigint`. */
 export function parseJson(text: string): unknown {
   if (!LONG.test(text)) return JSON.parse(text)
-  // Before Node 21, a reviver does not receive the text of a number. These integers therefore become strings,
-  // and every string value gets a suffix that distinguishes the two: `i` for an integer, `s` for a string.
+  // Before Node 21, a reviver does not receive the text of a number. So large integers are rewritten as strings, and
+  // every string value gets a suffix that records its original type: `i` for an integer, `s` for a string.
   let inString = false
   const marked = text.replace(TOKEN, (token: string, colon: string | undefined) => {
     if (token.startsWith('"')) {

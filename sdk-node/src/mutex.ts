@@ -11,8 +11,8 @@ export interface MutexOptions {
   /** Text that is shown to other clients that list the contenders. */
   owner?: Bytes | undefined
   /**
-   * Time in milliseconds that waiters continue to wait after the session of a holder was lost, so that
-   * unfenced work can finish.
+   * Extra time, in milliseconds, to wait for the lock after the previous holder has lost its session. This lets that
+   * holder finish work that no fencing token protects.
    */
   lockDelayMs?: number | undefined
 }
@@ -55,8 +55,8 @@ export class Mutex {
     return call(options, (cancel) => this.#native.contenders(cancel))
   }
   /**
-   * Runs `work` while the lock is held, and then releases it, also if `work` throws. Rejects with `NOT_HELD`
-   * or `SESSION_LOST` if the lock was lost meanwhile. An error of `work` takes precedence.
+   * Runs `work` while the lock is held, and then releases it, even if `work` throws. Rejects with `NOT_HELD`
+   * or `SESSION_LOST` if the lock was lost meanwhile. An error thrown by `work` takes precedence.
    */
   async withLock<T>(work: (guard: LockGuard) => Promise<T> | T, options?: WaitOptions): Promise<T> {
     check.callable('work', work)
@@ -74,8 +74,8 @@ export class LockGuard extends Held {
     this.#native = guard
   }
   /**
-   * Releases the lock, and returns whether it was still held. While the store does not respond, the call
-   * waits as long as the session lasts. If the call is cancelled, the lock is released in the background.
+   * Releases the lock, and returns whether it was still held. If the store does not respond, the call keeps waiting
+   * until the session ends. If the call is cancelled, the lock is released in the background.
    */
   unlock(options?: CallOptions): Promise<boolean> {
     return giveBack(options, (cancel) => {
@@ -83,7 +83,7 @@ export class LockGuard extends Held {
       return this.#native.unlock(cancel)
     })
   }
-  /** Keeps the lock until the session ends, also without a reference to this object. */
+  /** Keeps the lock until the session ends, even if this object is garbage-collected. */
   detach(): void {
     this.over()
     atOnce(() => this.#native.detach())

@@ -54,7 +54,7 @@ function begin(client: native.Client, key: Buffer, value: Buffer): Promise<PutRe
     puts ??= new native.Puts(settle)
     const port = puts
     alive ??= setInterval(() => {}, FOR_EVER).unref()
-    // The numbers wrap around at 32 bits, so the next one may still be in use.
+    // Request numbers wrap around at 32 bits, so the next one may still be in use.
     do last = (last + 1) >>> 0
     while (waiting.has(last))
     atOnce(() => port.begin(client, last, key, value))

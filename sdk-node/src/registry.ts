@@ -62,13 +62,13 @@ export interface NewInstance {
 
 /** Options of a registration. */
 export interface RegisterOptions extends CallOptions {
-  /** Seconds until the instance is removed without contact to the store; 15 by default. */
+  /** Seconds that the instance stays registered without contact with the store; 15 by default. */
   ttl?: number | undefined
   /** If another client has registered the id: fail, replace its registration, or add a suffix to the id. */
   onConflict?: 'fail' | 'takeover' | 'suffix' | undefined
   /**
-   * Returns the health of the instance. It runs every 5 s. After three bad results in a row the health gets
-   * worse, after two good ones better. An error, or a result that takes longer than 3 s, counts as `down`.
+   * Returns the health of the instance. It runs every 5 s. The health is downgraded after three bad results in a row,
+   * and upgraded after two good ones. An error, or a result that takes longer than 3 s, counts as `down`.
    */
   healthCheck?: (() => Health | Promise<Health>) | undefined
 }
@@ -82,7 +82,7 @@ export type ServiceEvent =
       updated: Instance[]
       removed: Instance[]
       revision: bigint
-      /** Whether this is the difference between two snapshots, because the changes in between are unknown. */
+      /** True if events were missed, and this delta was computed by comparing two snapshots. */
       resync: boolean
     }
   | { type: 'stale' }
@@ -111,7 +111,7 @@ function serviceEvent(out: native.ServiceEvent): ServiceEvent {
   }
 }
 
-/** Selection of an instance: weighted round-robin, weighted random, the less loaded of two, or by key. */
+/** Load balancing policy: weighted round-robin, weighted random, the less loaded of two, or by key. */
 export type Policy = 'round-robin' | 'weighted-random' | 'p2c' | 'ring-hash'
 const POLICIES: readonly Policy[] = ['round-robin', 'weighted-random', 'p2c', 'ring-hash']
 
@@ -198,7 +198,7 @@ export class Registry {
 
 interface Asked {
   healthCheck: () => Health | Promise<Health>
-  /** Whether the last check failed. Only the first failure in a row causes a warning. */
+  /** Whether the last check failed. Consecutive failures cause only one warning. */
   warned: boolean
   service: string
 }
@@ -224,7 +224,7 @@ async function answer(question: number, asked: Asked): Promise<void> {
 /** An event of a registration: it was registered again, or another client has taken over its id. */
 export type RegistrationEvent = { type: 'reregistered'; epoch: number } | { type: 'conflict' }
 
-/** Active registrations. They must remain, even if the program keeps no reference to them. */
+/** Keeps active registrations from being garbage-collected, which would deregister them. */
 const registered = new Set<Registration>()
 
 /**

@@ -21,7 +21,8 @@ export interface NativeStream<T> {
 
 /**
  * A stream of events. `for await` reads it, and `break` closes it. To read with a timeout, pass a signal to
- * {@link Stream.read}, which then loses no event. The event of an abandoned `next()` is lost.
+ * {@link Stream.read}: an aborted read loses no event. If you abandon a pending `next()` instead, the event that it
+ * would have returned is lost.
  */
 export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #native: NativeStream<unknown>
@@ -94,7 +95,7 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
     }
   }
 
-  /** Like {@link Stream.read}, for `for await`. */
+  /** The iterator form of {@link Stream.read}, used by `for await`. */
   async next(): Promise<IteratorResult<T, undefined>> {
     const value = await this.read()
     return value === undefined ? { done: true, value: undefined } : { done: false, value }
@@ -121,7 +122,7 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   }
 }
 
-/** @internal Opens a stream with a call. If the signal was aborted meanwhile, the stream is closed again. */
+/** @internal Opens a stream. If the signal was aborted meanwhile, the stream is closed again. */
 export async function opened<N extends NativeStream<unknown>, T>(
   options: StreamOptions | undefined,
   open: (cancel: number | undefined) => Promise<N>,

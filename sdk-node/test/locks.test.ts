@@ -115,7 +115,7 @@ test('withLock and lead reject if the lock or leadership was lost during the wor
   await lose(leadership)
   await assert.rejects(leadership[Symbol.asyncDispose](), noLeader)
 
-  // The error of the work takes precedence, and the loss is a warning.
+  // The callback's error takes precedence, and the lost lock is reported only as a warning.
   const warned = warnings()
   const failing = mutex.withLock(async (guard) => {
     await lose(guard)
@@ -216,7 +216,7 @@ async function usual(work: () => Promise<unknown>): Promise<number> {
   return (performance.now() - begun) / 20
 }
 
-/** Aborts at once, or after up to twice the usual time. Timers alone are too coarse for a fast store. */
+/** Aborts at once or after a random delay of up to `2 * time`. Timers alone are too coarse for a fast store. */
 function abortSoon(controller: AbortController, chance: () => number, time: number): () => void {
   if (chance() < 0.5) {
     const next = setImmediate(() => controller.abort())

@@ -30,7 +30,7 @@ before(() => {
   const packed = readdirSync(app).find((name) => name.endsWith('.tgz'))
   assert.ok(packed)
   execFileSync('tar', ['-xzf', join(app, packed), '-C', installed, '--strip-components=1'])
-  // The newest types of Node, not the ones with which the package was compiled.
+  // Use the newest Node type definitions, not the ones with which the package was compiled.
   symlinkSync(resolve('node_modules/types-node-newest'), join(app, 'node_modules/@types/node'))
   writeFileSync(join(app, 'main.ts'), PROGRAM)
 })

@@ -128,7 +128,7 @@ test('threads_ok: worker threads have their own clients and may be terminated at
   for (let round = 0; round < 3; round++) {
     const workers = [0, 1, 2].map((number) => {
       const worker = new Worker(program, { eval: true, workerData: { endpoint: store.endpoint, number } })
-      // Listen before the workers are awaited in order: a later one may be ready first.
+      // Attach the listener now: the loop below awaits the workers in order, and would miss an early message.
       const token = new Promise<bigint>((done, failed) => worker.once('message', done).once('error', failed))
       return { worker, token }
     })

@@ -1,7 +1,7 @@
-"""Compare the puts per second of this package and of aetcd, alternately with the same server.
+"""Compare the put throughput of this package and aetcd, taking turns against the same server.
 
 ``python bench/puts.py ENDPOINT [SECONDS]``. Each client runs with 1, 64, 128 and 256 puts in flight. The best
-of three rounds counts, because other load on the machine slows the others.
+of three rounds counts, because other load on the machine can slow a round down.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-//! Callbacks of the bridge that run Python code.
+//! Implements the callback traits of `folkmoot-bridge` by calling Python code.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ impl fmt::Debug for Callback {
 }
 
 impl Callback {
-    /// Calls the Python callable with `question`. If the call fails, the request is dropped, which counts as a negative
-    /// answer.
+    /// Calls the Python callable with `question`. If the call fails, `question` is dropped unanswered, which counts as
+    /// a failed check.
     fn ask<Q: pyo3::PyClass + Into<PyClassInitializer<Q>>>(&self, question: Q) {
         let Some(_visit) = Visit::begin() else { return };
         Python::try_attach(|py| {
             let asked = Bound::new(py, question).and_then(|question| self.0.bind(py).call1((question,)));
             if let Err(error) = asked {
-                // Exceptions of the user's code do not arrive here: the wrapper in Python handles them.
+                // Exceptions raised by user code never get here: the wrapper in Python handles them.
                 error.write_unraisable(py, Some(self.0.bind(py)));
             }
         });

@@ -129,14 +129,14 @@ impl ToPy for bridge::Permission {
     }
 }
 
-/// Creates a frozen dataclass with slots. `__init__` is not called, because it takes longer than the rest of a put.
+/// Instantiates a frozen dataclass with slots. Skips `__init__`, which alone would cost more than the rest of a put.
 fn frozen<const N: usize>(
     class: &Bound<'_, PyType>,
     fields: [(&Bound<'_, PyString>, Py<PyAny>); N],
 ) -> PyResult<Py<PyAny>> {
     let py = class.py();
-    // SAFETY: the class is written in Python, so `object.__new__` allocates its objects in the same way, and slots may
-    // be unset. The interpreter's lock is held.
+    // SAFETY: the class is written in Python, so `object.__new__` allocates its objects with this same call, and
+    // leaving slots unset is allowed. The interpreter's lock is held.
     let made = unsafe { Bound::from_owned_ptr_or_err(py, ffi::PyType_GenericAlloc(class.as_type_ptr(), 0))? };
     for (name, value) in fields {
         // SAFETY: all three objects are alive. `object.__setattr__` does the same.
@@ -184,7 +184,7 @@ impl ToPy for PutAnswer {
     }
 }
 
-/// Converted to the kind and the content.
+/// Converts to a `(kind, content)` tuple.
 impl ToPy for bridge::OpResponse {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let (kind, content) = match self {
@@ -515,7 +515,7 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Compare {
     }
 }
 
-/// A transaction, from a tuple of three lists: the conditions and the operations of both branches.
+/// A transaction, from a tuple of three lists: conditions, success operations and failure operations.
 pub(crate) struct Txn(pub bridge::Txn);
 
 impl<'a, 'py> FromPyObject<'a, 'py> for Txn {

@@ -1,7 +1,8 @@
 //! Keeps native threads out of the interpreter while it exits, and after a fork.
 //!
 //! If a thread requests the interpreter's lock while the interpreter exits, Python terminates the thread at once. The
-//! effect on its Rust frames is undefined. Such threads therefore block forever; the process is about to end anyway.
+//! effect on its Rust frames is undefined. This module therefore parks such threads forever instead; the process is
+//! about to end anyway.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, ThreadId};
@@ -18,7 +19,7 @@ static INSIDE: AtomicUsize = AtomicUsize::new(0);
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns whether the interpreter is exiting, so that this thread must not take its lock any more.
+/// Returns whether the interpreter is exiting, in which case this thread must not take the GIL.
 pub(crate) fn is_too_late() -> bool {
     ENDING.load(Ordering::SeqCst) && *ENDER.lock() != Some(thread::current().id())
 }
@@ -30,7 +31,8 @@ pub(crate) fn stay_away() -> ! {
     }
 }
 
-/// Exists while a native thread uses the interpreter. The interpreter waits for it before it exits.
+/// A guard that a native thread holds while it uses the interpreter. At exit, the interpreter waits up to `PATIENCE`
+/// for all guards to be dropped.
 pub(crate) struct Visit;
 
 impl Visit {
@@ -56,7 +58,7 @@ pub(crate) fn at_exit(py: Python<'_>) {
     ENDING.store(true, Ordering::SeqCst);
     py.detach(|| {
         let until = Instant::now() + PATIENCE;
-        // Running callbacks may finish within this time.
+        // Give running callbacks time to finish.
         while INSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < until {
             thread::sleep(Duration::from_millis(1));
         }

@@ -1,10 +1,10 @@
-//! The native part of the Python package `folkmoot`: one thin function for each function of the bridge, without logic.
+//! The native part of the Python package `folkmoot`: a thin wrapper around each function of `folkmoot-bridge`.
 //! The public classes are written in Python on top of it.
 //!
 //! Every call that waits returns a [`Pending`](pending::Pending), on which an event loop or a thread can wait.
 //!
-//! Invariant: no thread of the bridge's runtime ever takes the interpreter's lock. While it waited for the lock, it
-//! would renew no leases. Callbacks run on threads that may block.
+//! Invariant: no thread of the bridge's runtime ever takes the GIL, because it could not renew leases while waiting for
+//! it. Callbacks run on separate threads that are allowed to block.
 
 #![allow(clippy::too_many_arguments, reason = "Python passes the arguments one by one")]
 

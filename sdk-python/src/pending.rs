@@ -29,7 +29,7 @@ enum Phase {
 
 struct State {
     phase: Phase,
-    /// The future that waits in an event loop, with the port of the loop.
+    /// The handle that wakes the waiting event loop, and the asyncio future to complete.
     waiter: Option<(Arc<port::Inner>, Py<PyAny>)>,
 }
 
@@ -54,7 +54,7 @@ impl Shared {
     }
 }
 
-/// A running call. An event loop waits for the future that was passed to `tell`, a thread waits in `wait`. The result
+/// A running call. An event loop waits for the future that was passed to `tell`; a thread blocks in `wait`. The result
 /// can be fetched once. Dropping the object cancels the call, and releases what it has acquired.
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Pending {
@@ -126,8 +126,8 @@ impl Pending {
         let phase = std::mem::replace(&mut state.phase, Phase::Over);
         let waiter = state.waiter.take();
         drop(state);
-        // Dropping the result releases what the call has acquired. The future must be dropped with the interpreter's
-        // lock held, as here.
+        // Dropping the result releases what the call has acquired. The asyncio future must be dropped with the GIL
+        // held, which is the case here.
         drop((phase, waiter));
     }
 }
@@ -233,7 +233,8 @@ impl Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         if self.pid != std::process::id() {
-            // In a forked child, the state may be locked forever, and a result in it belongs to the parent.
+            // In a forked child, leak the state: its mutex may be locked forever, and a result in it belongs to the
+            // parent.
             std::mem::forget(self.shared.clone());
             return;
         }

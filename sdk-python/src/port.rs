@@ -1,8 +1,9 @@
-//! Wakes an event loop when calls have completed, with a socket that the loop reads and a list of futures to complete.
+//! Wakes an asyncio event loop when calls complete. Each loop has a *port*: a socket that the loop polls, plus a list
+//! of futures that are ready to be completed.
 //!
-//! Threads of the runtime write one byte and never take the interpreter's lock. A busy event loop, or a call that holds
-//! the lock for seconds, therefore does not block them. The event loop owns its port as a reader, and drops it when it
-//! is closed.
+//! Tokio threads only write one byte to the socket, and never take the interpreter's lock. A busy event loop, or a call
+//! that holds the lock for seconds, therefore does not block them. The event loop owns its port through `add_reader`,
+//! and drops the port when the loop is closed.
 
 use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
@@ -41,16 +42,17 @@ impl Inner {
     }
 }
 
-/// The reader of one event loop.
+/// The event loop's end of a port.
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Port(Arc<Inner>);
 
 #[pymethods]
 impl Port {
-    /// Moves the futures to complete to the list `ready`. Called by the event loop.
+    /// Moves the futures of finished calls into `ready`. Called by the event loop.
     fn take(&self, ready: &Bound<'_, PyList>) -> PyResult<()> {
         let mut bytes = [0; 64];
-        // Empty the socket before the list is taken: a later `push` then writes another byte.
+        // Drain the socket before taking the list. In the other order, the wake-up byte of a concurrent `push` could be
+        // lost.
         while matches!((&self.0.woken).read(&mut bytes), Ok(64)) {}
         let futures = std::mem::take(&mut *self.0.ready.lock());
         futures.into_iter().try_for_each(|future| ready.append(future))
@@ -85,7 +87,7 @@ static PORTS: Mutex<Option<HashMap<usize, Weak<Inner>>>> = Mutex::new(None);
 fn known(address: usize) -> Option<Arc<Inner>> {
     let ports = PORTS.lock();
     let inner = ports.as_ref()?.get(&address)?.upgrade()?;
-    // A new event loop may have the address of a closed one, but not its port.
+    // A new event loop may be allocated at the address of a closed one, and must not inherit the old port.
     (inner.open.load(Ordering::SeqCst) && inner.pid == std::process::id()).then_some(inner)
 }
 
@@ -107,7 +109,7 @@ pub(crate) fn of(running: &Bound<'_, PyAny>) -> PyResult<Arc<Inner>> {
         open: AtomicBool::new(true),
     });
     let port = Bound::new(py, Port(inner.clone()))?;
-    // Python completes futures faster than Rust.
+    // Completing asyncio futures is faster from Python code than through calls from Rust.
     let complete = py.import("folkmoot._call")?.getattr("complete")?;
     running.call_method1("add_reader", (fd, complete, port))?;
     let mut ports = PORTS.lock();

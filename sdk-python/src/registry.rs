@@ -16,7 +16,7 @@ use crate::stream::Stream;
 
 class! { Registry Registration Balancer Pick }
 
-/// The request for a result of a health check.
+/// The handle through which a health check reports its result.
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Probe(bridge::Probe);
 

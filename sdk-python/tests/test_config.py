@@ -163,7 +163,7 @@ async def test_items_that_contradict_each_other_are_rejected(client: Client) -> 
     assert 'path="limits/rate"' in refused.value.message
     assert 'other="limits.json"' in refused.value.message
     assert (await config.typed(Settings)).current.limits.rate == 1
-    # One publication may replace one of them by the other.
+    # A single publication can swap one of the conflicting items for the other.
     await config.publish({"limits.json": None, "limits/rate": "2"})
     assert (await config.typed(Settings)).current.limits.rate == 2
 

@@ -370,7 +370,7 @@ async def test_a_silent_member_receives_calls_last(store: Store) -> None:
         client.close()
         assert late <= 1
 
-        # The same if the caller cancels the calls.
+        # The silent member is also avoided if the caller cancels its calls before they time out.
         client = Client(endpoints, request_timeout=60)
         late = 0
         for number in range(30):

@@ -145,7 +145,7 @@ async def test_a_lost_lock_cancels_its_block_with_the_reason(client: Client) -> 
         working = asyncio.ensure_future(work())
         await asyncio.wait_for(entered.wait(), 20)
         await client.lease_revoke(session.lease_id)
-        # The client may detect the end of the lease or the deletion of the key first.
+        # The error depends on which the client detects first: the revoked lease or the deleted key.
         with pytest.raises((SessionLost, NotHeld)):
             await asyncio.wait_for(working, 20)
 
@@ -183,7 +183,8 @@ async def test_a_cancellation_by_the_caller_takes_precedence_over_a_lost_lock(cl
                 try:
                     await asyncio.sleep(3600)
                 finally:
-                    # The caller cancels the task while the loss is already cancelling it.
+                    # The caller cancels the task while it is already being cancelled because of the lost
+                    # lock.
                     asyncio.current_task().cancel()  # type: ignore[union-attr]
 
         working = asyncio.ensure_future(work())

@@ -50,7 +50,7 @@ async def test_cancel_leaks_nothing(folkmoot_server: Store, name: str, what: str
                 # Dropping the guard releases it.
                 del held
 
-            # Moving average of the duration, so that calls are cancelled at every stage.
+            # Moving average of a call's duration, used to spread cancellations over all stages of the call.
             usual = 0.001
 
             async def timed(session: folkmoot.Session) -> None:
@@ -349,7 +349,7 @@ def test_process_exits(folkmoot_server: Store, name: str, way: str) -> None:
 
 
 def test_threads_ok(store: Store, name: str) -> None:
-    # Several threads share a synchronous client, and several event loops an asyncio client, at the same time.
+    # Several threads share a synchronous client while several event loops share an asyncio client.
     failures: list[BaseException] = []
     client = SyncClient(store.endpoint, namespace=f"{name}/", request_timeout=PATIENCE)
     shared = Client(store.endpoint, namespace=f"{name}/", request_timeout=PATIENCE)

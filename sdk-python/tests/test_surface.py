@@ -51,7 +51,7 @@ def public(owner: Any) -> dict[str, Any]:
     return {name: getattr(owner, name) for name in dir(owner) if not name.startswith("_")}
 
 
-# Methods of one client that the other does not need: threads read a stream with `get` and its timeout.
+# Methods that only one client has. For example, only threads need `get` to read a stream with a timeout.
 ONLY_ASYNC = {"aclose", "cancel_on_lost", "lifespan", "open"}
 ONLY_SYNC = {"get"}
 

@@ -1,4 +1,4 @@
-"""The client for threads, which has the same functions."""
+"""The synchronous client, which offers the same functions as the asyncio client."""
 
 from __future__ import annotations
 

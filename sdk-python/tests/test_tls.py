@@ -52,7 +52,7 @@ async def test_certificates_are_read_from_files_and_from_bytes(
 
 async def test_a_server_without_a_trusted_certificate_is_rejected(endpoint: str, ours: Tls) -> None:
     for wrong in (
-        # The client certificate has signed nothing.
+        # Wrong CA: the client certificate did not sign the server's certificate.
         Tls(ca=ours.cert, cert=ours.cert, key=ours.key),
         Tls(ca=ours.ca, cert=ours.cert, key=ours.key, server_name="elsewhere.test"),
         True,

@@ -17,7 +17,7 @@ BINARY = Path(os.environ.get("FOLKMOOT_BINARY") or Path(__file__).parents[2] / "
 
 @cache
 def _control() -> str:
-    """Start the program, which ends with this process, and return its address."""
+    """Start ``folkmoot-testd``, which exits with this process, and return its address."""
     program = subprocess.Popen(
         [BINARY.with_name("folkmoot-testd")], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )

@@ -1,4 +1,4 @@
-//! One leader among all copies that run: `cargo run --example elect -- http://127.0.0.1:2379 name`
+//! Elects one leader among all running copies: `cargo run --example elect -- http://127.0.0.1:2379 name`
 
 #![allow(clippy::print_stdout)]
 

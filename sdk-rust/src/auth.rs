@@ -84,7 +84,7 @@ messages! {
 
 /// Manages the users, roles and permissions of the store.
 ///
-/// Keys are those of the store, without the client's [namespace](Client::namespace).
+/// The client's [namespace](Client::namespace) prefix is not applied to keys here.
 ///
 /// # Errors
 /// Calls return [`AlreadyExists`](crate::ErrorKind::AlreadyExists) for a user or role that exists already,

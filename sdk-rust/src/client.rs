@@ -154,15 +154,15 @@ impl Default for ClientBuilder {
 impl ClientBuilder {
     /// Adds endpoints of members: `host:port`, `http://…` or `https://…`.
     ///
-    /// A host alone means port 2379; a URL without a port means that of its scheme. One string may contain several
-    /// endpoints, separated by commas. Without a call of this method, the client reads the environment variable
+    /// A host alone means port 2379; a URL without a port uses its scheme's default port. One string may contain
+    /// several endpoints, separated by commas. If this method is not called, the client reads the environment variable
     /// `FOLKMOOT_ENDPOINTS`.
     ///
     /// Two further formats stand for all members of a cluster:
     ///
     /// - `dns:///host:port`: each address of the host is a member.
     /// - `dns+srv://domain`: the members are the targets of the SRV records `_etcd-client._tcp.domain`, or
-    ///   `_etcd-client-ssl._tcp.domain` with [`tls`](Self::tls). Only the records of the first priority are used, and
+    ///   `_etcd-client-ssl._tcp.domain` with [`tls`](Self::tls). Only the records with the best priority are used, and
     ///   weights are ignored. `dns+srv:///_name._tcp.domain` looks up these records as written. Requires the feature
     ///   `srv`.
     ///
@@ -220,8 +220,8 @@ impl ClientBuilder {
 
     /// Updates the member list from the cluster at this interval, at least 1 s; off by default.
     ///
-    /// Members must advertise client URLs that this client can reach. Endpoints given as URLs stay in use. The list
-    /// replaces members found by DNS, until all members fail.
+    /// Members must advertise client URLs that this client can reach. Endpoints given as URLs stay in use. Members
+    /// found through DNS are replaced by the cluster's list; the client falls back to DNS if all members fail.
     pub fn auto_sync(mut self, interval: Duration) -> Self {
         self.options.auto_sync = Some(interval);
         self

@@ -48,7 +48,7 @@ fn stub(channel: Channel) -> ClusterClient<Channel> {
 /// although the gRPC status code alone does not guarantee that.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// Key of the gRPC response metadata in which Folkmoot names the members that did not count as healthy. etcd does not
+/// gRPC response metadata key under which Folkmoot lists the members that it considered unhealthy. etcd does not
 /// send it.
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
 

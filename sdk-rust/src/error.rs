@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// Reason for an [`Error`]. Kinds are distinguished where callers can react differently.
+/// The cause of an [`Error`]. Two failures have different kinds if a caller might handle them differently.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
@@ -13,7 +13,7 @@ pub enum ErrorKind {
     DeadlineExceeded,
     /// No member could serve the call. A write was not applied, unless [`Error::maybe_applied`] returns true.
     Unavailable,
-    /// The answer to a write was lost: it may have been applied, or may still be.
+    /// The response to a write was lost. The write may have been applied, or may yet be applied.
     Ambiguous,
     /// The store rejected the credentials or the client certificate.
     AuthFailed,
@@ -29,7 +29,7 @@ pub enum ErrorKind {
     NotLeader,
     /// Another client holds the lock, and the call does not wait for it.
     WouldBlock,
-    /// Another client changed the data since it was read, or has a key that blocks a lock or an election.
+    /// Another client changed the data after it was read, or created a key that blocks a lock or an election.
     Conflict,
     /// The transaction has more operations than the store allows.
     TooManyOps,
@@ -38,14 +38,14 @@ pub enum ErrorKind {
         /// Oldest revision that can still be read; 0 if the store did not report it.
         compact_revision: i64,
     },
-    /// The consumer of a watch was too slow, and the watch has [`WhenFull::Fail`](crate::WhenFull::Fail).
+    /// The consumer fell behind on a watch configured with [`WhenFull::Fail`](crate::WhenFull::Fail).
     Overflow {
         /// Revision at which a new watch continues without a gap.
         resume_revision: i64,
     },
-    /// The store was replaced or restored from a backup. Data and leases from before may not exist any more.
+    /// The store was replaced or restored from a backup. Earlier data and leases may be gone.
     ClusterReset,
-    /// A serializable read reached only members that lag behind earlier answers.
+    /// A serializable read reached only members that are behind a revision this client has already seen.
     StaleRead,
     /// The configuration cannot be parsed or does not fit its type.
     InvalidConfig,
@@ -111,7 +111,7 @@ impl ErrorKind {
 
     /// Returns whether the same call may succeed later.
     ///
-    /// It may not be safe to repeat: see [`ErrorKind::maybe_applied`].
+    /// Retrying is not always safe: see [`ErrorKind::maybe_applied`].
     pub fn is_retryable(self) -> bool {
         matches!(self, Self::DeadlineExceeded | Self::Unavailable | Self::Conflict | Self::StaleRead)
     }
@@ -131,7 +131,7 @@ struct Details {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// Error of all calls in this crate.
+/// The error type for every call in this crate.
 ///
 /// It can be cloned, because one failure may end many waiting calls.
 #[derive(Clone)]

@@ -1,11 +1,12 @@
 //! A client for Folkmoot and all other stores with the etcd v3 API.
 //!
-//! [`Client`] has the calls for [keys and values](kv), leases, [watches](watch), members, maintenance and
-//! authentication. Services coordinate with:
+//! [`Client`] provides methods for [keys and values](kv), leases, [watches](watch), members, maintenance and
+//! authentication. The crate also offers these coordination primitives:
 //!
-//! - [`Session`](session): a lease that is renewed in the background, and a reliable check that it is valid.
+//! - [`Session`](session): a lease that is renewed in the background, with a reliable way to check that it is still
+//!   valid.
 //! - [`Mutex`](recipes::mutex) and [`Election`](recipes::election): one holder or leader at a time, with a fencing
-//!   token that keeps former ones from writing.
+//!   token that keeps a former holder or leader from writing.
 //! - [`Registry`](recipes::registry): service discovery with load balancing in the client.
 //! - [`Config`](recipes::config): typed configuration that is watched, validated and cached on disk.
 //!
@@ -31,12 +32,12 @@
 //! [`Forked`](crate::ErrorKind::Forked). The documentation of a call lists the other kinds that callers should
 //! handle.
 //!
-//! Reads are retried at other members until the request timeout. A plain write whose answer was lost is not repeated:
-//! it fails with [`Ambiguous`](crate::ErrorKind::Ambiguous), and the caller decides.
+//! Reads are retried on other members until the request timeout expires. A plain write whose response was lost is not
+//! retried: it fails with [`Ambiguous`](crate::ErrorKind::Ambiguous), and the caller decides whether to retry.
 //!
 //! # Threads
-//! Keepalives, watches and other background work run on two threads of this crate. Its futures may be awaited on any
-//! async runtime, or without one.
+//! Keepalives, watches and other background work run on two threads owned by this crate. The crate's futures may be
+//! awaited on any async runtime, or without one.
 
 mod auth;
 mod backoff;

@@ -1,6 +1,6 @@
 //! Maintenance of members: status, alarms, defragmentation, snapshots.
 //!
-//! Calls to one member take its endpoint, as given to the builder or returned by [`Client::endpoints`].
+//! Methods that target one member take its endpoint, as passed to the builder or returned by [`Client::endpoints`].
 
 use std::sync::Arc;
 
@@ -73,8 +73,8 @@ pub struct HashKv {
     pub compact_revision: i64,
 }
 
-/// Calls for leases, members and maintenance that take and return protocol messages. For the command line, which
-/// prints answers as the store returns them. Not part of the stable API.
+/// Lease, member and maintenance RPCs with raw protobuf requests and responses. The CLI uses them to print responses as
+/// the store returns them. Not part of the stable API.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Messages(Client);
@@ -100,7 +100,7 @@ impl Messages {
         connections.unary(call, pb::StatusRequest {}, rpc).await
     }
 
-    /// Returns the busiest clients of a member as a JSON array; `None` from etcd, which does not count them.
+    /// Returns a member's busiest clients as a JSON array, or `None` if the server is etcd, which does not track them.
     pub async fn busiest_clients(&self, endpoint: &str) -> Result<Option<Bytes>> {
         const CLIENTS: &str = "folkmoot-clients-bin";
         let connections = self.connections()?;
@@ -154,7 +154,7 @@ impl Messages {
             loop {
                 let token = connections.current_token();
                 let mut request = connections.stream_request(pb::SnapshotRequest {}, &token);
-                // A backup is needed most when the quorum is lost, so a member without a leader may answer too.
+                // A backup is needed most when the quorum is lost, so do not require the member to have a leader.
                 request.metadata_mut().remove("hasleader");
                 match stub(link.channel.clone()).snapshot(request).await {
                     Err(status) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
@@ -172,13 +172,13 @@ impl Messages {
 }
 
 impl Client {
-    /// Returns the same calls with protocol messages.
+    /// Returns a low-level interface that takes and returns raw protobuf messages.
     #[doc(hidden)]
     pub fn messages(&self) -> Messages {
         Messages(self.clone())
     }
 
-    /// Checks that any member answers. A denied permission counts as an answer.
+    /// Checks that at least one member responds. A permission error counts as a response.
     pub(crate) async fn ask(&self, call: Call) -> Result<()> {
         let rpc = |channel, request| async move { stub(channel).status(request).await };
         let answer: Result<pb::StatusResponse> =
@@ -191,7 +191,7 @@ impl Client {
 
     /// Returns the endpoints of this client.
     ///
-    /// A DNS name that stands for several members is replaced by the members found last.
+    /// A DNS name that resolves to several members is replaced by the most recently resolved members.
     pub fn endpoints(&self) -> Result<Vec<String>> {
         Ok(self.connections()?.endpoints())
     }
@@ -253,15 +253,15 @@ impl Client {
         Ok(answer.alarms.iter().filter_map(alarm).collect())
     }
 
-    /// Defragments the database of one member, which returns unused space to the file system.
+    /// Defragments one member's database to return unused space to the file system.
     ///
-    /// Waits for up to 12 times the request timeout, 1 minute by default.
+    /// Waits up to 12 times the request timeout, which comes to 1 minute by default.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the client does not have this endpoint.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the member continues.
+    /// If the future is dropped, the member keeps defragmenting.
     pub async fn defragment(&self, endpoint: &str) -> Result<()> {
         let connections = self.connections()?;
         let timeout = connections.options.request_timeout * 12;

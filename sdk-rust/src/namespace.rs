@@ -1,13 +1,13 @@
 //! Key namespaces: a prefix that is added to keys in requests and removed from keys in answers.
 //!
-//! It also applies to conditions and watches, so that code in a namespace works without changes.
+//! The prefix also applies to transaction conditions and watches, so code runs unchanged inside a namespace.
 
 use bytes::Bytes;
 
 /// The smallest key. As the end of a range, it means no upper bound.
 const ZERO: &[u8] = b"\0";
 
-/// Returns the end of the range of all keys with this prefix: the smallest key after them, or `\0` if there is none.
+/// Returns the range end for a prefix: the smallest key above all keys with that prefix, or `\0` if there is none.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte != 0xff) {
         Some(last) => {
@@ -32,17 +32,17 @@ impl Namespace {
         self.0.is_empty()
     }
 
-    /// Returns the namespace with this prefix inside this one.
+    /// Returns a child namespace, formed by appending `prefix` to this namespace's prefix.
     pub fn nested(&self, prefix: &[u8]) -> Self {
         Self(self.key(prefix))
     }
 
-    /// Returns the key in the store.
+    /// Prepends the prefix to `key`, giving the key as it is stored.
     pub fn key(&self, key: &[u8]) -> Bytes {
         if self.0.is_empty() { Bytes::copy_from_slice(key) } else { [&self.0, key].concat().into() }
     }
 
-    /// Returns the end of a range in the store. A range without an upper bound ends with the namespace.
+    /// Converts a range end to its stored form. An unbounded range stops at the end of the namespace.
     pub fn end(&self, end: &[u8]) -> Bytes {
         if self.0.is_empty() || end.is_empty() {
             Bytes::copy_from_slice(end)

@@ -1,12 +1,12 @@
-//! The threads of this crate.
+//! This crate's background runtime.
 //!
-//! Keepalives, watches and releases must continue while the caller's threads are busy. They run on a tokio runtime
-//! with two threads, which each process creates when it first needs it. A forked child inherits the memory but not
-//! the threads: it has another process id and creates a runtime of its own. The pointer to the runtime has no lock,
-//! because another thread could hold that lock at the moment of the fork.
+//! Keepalives, watches and lock releases must continue while the caller's threads are busy. They run on a two-thread
+//! tokio runtime, which each process creates on first use. A forked child inherits the memory but not the threads, so
+//! it creates its own runtime when it detects that the process id has changed. The runtime is stored in an atomic
+//! pointer rather than a mutex, because a child would deadlock on a mutex that was held during the fork.
 //!
-//! These threads block signals. The kernel delivers a signal for the process to any thread that accepts it; if one of
-//! these threads received it, a main thread that waits for the signal would not wake up.
+//! The runtime's threads mask signals. The kernel can deliver a process's signal to any thread that has not masked it.
+//! If one of these threads received it, a main thread waiting for that signal would never wake up.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -30,7 +30,7 @@ pub(crate) fn pid() -> u32 {
     std::process::id()
 }
 
-/// Returns the tokio runtime of this crate's threads, for libraries that build on this crate.
+/// Returns this crate's background tokio runtime, for libraries that build on this crate.
 ///
 /// Do not block it: session keepalives run on it. A forked child has a runtime of its own.
 ///
@@ -66,8 +66,8 @@ pub fn private() -> Result<Handle> {
     }
 }
 
-/// Blocks signals in the calling thread, except those that a thread causes itself, such as `SIGSEGV`, and `SIGPROF`,
-/// which profilers send to all threads.
+/// Masks signals in the calling thread. Synchronous signals such as `SIGSEGV` stay unmasked, and so does `SIGPROF`,
+/// which profilers send to every thread.
 fn leave_signals() {
     const TAKEN: [libc::c_int; 8] = [
         libc::SIGABRT,
@@ -90,7 +90,7 @@ fn leave_signals() {
     }
 }
 
-/// A future that uses the timers and sockets of the given runtime, on whichever thread it is polled.
+/// A future that uses the timers and sockets of the given runtime, no matter which thread polls it.
 #[derive(Debug)]
 pub(crate) struct Within<F> {
     handle: Handle,

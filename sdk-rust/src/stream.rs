@@ -1,4 +1,4 @@
-//! Streams made from `next` methods.
+//! Adapts a type with an async `next` method into a `Stream`.
 
 use std::pin::Pin;
 

@@ -25,7 +25,7 @@ pub(crate) struct Change {
     pub put: Vec<KeyValue>,
     /// Keys that were deleted, with their last values.
     pub gone: Vec<KeyValue>,
-    /// Whether this is the difference of two snapshots, not the changes of one revision.
+    /// Whether this change is a diff between two snapshots, rather than the events of one revision.
     pub resync: bool,
 }
 
@@ -43,11 +43,11 @@ pub(crate) enum ViewEvent {
     Stale,
     /// The connection to the store was restored.
     Fresh,
-    /// The store was replaced or restored from a backup. The difference follows as a change.
+    /// The store was replaced or restored from a backup. A `Change` event with the differences follows.
     Reset,
 }
 
-/// The keys of a prefix with their values.
+/// The keys under a prefix, with their values.
 #[derive(Debug, Default)]
 struct Table {
     map: BTreeMap<Bytes, KeyValue>,
@@ -123,7 +123,7 @@ impl PrefixView {
         let answer = self.client.get(Get::prefix(&self.prefix)).await?;
         let keys = Keys::prefix(&self.prefix);
         let watcher = self.client.watch(keys).heard().open_at(answer.header.revision + 1)?;
-        // No await from here on: a dropped future has changed all of the state or none of it.
+        // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
         self.revision = answer.header.revision;
         Ok(self.table.replace(answer.header.revision, answer.kvs))

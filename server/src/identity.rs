@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn ids_are_those_that_etcd_computes() {
-        // As logged by `etcd` without flags.
+        // The ids that `etcd` logs when started without flags.
         let identity = alone(&["http://localhost:2380".to_owned()], "etcd-cluster");
         assert_eq!(identity.member_id.to_string(), "8e9e05c52164694d");
         assert_eq!(identity.cluster_id.to_string(), "cdf818194e3a8c32");

@@ -1,7 +1,7 @@
-//! The server process around the core: threads, gRPC services, configuration.
+//! The server process that hosts the core state machine: threads, gRPC services and configuration.
 //!
-//! [`run`] serves until the process receives a stop signal. [`Server`] runs the same server inside a program that
-//! goes on afterwards, such as a test.
+//! [`run`] serves until the process receives a stop signal. [`Server`] embeds the same server in another program, such
+//! as a test.
 //!
 //! - [`config`], settings and their checks
 //! - [`node`], the threads around the state machine

@@ -1,4 +1,4 @@
-//! Listeners for clients: TCP and Unix sockets, with and without TLS.
+//! Client listeners: TCP and Unix sockets, with and without TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,13 +16,13 @@ use crate::http::Serves;
 use crate::observe::LogThrottle;
 use crate::server::StartError;
 
-/// Shortest interval between two log lines about refused connections of a listener.
+/// Minimum interval between log lines about refused connections, per listener.
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// A bound listener. URLs with the same address share one, such as `http://0.0.0.0:2379` and `https://0.0.0.0:2379`.
 pub struct Listener {
     socket: Bound,
-    /// Its URLs, with the port that is bound.
+    /// Its URLs, updated with the port that was actually bound.
     pub urls: Vec<ServiceUrl>,
     /// Requests that it answers.
     pub serves: Serves,
@@ -38,12 +38,12 @@ pub struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // A file that stays is removed at the next start.
+        // Ignore errors: a leftover file is removed at the next startup.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// Binds all listeners for clients: for gRPC and HTTP, for HTTP only, and for metrics.
+/// Binds the client, HTTP-only and metrics listeners.
 ///
 /// # Errors
 /// The first address that cannot be used.
@@ -66,7 +66,7 @@ pub fn bind(settings: &Settings) -> Result<Vec<Listener>, StartError> {
     Ok(listeners)
 }
 
-/// Groups URLs that differ only in their use of TLS, in the order of their first URLs.
+/// Groups URLs that differ only in their use of TLS. Groups are ordered by first appearance.
 pub fn by_address(urls: &[ServiceUrl]) -> Vec<Vec<&ServiceUrl>> {
     let mut groups: Vec<Vec<&ServiceUrl>> = Vec::new();
     for url in urls {
@@ -78,10 +78,10 @@ pub fn by_address(urls: &[ServiceUrl]) -> Vec<Vec<&ServiceUrl>> {
     groups
 }
 
-/// Returns the acceptor for a listener with these URLs. `tls` is the one for connections with TLS.
+/// Returns the acceptor for a listener with these URLs. TLS connections use the `tls` acceptor.
 ///
 /// # Panics
-/// If a URL uses TLS and there is no such acceptor. The settings require a certificate for these URLs.
+/// If a URL uses TLS and `tls` is `None`. Validated settings rule this out.
 pub fn acceptor_for<'a>(urls: impl IntoIterator<Item = &'a ServiceUrl>, tls: Option<&Acceptor>) -> Acceptor {
     let (secure, plain): (Vec<_>, Vec<_>) = urls.into_iter().partition(|url| url.is_secure());
     if secure.is_empty() {
@@ -104,7 +104,8 @@ impl Listener {
                 let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
                 notice_vanished_clients(&listener)?;
                 limit_unsent_bytes(&listener);
-                // The longest queue that the system allows: a client that finds it full waits a second to try again.
+                // Use the largest backlog that the system allows, because a client that finds it full waits a second to
+                // retry.
                 rustix::net::listen(&listener, i32::MAX)?;
                 let port = listener.local_addr()?.port();
                 urls.iter_mut().for_each(|url| url.port = port);
@@ -143,7 +144,7 @@ impl Listener {
     }
 }
 
-/// Removes the file of a socket that no server listens on any more.
+/// Removes a leftover Unix socket file, unless a server is still listening on it.
 fn remove_stale(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
@@ -166,8 +167,8 @@ fn notice_vanished_clients(listener: &std::net::TcpListener) -> io::Result<()> {
     Ok(())
 }
 
-/// Limits the unsent bytes that the kernel buffers for each accepted connection. By default, a client that does not read
-/// gets megabytes of responses, which no limit of the server counts. Bytes in flight are not limited.
+/// Limits the unsent bytes that the kernel buffers for each accepted connection. By default, the kernel would buffer
+/// megabytes for a client that stops reading, outside the server's own limits. Bytes in flight are not limited.
 fn limit_unsent_bytes(listener: &std::net::TcpListener) {
     let bytes: libc::c_int = 256 << 10;
     let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
@@ -224,17 +225,17 @@ impl Accepted {
     }
 }
 
-/// Properties of a listener that its connections need.
+/// Per-listener state shared by all of its connections.
 pub struct Service {
-    /// Performs their handshakes.
+    /// Performs the handshake on each new connection.
     pub acceptor: Acceptor,
-    /// Requests that they may send.
+    /// The kinds of requests that the listener serves.
     pub serves: Serves,
     refused: LogThrottle,
 }
 
 impl Service {
-    /// Creates the properties of a listener.
+    /// Creates the shared state for a listener.
     pub fn new(acceptor: Acceptor, serves: Serves) -> Self {
         Self { acceptor, serves, refused: LogThrottle::new(1, LOG_EVERY) }
     }
@@ -251,7 +252,7 @@ impl Service {
     }
 }
 
-/// Warns about listeners that other machines can use without TLS. `flags` names the files to set.
+/// Warns about plaintext listeners that other machines can reach. `flags` names the TLS flags to recommend.
 pub fn warn_about_open_ports(whom: &str, urls: &[ServiceUrl], flags: &str) {
     let is_open = |url: &&ServiceUrl| {
         !url.is_secure() && url.bind_ip().is_some_and(|ip| !ip.is_loopback() && !url.is_unix())

@@ -1,4 +1,4 @@
-//! Work on the data directory of a member that does not run.
+//! Offline maintenance of a stopped member's data directory.
 
 use std::path::Path;
 

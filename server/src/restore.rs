@@ -1,9 +1,9 @@
 //! Creates a new member from a backup archive.
 //!
-//! Keys, history and leases are restored unchanged, and so are users and roles unless they are dropped. The cluster is
-//! the initial cluster of the settings; each of its members is restored from the same backup. Member and cluster ids are
-//! derived from peer URLs and cluster token, so an unused token keeps the restored cluster distinct from the original
-//! one. Alarms are not restored: they refer to the original members.
+//! Keys, history and leases are restored unchanged, and so are users and roles unless `drop_auth` is set. The new
+//! cluster's membership comes from `--initial-cluster`, and every member is restored from the same backup. Member and
+//! cluster ids are derived from peer URLs and cluster token, so an unused token keeps the restored cluster distinct
+//! from the original one. Alarms are not restored: they refer to the original members.
 
 use std::path::Path;
 
@@ -49,7 +49,7 @@ pub struct Restored {
 /// a server with the same configuration can start on it. With `drop_auth`, it starts without users and roles.
 ///
 /// # Errors
-/// Leaves nothing at the data directory.
+/// See [`RestoreError`]. A failed restore leaves no partial data directory behind.
 pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
     let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;

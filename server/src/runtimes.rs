@@ -1,7 +1,7 @@
 //! The single-threaded runtimes that serve clients.
 //!
-//! A request is read, checked and answered on one thread, and shares only the core's inbox with other threads. One
-//! task accepts connections and assigns each to the runtime with the fewest.
+//! A request is read, checked and answered on one thread, and shares only the core's inbox with other threads. One task
+//! accepts connections and assigns each to the runtime with the fewest open connections.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::tasks::{FatalHandler, spawn_task, spawn_thread};
 use crate::watch::WakeQueue;
 use crate::work::{Admitted, Client, Usage};
 
-/// Time that open calls have to finish once the server stops.
+/// How long in-flight calls may keep running after shutdown begins.
 const GRACE: Duration = Duration::from_millis(500);
-/// Pause after a failed accept, mostly for lack of file descriptors.
+/// Pause after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time for other runtimes to close idle connections, before a new connection is rejected.
+/// How long to wait for other runtimes to close idle connections before rejecting a new connection.
 const CLOSE_PAUSE: Duration = Duration::from_millis(20);
-/// Connections above `--max-connections` that the listeners for metrics accept, so that health checks still work.
+/// Metrics listeners accept this many connections beyond `--max-connections`, so that health checks still work.
 const METRICS_CONNECTIONS: usize = 16;
 
 /// Components of one runtime.
@@ -72,7 +72,7 @@ pub fn start(
         .enable_all()
         .max_blocking_threads(limits::LONG_WORK_THREADS + limits::SHORT_WORK_THREADS)
         .thread_name(format!("read-{number}"))
-        // Only for threads of the blocking pool: the runtime itself runs on another thread.
+        // This hook runs only on blocking-pool threads, not on the thread that drives the runtime.
         .on_thread_start(restrain_current_thread)
         .build()?;
     let (sender, receiver) = mpsc::unbounded_channel();
@@ -82,7 +82,7 @@ pub fn start(
     let task_fatal_handler = fatal_handler.clone();
     let work = move || {
         runtime.block_on(serve(parts, receiver, open_count, stopping, &task_fatal_handler));
-        // Without waiting for long reads whose clients are gone.
+        // Do not wait for long reads whose clients are gone.
         runtime.shutdown_background();
     };
     let thread = spawn_thread(&format!("serve-{number}"), fatal_handler, work, || {})?;
@@ -181,7 +181,7 @@ async fn greet_and_serve(
     }
 }
 
-/// Counts a connection while it is open.
+/// Guard that decrements the runtime's open-connection count when dropped.
 struct OpenConnection(Arc<AtomicUsize>);
 
 impl Drop for OpenConnection {
@@ -228,7 +228,7 @@ impl Runtimes {
     /// Waits until all runtimes have ended, which they do once the server stops.
     pub fn join(self) {
         for runtime in self.threads {
-            // A panic has been reported to `FatalHandler`.
+            // If the thread panicked, the panic has already been reported to `FatalHandler`.
             let _ = runtime.thread.join();
         }
     }

@@ -60,7 +60,7 @@ impl FatalHandler {
     }
 }
 
-/// Starts a thread whose panic stops the server. `after` runs when `work` has ended, even by a panic.
+/// Spawns a thread and stops the server if it panics. `after` runs once `work` has returned or panicked.
 pub fn spawn_thread(
     name: &str,
     fatal_handler: &FatalHandler,
@@ -76,7 +76,7 @@ pub fn spawn_thread(
     })
 }
 
-/// Starts a task on the current runtime whose panic stops the server.
+/// Spawns a task on the current runtime and stops the server if the task panics.
 pub fn spawn_task(
     name: &'static str,
     fatal_handler: &FatalHandler,

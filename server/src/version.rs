@@ -11,7 +11,7 @@ pub fn storage_version() -> &'static str {
     CLUSTER_VERSION
 }
 
-/// Returns major and minor of a version such as `3.7.0` or `3.7`.
+/// Parses the major and minor numbers of a version such as `3.7.0` or `3.7`.
 pub(crate) fn major_minor(version: &str) -> Option<(u64, u64)> {
     let number = |part: &str| part.bytes().all(|b| b.is_ascii_digit()).then(|| part.parse().ok())?;
     let release = version.split(['-', '+']).next()?;

@@ -31,7 +31,7 @@ pub struct Batch {
     pub findings_max: usize,
     /// One in this many seeds runs twice; 0 for none.
     pub twice_one_in: u64,
-    /// No seed starts after this time.
+    /// Time budget: no new seed starts once it has elapsed.
     pub longest: Option<Duration>,
 }
 
@@ -46,13 +46,13 @@ pub struct Outcome {
     pub not_repeatable: Vec<u64>,
     /// Seeds run twice.
     pub twice: u64,
-    /// How often each situation was met.
+    /// How often each situation (a coverage point) was hit.
     pub sometimes: Sometimes,
-    /// Situations that a batch of this size should have met and did not.
+    /// Situations that a batch of this size should have hit but did not.
     pub missed: Vec<Situation>,
     /// Virtual time of all seeds.
     pub time: Nanos,
-    /// CPU time of all seeds, without second runs.
+    /// CPU time of all seeds, excluding repeat runs.
     pub busy: Duration,
     /// Simulated events.
     pub events: u64,
@@ -126,7 +126,7 @@ impl Outcome {
         )
     }
 
-    /// Lists how often each situation was met, those never met first.
+    /// Lists how often each situation was hit, starting with those that never were.
     pub fn situations(&self) -> String {
         let mut lines: Vec<String> = Vec::new();
         let never: Vec<Situation> = self.sometimes.never().collect();
@@ -140,7 +140,7 @@ impl Outcome {
     }
 }
 
-/// Returns the CPU time of this thread, which does not depend on other load of the machine.
+/// Returns this thread's CPU time. Unlike wall time, it is unaffected by other load on the machine.
 fn processor_time() -> Duration {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(u64::try_from(used.tv_sec).unwrap_or(0), u32::try_from(used.tv_nsec).unwrap_or(0))
@@ -182,7 +182,7 @@ pub fn run(batch: &Batch, on_failure: &(dyn Fn(&Verdict) + Sync)) -> Outcome {
         }
     });
     let mut outcome = outcome.into_inner();
-    // Seeds with faults or clients left out cannot be expected to meet every situation.
+    // Seeds with faults or clients left out cannot be expected to hit every situation.
     if batch.overrides == Overrides::default() {
         outcome.missed = outcome.sometimes.missed(batch.profile, outcome.seeds).collect();
     }

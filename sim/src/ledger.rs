@@ -1,4 +1,4 @@
-//! Invariants of the cluster itself, whatever clients see. They are checked between members at every step:
+//! Internal cluster invariants, independent of what clients observe. They are checked across members at every step:
 //!
 //! - A term has one leader.
 //! - A committed entry never changes, is the same on all members, and is in the log of every later leader.
@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::time::Nanos;
 
-/// Identity of a log entry at its index.
+/// Fingerprint of a log entry, for comparing entries at the same index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     /// Its term.
@@ -63,7 +63,7 @@ pub struct LogView {
 }
 
 impl LogView {
-    /// Creates the view of a log that recovery read.
+    /// Creates a view of a recovered log.
     pub fn recovered(start: LogPoint, entries: &[LogEntry], commit: LogIndex) -> Self {
         let stamp = |entry: &LogEntry| Stamp { term: entry.term, hash: stamp_hash(entry.kind, &entry.data) };
         Self { start: start.index.0, entries: entries.iter().map(stamp).collect(), commit: commit.0 }
@@ -105,7 +105,7 @@ impl LogView {
         self.start + self.entries.len() as u64
     }
 
-    /// Whether the log holds the entry. Also true before the start of the log, where it can no longer be compared.
+    /// Whether the log holds the entry. Entries before the start of the log cannot be compared and count as held.
     pub fn holds(&self, index: u64, stamp: Stamp) -> bool {
         self.is_before_start(index) || self.get(index) == Some(stamp)
     }
@@ -121,14 +121,14 @@ struct Applied {
 /// Record of everything that members have committed and applied so far, against which each step is checked.
 #[derive(Default)]
 pub struct Ledger {
-    /// Committed entries by index, from 1 on. `None` at the index of the cluster's initial state, which is written
-    /// directly as engine rows and has no log entry.
+    /// Committed entries by index, starting at 1. Index 1 is `None`: it stands for the cluster's initial state, which
+    /// is written directly to the engine and has no log entry.
     committed: Vec<Option<Stamp>>,
     /// The term in which each entry of `committed` was first reported as committed. Never decreases: an entry gets at
     /// least the term of the one before it.
     committed_in: Vec<Term>,
     leaders: BTreeMap<Term, MemberId>,
-    /// Applied changes by revision, from 2 on.
+    /// Applied changes by revision, starting at revision 2.
     applied: Vec<Applied>,
     hashes: BTreeMap<u64, u64>,
 }
@@ -157,7 +157,8 @@ impl Ledger {
     }
 
     /// Checks the log of a member that just became leader of `term`: it must hold everything that was committed in
-    /// earlier terms. Entries of later terms do not count, because the votes of an old term may arrive late.
+    /// earlier terms. It may lack entries committed in later terms, because delayed votes can elect a leader for a term
+    /// that is already over.
     pub fn leader_is_complete(&self, term: Term, log: &LogView) -> Result<(), String> {
         let owed = self.committed_in.partition_point(|committed_in| *committed_in < term);
         match owed.checked_sub(1).map(|at| self.committed[at]) {
@@ -179,9 +180,9 @@ impl Ledger {
         self.committed.iter().flatten().map(|stamp| stamp.hash)
     }
 
-    /// Checks a member's report, in `term`, that everything up to `index` is committed. `durable` fails unless a
-    /// majority of the voters has the entry on disk. Entries up to index `snapshot` need not be in the member's log: a
-    /// snapshot covers them, which is installed or about to be.
+    /// Checks a member's claim, made in `term`, that everything up to `index` is committed. The `durable` callback must
+    /// fail unless a majority of the voters has the entry on disk. Entries up to index `snapshot` may be missing from
+    /// the member's log, because an installed or pending snapshot covers them.
     pub fn committed(
         &mut self,
         term: Term,

@@ -2,8 +2,9 @@
 //! administrators, with injected faults and checkers that run at every step.
 //!
 //! Members run the real [`folkmoot_core::node::Node`]; everything around it is a model that is at least as hostile as
-//! production. A run depends on its seed alone: there are no threads, no wall clock, no other randomness and no hash
-//! table order. Checkers report only certain violations, and one command replays the seed that showed one.
+//! production. A run depends on its seed alone: there are no threads, no wall clock, no other randomness and no
+//! dependence on hash table order. Checkers report only definite violations, and a single command replays a failing
+//! seed.
 //!
 //! - [`disk`], log sectors and engine rows, and how a crash loses some of them.
 //! - [`network`], links between members.

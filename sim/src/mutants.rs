@@ -1,5 +1,5 @@
-//! Puts known bugs back into the core, one at a time, and checks that the simulator finds each. A mutant that
-//! survives is a bug of the simulator.
+//! Reintroduces known bugs ("mutants") into the core, one at a time, and checks that the simulator finds each. An
+//! undetected mutant counts as a bug in the simulator.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ use crate::world::Finding;
 pub struct Mutant {
     /// Its name in `mutant!`.
     pub name: &'static str,
-    /// The bug, and its source.
+    /// A description of the bug and where it was first seen.
     pub bug: &'static str,
 }
 
@@ -94,7 +94,7 @@ const PROFILES: [Profile; 5] =
 /// Number of seeds to run with one profile before the next profile is tried.
 const SEEDS_AT_ONCE: u64 = 4;
 
-/// Runs up to about `budget` seeds against each mutant, until one fails. If none does, runs the seed kept for the
+/// Runs up to about `budget` seeds against each mutant, until one fails. If none does, runs the seed saved for the
 /// mutant in `sim/seeds`, if there is one. Reports a table through `print`; returns true if every mutant was found.
 pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn Fn(&str)) -> bool {
     if !mutant::choose(None) {
@@ -170,7 +170,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
     survivors == 0
 }
 
-/// Runs the seed that was kept for a mutant, because some bugs show in only one of thousands of seeds.
+/// Runs the seed saved for a mutant. Seeds are saved because some bugs show in only one seed out of thousands.
 fn killed_by_a_kept_seed(name: &str) -> Option<(Finding, u64, Profile)> {
     let dir = std::env::var_os("CARGO_MANIFEST_DIR").map_or("sim".into(), PathBuf::from).join("seeds");
     let text = std::fs::read_to_string(dir.join(format!("{name}.toml"))).ok()?;

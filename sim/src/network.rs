@@ -1,7 +1,7 @@
-//! Links between members. Each direction of each pair is a link of its own.
+//! Simulated links between members. Each pair of members has two independent links, one per direction.
 //!
-//! By default a link behaves like a TCP connection: messages arrive once and in order, and a cut loses them or
-//! delivers them late. Three faults are harsher than the real transport ([`NetFault::Duplicate`],
+//! By default a link behaves like a TCP connection: messages arrive once and in order, unless the link is cut, in which
+//! case they are lost or delivered late. Three faults are harsher than the real transport ([`NetFault::Duplicate`],
 //! [`NetFault::Reorder`] and [`NetFault::Replay`]); Raft must tolerate them. Messages are never damaged on the way,
 //! because the transport has checksums, but bytes from outside the cluster may arrive.
 
@@ -24,22 +24,22 @@ pub enum NetFault {
     Duplicate(f64),
     /// Lets messages overtake each other.
     Reorder,
-    /// Repeats messages up to this much later.
+    /// Delivers messages a second time, after a delay of up to this duration.
     Replay(Nanos),
     /// Delays each message by up to this much.
     Delay(Nanos),
-    /// Delays one direction of one pair by this much.
+    /// Adds this delay to a single one-way link.
     SlowLink(HostIndex, HostIndex, Nanos),
     /// Cuts all links between members of different groups.
     Groups(Vec<BTreeSet<HostIndex>>),
-    /// Cuts these directions.
+    /// Cuts these one-way links, given as `(from, to)`.
     Cut(BTreeSet<(HostIndex, HostIndex)>),
 }
 
 #[derive(Default)]
 struct Link {
     last_arrival: Nanos,
-    /// Messages that a cut holds back until it ends.
+    /// Messages held back until the link is no longer cut.
     held: Vec<Bytes>,
 }
 
@@ -111,7 +111,7 @@ impl Network {
     }
 
     /// Closes the connection of a process that ended. Returns the time at which the other side notices, which is after
-    /// all messages already on their way; `None` if the link is cut.
+    /// all in-flight messages have arrived; `None` if the link is cut.
     pub fn close(&mut self, now: Nanos, from: HostIndex, to: HostIndex) -> Option<Nanos> {
         if self.is_cut(from, to) {
             return None;

@@ -2,7 +2,8 @@
 //! and looks at single keys instead of merged ranges.
 //!
 //! - A request succeeds if and only if the state at its log entry permits it.
-//! - In the end, every member has the users, roles and permissions of the model, and decides like it.
+//! - At the end of a run, every member has the same users, roles and permissions as the model, and makes the same
+//!   access decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,9 @@ use folkmoot_core::wal::{Record, records};
 
 use crate::ledger::stamp_hash;
 
-/// Keys that users ask for. All ranges begin and end at these keys, or have no end.
+/// The keys that users access. Every range starts at one of these keys, and either ends at one or is open-ended.
 pub const KEYS: [&str; 6] = ["vault/a", "vault/b", "vault/c", "vault/d", "vault/e", "vault/f"];
-/// A key after all others, which only ranges without an end contain.
+/// A key that sorts after all others, so only open-ended ranges contain it.
 const LAST: &str = "vault/z";
 
 /// Payloads of log entries, and the results of users' requests.
@@ -26,7 +27,7 @@ const LAST: &str = "vault/z";
 pub struct PermissionLog {
     /// Ordinary log entries by the hash of their [`crate::ledger::Stamp`].
     payloads: BTreeMap<u64, Bytes>,
-    /// For the body of each answered request, whether it was permitted. No two requests have the same body.
+    /// Whether each answered request was permitted, keyed by request body. Bodies are unique.
     answers: BTreeMap<Bytes, bool>,
 }
 
@@ -70,8 +71,8 @@ struct ModelUser {
     roles: BTreeSet<String>,
 }
 
-/// Users, roles and permissions after a log entry. Nothing in the simulation takes the role `root` from the user `root`,
-/// so the model does not know that this is forbidden.
+/// Users, roles and permissions after a log entry. The model omits the rule against revoking the `root` role from the
+/// `root` user, because the simulation never attempts that.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Model {
     enabled: bool,
@@ -164,7 +165,7 @@ impl Model {
         }
     }
 
-    /// Returns the user of a valid login.
+    /// Returns the caller's user, if its login is still valid.
     fn user(&self, caller: &Caller) -> Option<&ModelUser> {
         let Caller::User(Identity { name, revision }) = caller else { return None };
         let user = self.users.get(&**name)?;
@@ -190,7 +191,8 @@ impl Model {
         let Some(user) = self.user(caller) else { return false };
         let mut accesses = Vec::new();
         accesses_of(txn, &mut accesses);
-        // Tests each key, and the key with "0" appended, which represents all keys between it and the next key.
+        // Test each key both as is and with "0" appended. The latter stands in for everything between that key and the
+        // next.
         let keys = KEYS.iter().chain([&LAST]).flat_map(|key| [(*key).to_owned(), format!("{key}0")]);
         let keys: Vec<String> = keys.collect();
         accesses.iter().all(|(range, writes)| {

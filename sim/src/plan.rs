@@ -1,5 +1,5 @@
-//! The plan of a seed: the cluster, its environment, the clients and the faults. Everything is drawn before the
-//! simulation starts, so a part can be left out without changing the rest.
+//! The plan of a seed: the cluster, its environment, the clients and the faults. All of it is randomly generated before
+//! the simulation starts, so a part can be left out without changing the rest.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::faults::{Episode, FaultKind, draw_episodes};
 use crate::random::Random;
 use crate::time::{MS, Nanos, SEC, US};
 
-/// Kinds of seeds, which differ in faults and load.
+/// A preset mix of faults and load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Profile {
     /// A random half of the faults, and about 200 calls a second.
@@ -20,8 +20,8 @@ pub enum Profile {
     Hostile,
     /// Many leases, and faults that mostly delay a leader without killing it.
     Leases,
-    /// One or two members, which learners and more voters may join. No other member has the entries
-    /// that a power cut destroys.
+    /// Starts with one or two members; learners and more voters may join later. Entries lost in a power cut cannot be
+    /// recovered from another member.
     Small,
     /// Administrators who remove, add and restart members at the worst moment.
     Operators,
@@ -36,7 +36,7 @@ impl Profile {
     pub const NAMES: [&'static str; 8] =
         ["default", "quick", "hostile", "leases", "small", "operators", "users", "calm"];
 
-    /// Returns the profile of this name.
+    /// Looks up a profile by name.
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "default" => Self::Default,
@@ -71,23 +71,23 @@ impl Profile {
 pub struct Overrides {
     /// Kinds of fault that do not happen.
     pub without: BTreeSet<FaultKind>,
-    /// Episodes, by number, that do not happen.
+    /// Numbers of the planned faults to skip.
     pub skip: BTreeSet<usize>,
-    /// Clients, by number, that do nothing.
+    /// Numbers of the clients that stay idle.
     pub idle: BTreeSet<usize>,
-    /// End of the faults, if it is earlier than planned.
+    /// Stops the faults at this time, if it is earlier than planned.
     pub end: Option<Nanos>,
 }
 
-/// The plan of one seed. A pair of times is a minimum and a maximum.
+/// The plan for one seed. Each `(Nanos, Nanos)` field is a `(min, max)` range.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
     /// Number of members at the start.
     pub members: usize,
-    /// Whether every removal of a voter is checked: a majority of the remaining voters must be up. Only for seeds in
-    /// which the leader can know which members are up.
+    /// Whether to check that every voter removal leaves a majority of the remaining voters up. Set only for seeds in
+    /// which the leader can reliably detect which members are up.
     pub removals_are_judged: bool,
     /// Whether half of the learners are never promoted. Also enables faults that matter only with one or two voters.
     pub learners_stay: bool,
@@ -101,28 +101,28 @@ pub struct Plan {
     pub sync_time: (Nanos, Nanos),
     /// Duration of a write to the engine.
     pub store_time: (Nanos, Nanos),
-    /// Bytes of a log segment.
+    /// Size of a log segment in bytes.
     pub segment_bytes: usize,
-    /// Bytes of values that a member keeps in memory beside its index.
+    /// Size of each member's value cache in bytes.
     pub value_cache_bytes: usize,
     /// Longest time between two engine flushes while there are writes.
     pub flush_every: Nanos,
     /// Log entries that a member keeps in memory for lagging followers.
     pub kept_entries: usize,
-    /// Whether a member with a wrong state repairs itself without an administrator.
+    /// Whether a member with corrupt state repairs itself without an administrator.
     pub auto_repair: bool,
-    /// Whether members store how much time long leases have left.
+    /// Whether members checkpoint the remaining TTL of long leases.
     pub lease_checkpoints: bool,
-    /// Whether members notice the end of another process at once, by its closed connections. Otherwise
-    /// they notice only its silence.
+    /// Whether members detect a peer's exit immediately, because its connections close. Otherwise they detect it only
+    /// by timeout.
     pub ends_are_noticed: bool,
     /// Bytes of recent events that the watch hub keeps.
     pub ring_bytes: usize,
-    /// Bytes of a watch stream's outbox.
+    /// Size of a watch stream's send buffer in bytes.
     pub outbox_bytes: usize,
     /// Rows that one step of garbage collection reads.
     pub gc_rows: usize,
-    /// The engine also flushes by itself, after one in this many writes.
+    /// After each write, the engine flushes spontaneously with probability 1 / `flush_one_in`.
     pub flush_one_in: u64,
     /// Number of clients that read and write keys.
     pub kv_clients: usize,
@@ -137,19 +137,19 @@ pub struct Plan {
     /// Number of clients with restricted permissions, including the administrator who changes the permissions. If it is
     /// not 0, authentication is enabled, and all other clients act as the user `root`.
     pub user_clients: usize,
-    /// Bytes by which a value is padded, at most.
+    /// Maximum padding added to a value, in bytes.
     pub value_bytes: u64,
     /// Number of keys that all clients write.
     pub hot_keys: u64,
     /// Average time between two compactions.
     pub compact_every: Nanos,
-    /// Clients, by number, that do nothing.
+    /// Numbers of the clients that stay idle.
     pub idle: BTreeSet<usize>,
     /// Kinds of fault that may happen.
     pub enabled: BTreeSet<FaultKind>,
     /// Planned faults, ordered by their start.
     pub episodes: Vec<Episode>,
-    /// Episodes, by number, that are left out.
+    /// Numbers of the planned faults to skip.
     pub skip: BTreeSet<usize>,
 }
 
@@ -210,7 +210,7 @@ impl Plan {
             episodes: Vec::new(),
             skip: overrides.skip.clone(),
         };
-        // With the time that answers take, this gives about 200 calls a second.
+        // Together with response latency, this gives about 200 calls a second.
         plan.think_time = plan.kv_clients as u64 * SEC / 320;
         if profile == Profile::Quick {
             plan.think_time *= 2;
@@ -240,8 +240,8 @@ impl Plan {
     }
 }
 
-/// Draws the kinds of fault that a seed uses. A seed without some of them finds bugs that the noise of all of them
-/// would hide (swarm testing, Groce et al. 2012).
+/// Picks the kinds of fault that a seed uses. A random subset can expose bugs that would be masked if every kind were
+/// enabled (swarm testing, Groce et al. 2012).
 fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
     let mut kinds = FaultKind::ALL.to_vec();
     // Only [`Profile::Operators`] uses this one.

@@ -54,7 +54,7 @@ impl Random {
         ((-uniform.ln()).min(10.0) * mean as f64) as Nanos
     }
 
-    /// Returns a log-uniformly distributed time between two bounds: short times are as likely as long ones.
+    /// Returns a log-uniformly distributed time between two bounds: each order of magnitude is equally likely.
     pub fn spread(&mut self, low: Nanos, high: Nanos) -> Nanos {
         let (low, high) = ((low.max(1) as f64).ln(), (high.max(1) as f64).ln());
         (low + (high - low).max(0.0) * self.0.random::<f64>()).exp() as Nanos

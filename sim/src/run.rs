@@ -21,9 +21,9 @@ pub struct Verdict {
     pub seed: u64,
     /// The first violation, if there was one.
     pub finding: Option<Finding>,
-    /// How often each situation was met.
+    /// How often each situation (a coverage point) was hit.
     pub sometimes: Sometimes,
-    /// Hash over the whole run; two runs of a seed must give the same.
+    /// Hash of the whole run. Two runs of the same seed must produce the same hash.
     pub trace_hash: u64,
     /// Virtual time that passed.
     pub time: Nanos,
@@ -37,7 +37,7 @@ pub struct Verdict {
     pub overlapped: bool,
     /// Time from the end of the faults until the cluster had converged.
     pub healed_in: Option<Nanos>,
-    /// The trace, if lines were kept.
+    /// The trace lines, if the run recorded them.
     pub lines: Lines,
 }
 
@@ -114,7 +114,7 @@ fn last_panic_location() -> String {
     PANIC_LOCATION.with(|kept| kept.lock().clone())
 }
 
-/// Checks the clients' histories, which are complete only now.
+/// Checks the clients' histories. This runs at the end, once they are complete.
 fn judge(world: &mut World) {
     if world.finding.is_some() {
         return;
@@ -126,7 +126,7 @@ fn judge(world: &mut World) {
         _ => world.now,
     };
     let clock_error_ppm = match world.plan.enabled.contains(&FaultKind::Jump) {
-        // A clock jump during a short lease has the effect of a clock that runs this much too fast.
+        // To a short lease, a clock jump looks like a clock running up to 50% fast.
         true => 500_000,
         false => 41_000,
     };

@@ -1,5 +1,6 @@
-//! Reduces a failing seed: leaves out kinds of fault, single episodes and clients, and ends the faults earlier, for
-//! as long as the same checker still fails. The result is written to a file with its trace, and a test replays it.
+//! Shrinks a failing seed by disabling fault kinds, individual faults and clients, and by ending the fault phase
+//! earlier. Each change is kept only if the same checker still fails. The result is saved with its trace, and a test
+//! replays it.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::time::{MS, Nanos, SEC};
 /// A reduced seed that is kept as a regression test.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeptSeed {
-    /// The known bug that must be put back for the seed to fail; `None` if it was found without one.
+    /// The known bug that must be reintroduced for the seed to fail; `None` if it failed on unmodified code.
     pub mutant: Option<String>,
     /// The seed.
     pub seed: u64,
@@ -87,7 +88,7 @@ impl Work {
         same
     }
 
-    /// Searches for the earliest end of the faults with which the seed still fails.
+    /// Searches for the shortest fault phase with which the seed still fails.
     fn end_early(&mut self) {
         let at = self.found.finding.as_ref().map_or(0, |finding| finding.at);
         let whole: Nanos = self.best.end.unwrap_or(at.max(SEC));
@@ -106,7 +107,7 @@ impl Work {
 }
 
 impl KeptSeed {
-    /// Formats the seed as a file.
+    /// Serializes the seed as TOML.
     pub fn to_toml(&self) -> String {
         let kinds: Vec<_> =
             self.overrides.without.iter().map(|kind| format!("\"{}\"", kind.name())).collect();

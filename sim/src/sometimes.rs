@@ -1,5 +1,5 @@
-//! Situations that a batch of seeds must meet now and then. If a simulator never reaches a situation, finding no
-//! bug there proves nothing.
+//! Coverage points, called situations, that a batch of seeds must hit at least occasionally. If the simulator never
+//! reaches a situation, finding no bug there proves nothing.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::plan::Profile;
 
 macro_rules! situations {
     ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
-        /// A situation that a run may meet.
+        /// A situation that a run may hit.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[allow(missing_docs)]
         pub enum Situation { $($name,)* }
@@ -132,14 +132,14 @@ situations! {
     LoginOutdated = "a login from before a change of its user was rejected";
 }
 
-/// Number of seeds of [`Profile::Default`] after which every situation that is not rare has been met many times.
+/// This many [`Profile::Default`] seeds are enough to hit all but the rare situations many times.
 const SEEDS_THAT_MEET_ALL: u64 = 200;
-/// Situations that only [`Profile::Users`] meets.
+/// Situations that occur only under [`Profile::Users`].
 const ABOUT_USERS: [Situation; 3] =
     [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
-/// Number of seeds of [`Profile::Users`] after which each situation in `ABOUT_USERS` has been met many times.
+/// This many [`Profile::Users`] seeds are enough to hit each situation in `ABOUT_USERS` many times.
 const SEEDS_THAT_DENY: u64 = 10;
-/// Number of seeds of [`Profile::Operators`] after which members have been removed many times.
+/// This many [`Profile::Operators`] seeds are enough to produce many member removals.
 const OPERATORS_THAT_REMOVE: u64 = 10;
 
 impl Situation {
@@ -150,17 +150,17 @@ impl Situation {
     }
 }
 
-/// How often each situation was met.
+/// Hit counts by situation.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Sometimes(BTreeMap<Situation, u64>);
 
 impl Sometimes {
-    /// Counts one more time that `situation` was met.
+    /// Records a hit of `situation`.
     pub fn met(&mut self, situation: Situation) {
         *self.0.entry(situation).or_default() += 1;
     }
 
-    /// Returns how often `situation` was met.
+    /// Returns how often `situation` was hit.
     pub fn count(&self, situation: Situation) -> u64 {
         self.0.get(&situation).copied().unwrap_or(0)
     }
@@ -172,7 +172,7 @@ impl Sometimes {
         }
     }
 
-    /// Returns the situations that `seeds` seeds of a profile should have met and did not.
+    /// Returns the situations that were never hit although a batch of this size and profile should hit them.
     pub fn missed(&self, profile: Profile, seeds: u64) -> impl Iterator<Item = Situation> + '_ {
         self.never().filter(move |situation| match profile {
             Profile::Default => seeds >= SEEDS_THAT_MEET_ALL && !situation.is_rare(),
@@ -182,7 +182,7 @@ impl Sometimes {
         })
     }
 
-    /// Returns the situations that were never met.
+    /// Returns the situations that were never hit.
     pub fn never(&self) -> impl Iterator<Item = Situation> + '_ {
         Situation::ALL.iter().copied().filter(|situation| self.count(*situation) == 0)
     }

@@ -1,5 +1,5 @@
-//! Replays the seeds that are kept in `sim/seeds`. Each must pass on the core as it is, and must fail once the known
-//! bug that it names is put back.
+//! Replays the seeds saved in `sim/seeds`. Each must pass on the unmodified core, and must fail when the known bug that
+//! it names is reintroduced.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use folkmoot_core::mutant;
 use folkmoot_sim::run::run_seed;
 use folkmoot_sim::shrink::KeptSeed;
 
-// The chosen mutant applies to the whole process, so there is only one test.
+// The reintroduced bug is a process-wide setting, so all seeds run in a single test.
 #[test]
 fn kept_seeds_find_their_bug_and_nothing_else() {
     let dir = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("seeds");

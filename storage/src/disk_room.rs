@@ -1,9 +1,9 @@
 //! Free space of a file system, and the part of it that is reserved for the log and the engine.
 //!
-//! When the disk runs low, a member rejects requests that take space, so that its log and its engine can continue.
-//! Other programs may still fill the disk: a [`RoomFile`] therefore occupies a part of the remaining space, and gives
-//! three quarters of it back when the disk is full. Every start first removes this file, which frees the last quarter
-//! for a start on a full disk.
+//! When disk space runs low, a member rejects requests that consume space, so that its log and engine can keep working.
+//! Other programs may still fill the disk, so the member also sets space aside in a ballast file, the [`RoomFile`].
+//! When the disk is full, it shrinks the file to a quarter of its size. At startup the member deletes the file, freeing
+//! that last quarter so that it can start even on a full disk.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use folkmoot_core::limits;
 use rustix::fs::{FallocateFlags, StatVfs};
 use rustix::io::Errno;
 
-/// Space of a file system, in bytes.
+/// Free and total space of a file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskRoom {
     /// Bytes that this process may still write.
@@ -41,7 +41,7 @@ impl DiskRoom {
 
     fn new(disk: &StatVfs) -> Self {
         if disk.f_blocks == 0 {
-            // Some file systems in memory have no size: only a failed write shows that they are full.
+            // Some in-memory file systems report no size. The only sign that they are full is a failed write.
             return Self { free_bytes: u64::MAX, size_bytes: 0 };
         }
         let [free_bytes, size_bytes] =
@@ -49,8 +49,8 @@ impl DiskRoom {
         Self { free_bytes, size_bytes }
     }
 
-    /// Returns the bytes that log and engine need to continue with deletions and compactions. With less free, the
-    /// member rejects requests that take space.
+    /// Returns how many free bytes the log and the engine need to keep processing deletions and compactions. Below
+    /// this, the member rejects requests that consume space.
     pub fn reserved_bytes(self) -> u64 {
         limits::DISK_RESERVED_BYTES_MAX.min(self.size_bytes / limits::DISK_RESERVED_SHARE)
     }
@@ -60,13 +60,14 @@ impl DiskRoom {
         self.free_bytes < self.reserved_bytes()
     }
 
-    /// Returns the bytes that a copy of the store must leave free, so that the copy alone never raises an alarm.
+    /// Returns how many bytes must remain free after writing a copy of the store, so that the copy alone never triggers
+    /// the `NOSPACE` alarm.
     pub fn left_by_copies_bytes(self) -> u64 {
         self.reserved_bytes() / 4 * 5
     }
 }
 
-/// A file that occupies space while a disk fills up, to give it back when the disk is full.
+/// A ballast file that claims space while the disk is filling up, and releases it when the disk is full.
 pub struct RoomFile {
     path: PathBuf,
     held: Held,
@@ -76,8 +77,8 @@ pub struct RoomFile {
 enum Held {
     Nothing,
     Whole,
-    /// Three quarters were given back; the last one is for the next start. RocksDB needs the larger part: after a
-    /// failed flush it rejects writes until it finds space for the largest write buffer.
+    /// Three quarters of the file have been released; the rest is kept for the next startup. RocksDB gets the larger
+    /// share because, after a failed flush, it rejects writes until there is room for its largest write buffer.
     Quarter,
 }
 
@@ -87,8 +88,8 @@ impl RoomFile {
         Self { path, held: Held::Nothing }
     }
 
-    /// Returns the bytes that the file occupies. They count as free in the check whether the disk is low: the file
-    /// alone must not make the member reject requests.
+    /// Returns the file's size in bytes. The low-disk check counts these bytes as free, so that the file alone never
+    /// makes the member reject requests.
     pub fn held_bytes(&self) -> u64 {
         match self.held {
             Held::Nothing => 0,

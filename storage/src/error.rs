@@ -1,4 +1,4 @@
-//! Errors of this crate: one variant for each action that an operator can take.
+//! This crate's errors. Failures that need different operator responses have separate variants.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ pub enum StorageError {
     Locked {
         /// The directory.
         dir: PathBuf,
-        /// The note that the other process wrote into the lock file.
+        /// The owning process's description of itself, read from the lock file.
         owner: String,
     },
     /// The directory was created by etcd.
@@ -69,7 +69,7 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory contains other files.
+    /// The directory is not a data directory, and contains unrelated files.
     #[error(
         "directory is not empty and not a data directory, and was left untouched; choose another \
          data directory or empty it: dir={} found={found}",
@@ -126,10 +126,10 @@ pub enum StorageError {
         found: PathBuf,
         /// The configured directory.
         expected: PathBuf,
-        /// Entry of the data directory that contains the log or links to it.
+        /// The data directory's `wal` entry, which either holds the log or links to it.
         link: PathBuf,
     },
-    /// The directory of the write-ahead log, outside of the data directory, is missing.
+    /// The external write-ahead log directory (`--wal-dir`) is missing.
     #[error(
         "directory of the write-ahead log is missing; mount its volume: dir={}",
         dir.display()
@@ -138,7 +138,7 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
-    /// A new member would use a directory that contains the log of a member with the same id.
+    /// A new member's log directory already holds a log from a member with the same id.
     #[error(
         "directory contains the write-ahead log of a member with the same ID; choose another --wal-dir, or remove \
          the directory if that member is gone: dir={}",
@@ -252,7 +252,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Creates the error of a failed file operation.
+    /// Wraps the I/O error from a failed file operation.
     pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {

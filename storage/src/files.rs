@@ -1,4 +1,4 @@
-//! File operations shared by several modules, each with its sync.
+//! Shared file helpers that take care of the necessary fsyncs.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::Write;
@@ -12,7 +12,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     File::open(dir).and_then(|dir| dir.sync_all()).context("sync a directory", dir)
 }
 
-/// Makes the entry of `path` in its parent durable.
+/// Syncs the parent directory, making `path`'s directory entry durable.
 pub(crate) fn sync_parent(path: &Path) -> Result<(), StorageError> {
     sync_dir(parent(path))
 }
@@ -25,7 +25,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
     }
 }
 
-/// Creates a directory that only its owner can access, with its parents, durably. It may already exist.
+/// Durably creates an owner-only directory and any missing parents. Succeeds if it already exists.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return Ok(());
@@ -38,8 +38,8 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     sync_parent(dir)
 }
 
-/// Replaces the content of `path` atomically: writes it to `beside` in the same directory, syncs, renames, and syncs
-/// the directory.
+/// Atomically replaces the contents of `path`. Writes and syncs the temporary file `beside`, which must be in the same
+/// directory, then renames it over `path` and syncs the directory.
 pub(crate) fn replace(path: &Path, beside: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     write(beside, bytes)?;
     fs::rename(beside, path).context("rename a file", path)?;
@@ -56,7 +56,7 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     write().context("write a file", path)
 }
 
-/// Removes a file, or a directory with its content. It may be absent.
+/// Removes a file or a directory tree. Succeeds if `path` does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), StorageError> {
     let is_dir = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata.is_dir(),

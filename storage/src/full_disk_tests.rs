@@ -1,4 +1,4 @@
-//! Behaviour on a disk that is really full: a small file system in memory, if the machine permits mounting one.
+//! Tests on a disk that is really full. The disk is a small tmpfs; the tests are skipped if mounting is not permitted.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -26,8 +26,8 @@ struct Disk {
 }
 
 impl Disk {
-    /// Returns `None` if mounting is not permitted, and prints the reason. Starts no other program, because a child
-    /// process would share the locks of other tests for a moment.
+    /// Returns `None` if mounting is not permitted, and prints the reason. Uses the system call instead of running
+    /// `mount`, because a child process would briefly inherit other tests' file locks.
     #[expect(clippy::print_stderr, reason = "a skipped test says so")]
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().expect("temp dir");
@@ -59,7 +59,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Detaching also works when a failed test still has files open.
+        // A lazy unmount succeeds even if a failed test still has files open.
         unmount(self.dir.path(), UnmountFlags::DETACH).expect("mounted before");
     }
 }
@@ -70,7 +70,7 @@ fn open(path: &Path) -> RocksEngine {
     RocksEngine::open(path, options).expect("open")
 }
 
-/// Creates an engine with the entry `index`, flushed to its files.
+/// Creates an engine, writes the rows for log entry `index`, and flushes them.
 fn make_engine(path: &Path, index: u64) -> RocksEngine {
     let engine = open(path);
     write_entry(&engine, index);

@@ -1,13 +1,13 @@
 //! Durable storage: the write-ahead log files, the RocksDB engine, the data directory, snapshots between members, and
 //! backup archives.
 //!
-//! The crate stores in files what [`folkmoot_core`] defines as bytes and rows. It sets no policy (when to flush, what
-//! to purge, which requests to answer) and does no networking.
+//! [`folkmoot_core`] defines the log and row formats; this crate stores them in files. It sets no policy (when to
+//! flush, what to purge, which requests to answer) and does no networking.
 //!
 //! Invariants:
-//! - Data that a call reports as durable was synced, files before the directory entries that name them.
-//! - A failed write or sync is never retried: the system may have dropped the data and report success the second
-//!   time. The caller must stop the member.
+//! - Data reported as durable has been synced. Files are synced before their directory entries.
+//! - A failed write or sync is never retried: the OS may already have dropped the data, so a retry could falsely
+//!   succeed. The caller must stop the member.
 //! - A file is replaced by writing a new one beside it, syncing, renaming, and syncing the directory.
 //! - Nothing is changed in a directory that does not belong to this member.
 

@@ -11,8 +11,8 @@ pub fn open_files_max() -> usize {
     usize::try_from(files).unwrap_or(usize::MAX)
 }
 
-/// Returns the memory of the machine in bytes, or the limit of a cgroup around this process if that is lower. `None`
-/// if the system does not report it.
+/// Returns the machine's memory in bytes, or this process's cgroup limit if that is lower. Returns `None` if the system
+/// does not report its memory.
 pub fn memory_bytes() -> Option<u64> {
     memory_bytes_below(Path::new("/"))
 }
@@ -34,8 +34,8 @@ fn memory_bytes_below(root: &Path) -> Option<u64> {
     Some(limits.fold(machine, u64::min))
 }
 
-/// Returns the lowest limit of a cgroup and its parents. In a container the process's own group may be mounted as the
-/// root, whatever path the system reports.
+/// Returns the lowest limit set on a cgroup or any of its ancestors. Missing directories are skipped, because a
+/// container may mount the process's cgroup at the root instead of at its reported path.
 fn smallest_limit(top: &Path, group: &str, file: &str) -> Option<u64> {
     let inside: PathBuf = top.join(group.trim_start_matches('/'));
     inside

@@ -2,8 +2,8 @@
 
 use rustix::process::setpriority_process;
 
-/// Raises the priority of the calling thread: for the thread that syncs the log, which mostly sleeps, but delays
-/// every response when it has to wait for a CPU.
+/// Raises the calling thread's priority. This is meant for the log sync thread: it mostly sleeps, but any time it
+/// spends waiting for a CPU delays every response.
 ///
 /// Needs `CAP_SYS_NICE` or a resource limit that allows it. Returns `false` if it was not permitted and nothing
 /// changed.
@@ -12,16 +12,16 @@ pub fn boost_current_thread() -> bool {
     setpriority_process(None, -10).is_ok()
 }
 
-/// Gives the calling thread a smaller share of a busy CPU, about a third: for long work that runs beside calls of a
-/// few microseconds.
+/// Lowers the calling thread's CPU weight to about a third of normal. This is meant for long-running work that competes
+/// with calls taking only a few microseconds.
 pub fn restrain_current_thread() {
-    // Lowering is always permitted. If it fails nevertheless, the thread only keeps its priority.
+    // Lowering the priority is always permitted. Should it fail anyway, the thread just keeps its current priority.
     let _ = setpriority_process(None, 5);
 }
 
 /// Gives the calling thread a low priority: for background work that no request waits for.
 pub fn lower_current_thread() {
-    // Lowering is always permitted. If it fails nevertheless, the thread only keeps its priority.
+    // Lowering the priority is always permitted. Should it fail anyway, the thread just keeps its current priority.
     let _ = setpriority_process(None, 10);
 }
 
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn priorities_hold_for_one_thread_only() {
         let nice_of_this_thread = || {
-            // Field 19 of the thread's stat line, counted after the name in parentheses.
+            // The nice value is field 19 of the stat line, which is the 17th field after the parenthesized thread name.
             let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("linux");
             let mut fields = stat.rsplit(')').next().expect("fields").split_whitespace();
             fields.nth(16).and_then(|nice| nice.parse::<i32>().ok()).expect("a number")

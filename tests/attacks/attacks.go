@@ -26,7 +26,7 @@ const (
 	connections = 60
 )
 
-// loads are requests that are valid, but cost much.
+// loads are attacks made of valid but expensive requests.
 var loads = []attack{
 	{name: "long-lists-untaken", run: untaken(rangeMethod, prefix("long/"), 20)},
 	{name: "sorted-lists-untaken", run: untaken(rangeMethod, sorted(prefix("long/")), 20)},
@@ -78,7 +78,7 @@ var loads = []attack{
 	}},
 }
 
-// fill writes 200 MB in 2,000 keys and 200,000 small keys.
+// fill writes 2,000 large keys totalling 200 MB, plus 200,000 small keys.
 func fill(endpoint string) {
 	c := connect(endpoint)
 	defer c.Close()
@@ -117,7 +117,7 @@ func sorted(request *pb.RangeRequest) *pb.RangeRequest {
 	return request
 }
 
-// inTime returns an attack in which this many clients repeat a call until the time is up.
+// inTime returns an attack in which the given number of clients repeat a call until the time is up.
 func inTime(clients int, call func(context.Context, *clientv3.Client)) func(string) {
 	return func(endpoint string) {
 		ctx, cancel := context.WithTimeout(context.Background(), length)
@@ -206,7 +206,7 @@ func dial(endpoint string) (net.Conn, *http2.Framer, error) {
 	return c, framer, err
 }
 
-// begin sends the headers and the message of a request; ends closes the stream after it.
+// begin sends a request's headers and message. If ends is true, it then half-closes the stream.
 func begin(framer *http2.Framer, endpoint, method string, stream uint32, message []byte, ends bool) error {
 	fields := headers(endpoint, method)
 	err := framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: fields, EndHeaders: true})
@@ -221,7 +221,7 @@ func begin(framer *http2.Framer, endpoint, method string, stream uint32, message
 	return framer.WriteData(stream, ends, message)
 }
 
-// headers returns the encoded headers of a gRPC request, with further fields.
+// headers returns the encoded headers of a gRPC request, followed by the fields in more.
 func headers(endpoint, method string, more ...hpack.HeaderField) []byte {
 	var encoded bytes.Buffer
 	encoder := hpack.NewEncoder(&encoded)
@@ -235,7 +235,7 @@ func headers(endpoint, method string, more ...hpack.HeaderField) []byte {
 	return encoded.Bytes()
 }
 
-// encode returns a message as gRPC sends it. Without a message, it is empty.
+// encode returns a message in gRPC's wire format. A nil message is encoded as an empty one.
 func encode(message proto.Message) []byte {
 	if message == nil {
 		return framed(nil)
@@ -247,7 +247,7 @@ func encode(message proto.Message) []byte {
 	return framed(encoded)
 }
 
-// framed adds gRPC's prefix with the length of a message.
+// framed prepends gRPC's length prefix to a message.
 func framed(message []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
 }

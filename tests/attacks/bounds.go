@@ -19,15 +19,16 @@ import (
 )
 
 const (
-	// Connections of the attacks that only hold them.
+	// Number of connections opened by the attacks that just keep them idle.
 	idle = 10_000
-	// Logins that start in a second.
+	// Login attempts started per second.
 	loginsPerSecond = 200
 	// Depth of nested transactions in one request.
 	depth = 5_000
 )
 
-// bounds are requests without an end, a limit or a response. A server must bound what it keeps for them.
+// bounds are attacks that never finish a request, send without limit, or never read the response. The server must bound
+// the resources it spends on them.
 var bounds = []attack{
 	{name: "idle-tls-connections", tls: true, run: idleTLS},
 	{name: "tls-without-hello", tls: true, run: silentConnections},
@@ -95,7 +96,7 @@ func slowly(beginning string) func(string) {
 	}
 }
 
-// slowHeaders begins the headers of a gRPC request and never ends them.
+// slowHeaders starts sending a gRPC request's headers and never finishes them.
 func slowHeaders(endpoint string) {
 	var open []net.Conn
 	for range 1000 {
@@ -110,7 +111,7 @@ func slowHeaders(endpoint string) {
 	closeAll(open)
 }
 
-// endlessHeaders continues the headers of a request for as long as the server reads them (CVE-2024-27316).
+// endlessHeaders sends CONTINUATION frames for as long as the server reads them (CVE-2024-27316).
 func endlessHeaders(endpoint string) {
 	field := headers(endpoint, rangeMethod, hpack.HeaderField{Name: "x", Value: strings.Repeat("~", 16_000), Sensitive: true})
 	onConnections(endpoint, func(framer *http2.Framer) {
@@ -161,14 +162,15 @@ func keepalives(endpoint string) {
 	message := encode(&pb.LeaseKeepAliveRequest{ID: int64(lease.ID)})
 	onConnections(endpoint, func(framer *http2.Framer) {
 		err := begin(framer, endpoint, "/etcdserverpb.Lease/LeaseKeepAlive", 1, message, false)
-		// Larger than the window that the server grants without reading.
+		// Keep sending, beyond the server's initial flow-control window.
 		for err == nil {
 			err = framer.WriteData(1, false, message)
 		}
 	})
 }
 
-// inOneGo returns an attack that sends a request on many streams of a connection and opens the next connection.
+// inOneGo returns an attack that sends the same request on one new stream after another, reconnecting whenever the
+// connection fails.
 func inOneGo(method string, message func() []byte) func(string) {
 	return func(endpoint string) {
 		encoded := message()

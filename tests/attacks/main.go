@@ -1,6 +1,6 @@
 // Command attacks runs a server, sends it the requests of careless or hostile clients, and measures how long other
-// clients wait in the meantime. It fails if the server exits, if a call of another client fails or takes more than 5 s,
-// or if the server exceeds the memory of a container with 1 GiB.
+// clients wait in the meantime. It fails if the server exits, if a well-behaved client's call fails or takes more than
+// 5 s, or if the server uses more than 1 GiB of memory.
 //
 //	attacks PROGRAM [ATTACK...]
 //
@@ -18,17 +18,18 @@ import (
 	"time"
 )
 
-// Longest time that a call of another client may take.
+// Maximum latency allowed for a well-behaved client's call.
 const waitMax = 5 * time.Second
 
-// Highest resident memory of the server, in bytes. Folkmoot gets the limit that it would choose in such a container.
+// Maximum resident memory allowed for the server, in bytes. Folkmoot is started with the memory limit that it would
+// pick in a container of this size.
 const memoryMax = 1 << 30
 
 type attack struct {
 	name string
-	// Whether it goes to the port for TLS.
+	// Whether the attack targets the TLS port.
 	tls bool
-	// Whether all clients must log in meanwhile.
+	// Whether authentication is enabled during the attack.
 	users bool
 	run   func(endpoint string)
 }
@@ -90,7 +91,7 @@ func main() {
 			break
 		}
 	}
-	// After the restart, the server must apply again everything that it has accepted.
+	// Check that the server survives a restart, which replays the requests that it accepted.
 	if err := server.restart(); err != nil {
 		fmt.Println("the server does not start again:", err)
 		failed = true
@@ -168,7 +169,7 @@ func (s *server) restart() error {
 	return s.run()
 }
 
-// freeAddresses returns different addresses: all are bound at the same time.
+// freeAddresses returns distinct free addresses. Binding them all at once rules out duplicates.
 func freeAddresses(count int) (addresses []string) {
 	for range count {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -187,7 +188,7 @@ func (s *server) memory() (bytes int) {
 	status, _ := os.ReadFile(proc + "status")
 	_, peak, _ := strings.Cut(string(status), "VmHWM:")
 	fmt.Sscan(peak, &bytes)
-	// 5 resets the peak, see proc(5).
+	// Writing 5 resets the peak; see proc(5).
 	os.WriteFile(proc+"clear_refs", []byte("5"), 0)
 	return bytes << 10
 }

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// hoards make the server keep as much memory as possible, at little cost for the client.
+// hoards are attacks that make the server hold as much memory as possible, at little cost to the client.
 var hoards = []attack{
 	{name: "incomplete-messages", run: incompleteMessages},
 	{name: "calls-without-messages", run: flood(func(framer *http2.Framer, number uint32) error {
@@ -41,7 +41,7 @@ var hoards = []attack{
 	}},
 }
 
-// incompleteMessages sends a third of a large put on more and more streams.
+// incompleteMessages keeps opening streams and sends only the first third of a large put on each.
 func incompleteMessages(endpoint string) {
 	part := framed(make([]byte, 1_500_000))[:500_000]
 	flood(func(framer *http2.Framer, number uint32) error {
@@ -49,7 +49,7 @@ func incompleteMessages(endpoint string) {
 	})(endpoint)
 }
 
-// gzipBombs sends ranges that are a thousand times larger when they are decompressed.
+// gzipBombs sends range requests that expand a thousandfold when decompressed.
 func gzipBombs(endpoint string) {
 	var packed bytes.Buffer
 	writer := gzip.NewWriter(&packed)
@@ -64,7 +64,8 @@ func gzipBombs(endpoint string) {
 	})(endpoint)
 }
 
-// manyWatches returns an attack that creates watches of different keys of this length, and cancels none.
+// manyWatches returns an attack that keeps creating watches on distinct keys of length keyBytes, and never cancels
+// them.
 func manyWatches(keyBytes int) func(string) {
 	var count atomic.Int64
 	return inTime(4, func(ctx context.Context, c *clientv3.Client) {

@@ -11,7 +11,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// others are clients with ordinary calls, each on a connection of its own, that record the longest wait.
+// others are the well-behaved clients that run during an attack, each on its own connection. They record the worst
+// latency they see.
 type others struct {
 	stopping chan struct{}
 	running  sync.WaitGroup
@@ -22,7 +23,7 @@ type others struct {
 	failure error
 }
 
-// login is the name and the password of all clients while the server requires a login.
+// login is both the user name and the password that all clients use while authentication is enabled.
 var login string
 
 // connect returns a client, with a login if one is required. It tries again while the server is overloaded.

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// enableUsers creates a user for all clients and requires logins.
+// enableUsers creates the user that all clients share, and enables authentication.
 func enableUsers(endpoint string) {
 	client := connect(endpoint)
 	defer client.Close()
@@ -37,7 +37,7 @@ func disableUsers(endpoint string) {
 	login = ""
 }
 
-// writeCertificate writes a certificate for the loopback address, which has signed itself, and its key.
+// writeCertificate writes a self-signed certificate for the loopback address, and its key.
 func writeCertificate(dir string) (certificate, key string, err error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs unchanged software of others against a cluster of three members, and prints one line for each program.
+"""Runs unmodified third-party software against a three-member cluster, and prints one line for each program.
 
 usage: tests/compat/software.py [--only NAME]... COMMAND [ARGUMENT]...
 
@@ -23,7 +23,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 CACHE = Path(os.environ.get("COMPAT_CACHE", HERE / ".cache")).resolve()
-# Seconds that a program may take, without the installation of its packages.
+# Timeout for each program in seconds, excluding package installation.
 PATIENCE = 120
 LOG_LINES = 20
 # Each port is tried only once, so no two members get the same one.
@@ -31,7 +31,7 @@ UNTRIED_PORTS = random.sample(range(10000, 30000), 20000)
 
 
 def free_port():
-    """Returns a port below those that the system assigns to connections, so a restarted member finds it still free."""
+    """Returns a free port below the ephemeral range, so no connection can take it while its member restarts."""
     while True:
         port = UNTRIED_PORTS.pop()
         with socket.socket() as probe:
@@ -54,7 +54,7 @@ class Cluster:
         self.processes = {}
 
     def start(self):
-        """Starts all members that do not run, and waits until each is healthy."""
+        """Starts all members that are not running, and waits until each is healthy."""
         for name, client in self.clients.items():
             if name in self.processes and self.processes[name].poll() is None:
                 continue
@@ -108,7 +108,7 @@ class Cluster:
 
 
 class Missing(Exception):
-    """The language of a program is not installed."""
+    """A program's language toolchain is not installed."""
 
 
 def need(program):

@@ -1,4 +1,4 @@
-//! Accepted connections.
+//! Server-side TLS handshakes for incoming connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -31,10 +31,10 @@ pub enum AcceptError {
     /// The client did not complete the handshake in time.
     #[error("client did not complete the TLS handshake within {0:?}")]
     TimedOut(Duration),
-    /// The client sent something else than TLS.
+    /// The client sent something other than TLS.
     #[error("client does not use TLS, connect with https")]
     NotTls,
-    /// Either side refused the other one. The certificate is the one that the client sent.
+    /// One side rejected the other during the handshake.
     #[error("{reason}{}", certificate.as_ref().map_or_else(String::new, |sent| format!("; certificate=\"{sent}\"")))]
     Refused {
         /// The reason.
@@ -45,7 +45,8 @@ pub enum AcceptError {
 }
 
 impl AcceptError {
-    /// Returns whether an operator should see the error. Port scanners and health checks cause the others.
+    /// Returns whether the error is worth showing to an operator. Port scanners and health checks routinely cause the
+    /// other kinds.
     pub fn is_notable(&self) -> bool {
         matches!(self, Self::NotTls | Self::Refused { .. })
     }
@@ -60,7 +61,7 @@ impl From<io::Error> for AcceptError {
     }
 }
 
-/// Prepares accepted connections: with TLS, without, or both on the same port. Clones share the loaded certificates.
+/// Sets up incoming connections as TLS or plaintext; one port can serve both. Clones share the loaded certificates.
 #[derive(Clone)]
 pub struct Acceptor {
     tls: Option<Arc<Handshakes>>,
@@ -73,8 +74,8 @@ impl Acceptor {
         Self { tls: None, accepts_plain: true }
     }
 
-    /// Returns an acceptor for connections with TLS. `alpn` lists the protocols above TLS, the preferred one first;
-    /// empty for a protocol without a name.
+    /// Returns a TLS acceptor. `alpn` lists the application protocols in order of preference; leave it empty to skip
+    /// ALPN.
     ///
     /// # Errors
     /// A setting is invalid, or a file cannot be used. The error names it.
@@ -83,7 +84,7 @@ impl Acceptor {
         Ok(Self { tls: Some(Arc::new(handshakes)), accepts_plain: false })
     }
 
-    /// Returns this acceptor for a port that also accepts connections without TLS. The first byte decides.
+    /// Makes this acceptor accept plaintext connections too. It distinguishes them from TLS by their first byte.
     pub fn or_plain(self) -> Self {
         Self { accepts_plain: true, ..self }
     }
@@ -98,7 +99,7 @@ impl Acceptor {
         self.tls.as_ref()?.settings.current().expiry
     }
 
-    /// Performs the handshake of an accepted connection. Call it in a task of the connection, not in the accept loop.
+    /// Performs the handshake of an accepted connection. Call it in the connection's own task, not in the accept loop.
     ///
     /// # Errors
     /// The client did not complete the handshake in time, or one side refused the other one.

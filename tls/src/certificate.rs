@@ -8,7 +8,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// Certificate of the other side. A [`Stream`](crate::Stream) has it only if it was verified.
+/// The remote side's certificate. A [`Stream`](crate::Stream) exposes it only if it was verified.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     der: CertificateDer<'static>,

@@ -43,8 +43,8 @@ fn trusts_any(options: &TlsOptions) -> bool {
 }
 
 impl Connector {
-    /// Returns a connector for servers whose certificates are signed by `trusted_ca_file`, or without it by an
-    /// authority that the system trusts. With [`TlsOptions::auto_tls`] and no certificate, it trusts every server.
+    /// Returns a connector that verifies servers against `trusted_ca_file`, or against the system's CAs if that is not
+    /// set. With [`TlsOptions::auto_tls`] and no configured certificate, it trusts every server.
     ///
     /// # Errors
     /// A setting is invalid, or a file cannot be used. The error names it.
@@ -82,8 +82,8 @@ impl Connector {
     /// address without brackets. The caller sets the timeout. [`explain`](crate::explain) describes the errors.
     ///
     /// # Errors
-    /// The connection ended, or one side refused the other one. The server may refuse the certificate of this side
-    /// later: the first read then fails.
+    /// The connection ended, or one side refused the other one. The server may also reject the client certificate after
+    /// this call has returned, in which case the first read fails.
     pub async fn connect(&self, socket: impl Into<Socket>, host: &str) -> io::Result<Stream> {
         let Some(tls) = &self.tls else {
             return Err(io::Error::other("TLS is not configured, set trusted-ca-file"));

@@ -1,4 +1,4 @@
-//! Reads certificates, keys and authorities from the files that the settings name.
+//! Loads certificates, keys and CA bundles from the configured files.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -16,7 +16,7 @@ use crate::{TlsError, TlsOptions};
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A file and the setting that names it.
+/// A file path, together with the name of the setting it came from, for error messages.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     setting: &'static str,
@@ -114,7 +114,7 @@ impl Identity {
     }
 
     /// Logs a warning if the certificate has expired or is not valid yet. As in etcd this is not an error: clients may
-    /// ignore it.
+    /// be configured to skip verification.
     pub fn warn_unless_valid(&self, key: &CertifiedKey) {
         if !is_valid_now(key) {
             let path = self.certificate.path.display();
@@ -123,7 +123,7 @@ impl Identity {
     }
 }
 
-/// Returns whether the period of validity of a certificate includes the present.
+/// Returns whether a certificate is currently within its validity period.
 pub(crate) fn is_valid_now(key: &CertifiedKey) -> bool {
     let certificate = key.cert.first().and_then(|certificate| X509Certificate::from_der(certificate).ok());
     certificate.is_some_and(|(_, certificate)| certificate.validity().is_valid())
@@ -135,7 +135,7 @@ pub(crate) fn expiry(key: &CertifiedKey) -> Option<i64> {
     Some(certificate.validity().not_after.timestamp())
 }
 
-/// Returns the authorities that the system trusts; none if they cannot be read.
+/// Returns the system's trusted root CAs, or an empty store if they cannot be read.
 pub(crate) fn authorities_of_the_system() -> RootCertStore {
     let found = rustls_native_certs::load_native_certs();
     let mut authorities = RootCertStore::empty();

@@ -1,4 +1,4 @@
-//! TLS of a server, for clients and between members.
+//! The server's TLS support, for both client and peer connections.
 //!
 //! [`Acceptor`] prepares every accepted connection, [`Connector`] every outgoing one. Both return a [`Stream`], with or
 //! without TLS, over TCP or a Unix socket. The stream has the verified [`Certificate`] of the other side.
@@ -9,7 +9,8 @@
 //!   ends.
 //! - A revocation list applies to the whole certificate chain, and to connections that are open already.
 //!
-//! Only this crate decides which certificates are trusted. The rules for the names of members are in `folkmoot-peer`.
+//! Only this crate decides which certificates are trusted. Matching a certificate's names to a cluster member is left
+//! to `folkmoot-peer`.
 
 mod acceptor;
 mod certificate;

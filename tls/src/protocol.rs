@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::{TlsError, TlsProtocol};
 
-/// Suites that etcd accepts. They are weak and not supported here.
+/// Weak cipher suites that etcd accepts but Folkmoot does not support.
 const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -75,7 +75,7 @@ impl TlsProtocol {
     }
 }
 
-/// Returns the minor number of a version 1.x; `None` if the text is empty.
+/// Parses `TLS1.x` and returns `x`; `None` if the string is empty.
 fn minor(version: &str) -> Result<Option<u8>, TlsError> {
     match version {
         "" => Ok(None),

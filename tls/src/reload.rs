@@ -39,7 +39,8 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     /// each new value after the first one.
     ///
     /// # Errors
-    /// The first value cannot be made. Later errors are logged, and the last value stays.
+    /// Fails if the initial value cannot be built. Errors during a reload are logged, and the previous value stays in
+    /// use.
     pub fn start(
         files: Vec<PathBuf>,
         make: impl Fn() -> Result<T, TlsError> + Send + 'static,
@@ -97,7 +98,8 @@ impl<T, M: Fn() -> Result<T, TlsError>, C: Fn(&T)> Watcher<T, M, C> {
                 (self.seen, self.failure) = (found, None);
                 tracing::info!("loaded changed TLS files");
             }
-            // Files are replaced one after the other, so an error is logged only if it occurs again at the next poll.
+            // A poll can land between the updates of two related files, so log an error only if it recurs at the next
+            // poll.
             Err(error) if self.failure.as_ref() != Some(&error) => self.failure = Some(error),
             Err(error) => {
                 tracing::warn!(%error, "changed TLS files cannot be used, the last valid ones stay in use");

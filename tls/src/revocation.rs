@@ -1,7 +1,8 @@
-//! Revoked certificates, and open connections that depend on them.
+//! Certificate revocation lists, and closing open connections whose certificates get revoked.
 //!
 //! Invariant: a connection is registered before its certificates are checked against the current revocation list, and a
-//! new list is current before the registered connections are checked. So no list misses a connection.
+//! new list is published before it is applied to the registered connections. So a connection that opens during a reload
+//! cannot escape both checks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::files::Named;
 /// Issuer and serial number, which identify a certificate.
 type CertificateId = (String, Vec<u8>);
 
-/// Returns the ids of the certificates that the other side sent. Malformed ones have none; their chain is never valid.
+/// Returns the ids of the certificates that the other side sent. Malformed certificates are skipped, because they
+/// cannot be part of a valid chain.
 pub(crate) fn ids<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>) -> Vec<CertificateId> {
     let id = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
@@ -31,7 +33,7 @@ pub(crate) fn ids<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>) -
     chain.into_iter().filter_map(id).collect()
 }
 
-/// Certificates in the revocation lists of a file.
+/// The set of certificates revoked by a CRL file.
 #[derive(Debug, Default)]
 pub(crate) struct Revoked(HashSet<CertificateId>);
 
@@ -125,7 +127,8 @@ impl OpenConnections {
 }
 
 impl OpenConnection {
-    /// Returns whether the connection must end. Otherwise wakes the task once it must.
+    /// Returns whether one of the connection's certificates has been revoked. Also registers `waker` to be woken if
+    /// that happens later.
     pub fn is_revoked(&self, waker: &Waker) -> bool {
         self.state.reader.register(waker);
         self.state.is_revoked.load(Ordering::Acquire)

@@ -1,4 +1,4 @@
-//! Certificates that a server makes and signs itself.
+//! Generates self-signed server certificates.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -14,12 +14,13 @@ use crate::{Certificate, TlsError, TlsOptions, TlsProtocol};
 
 const YEARS: std::ops::RangeInclusive<u32> = 1..=1000;
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Time before the creation at which the certificate is already valid, for clients whose clocks are behind.
+/// Certificates are backdated by this much, so that clients whose clocks are behind accept them.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 impl TlsOptions {
-    /// Returns the options with a certificate for `hosts` that this server signs itself, if [`Self::auto_tls`] requires
-    /// one: `cert.pem` and `key.pem` in `dir`. Existing files are kept while they are valid for these hosts.
+    /// If [`Self::auto_tls`] calls for it, generates a self-signed certificate for `hosts` and returns options that use
+    /// it. The files are `cert.pem` and `key.pem` in `dir`. Existing files are reused as long as they are valid for
+    /// these hosts.
     ///
     /// # Errors
     /// The files cannot be written, or the period of validity is out of range.

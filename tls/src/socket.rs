@@ -30,7 +30,7 @@ impl From<UnixStream> for Socket {
     }
 }
 
-/// Evaluates an expression for the stream of either kind.
+/// Evaluates an expression on the inner stream, whether TCP or Unix.
 macro_rules! either {
     ($socket:expr, $stream:ident => $value:expr) => {
         match $socket {

@@ -48,7 +48,8 @@ impl Stream {
         matches!(self.io, Io::Tls(_))
     }
 
-    /// Returns the verified certificate of the other side; `None` without TLS, and if none was required.
+    /// Returns the remote side's verified certificate; `None` if the connection is plaintext or no certificate was
+    /// required.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.certificate.as_ref()
     }
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Stream {
     }
 }
 
-/// Evaluates an expression for the stream of either kind.
+/// Evaluates an expression on the inner stream, whether plaintext or TLS.
 macro_rules! either {
     ($io:expr, $stream:ident => $value:expr) => {
         match $io {
@@ -90,7 +91,8 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // The reading task is woken when the certificate is revoked. It drops the connection, and writers with it.
+        // Only reads check for revocation. The reading task is woken and drops the connection, which also stops any
+        // writers.
         self.check(cx)?;
         either!(&mut self.io, stream => Pin::new(stream).poll_read(cx, buf))
     }

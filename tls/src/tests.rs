@@ -60,7 +60,8 @@ fn refusal(options: &TlsOptions) -> String {
     text
 }
 
-/// Connects both sides. The client reads once, because a server that refuses it answers after the handshake.
+/// Runs a handshake between the two sides. The client then reads once, because a server's rejection arrives only after
+/// the client's side of the handshake has finished.
 async fn shake(
     acceptor: &Acceptor,
     connector: &Connector,
@@ -321,7 +322,8 @@ async fn a_server_signs_its_own_certificate_and_keeps_it_while_it_fits() {
     assert_eq!(self_signed(&dir, &[HOST], 1).unwrap(), options);
     assert_eq!(fs::read(&certificate).unwrap(), first);
 
-    // Members trust each other's certificates without verification, other clients may be given the file.
+    // Members accept each other's self-signed certificates without verification. Other clients can use the certificate
+    // as their CA file.
     let any = connector(&TlsOptions { auto_tls: true, ..TlsOptions::default() });
     let (server, client) = shake(&acceptor(&options), &any).await;
     assert!(server.is_ok() && client.unwrap().certificate().is_none());

@@ -16,7 +16,8 @@ use crate::revocation::{Revoked, ids};
 use crate::{Certificate, TlsOptions};
 
 tokio::task_local! {
-    /// Certificate that the client of the current handshake sent. rustls drops it when the handshake fails.
+    /// The client certificate from the current handshake. It is saved here for error messages, because rustls discards
+    /// it when the handshake fails.
     static SENT: RefCell<Option<Certificate>>;
 }
 
@@ -79,7 +80,7 @@ impl ClientCertVerifier for ClientRules {
     }
 }
 
-/// Accepts every certificate of a server. The connection is encrypted, but not verified.
+/// Accepts any server certificate. The connection is encrypted, but the server is not authenticated.
 #[derive(Debug)]
 pub(crate) struct AnyServer(pub Arc<CryptoProvider>);
 

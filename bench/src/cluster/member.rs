@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(2);
 const STOP_MAX: Duration = Duration::from_secs(60);
 /// Timeout of a single call.
 const PROBE_MAX: Duration = Duration::from_secs(5);
-/// A pause longer than two commit intervals of etcd's storage, 100 ms each.
+/// A pause longer than two of etcd's 100 ms backend commit intervals.
 const REST: Duration = Duration::from_millis(250);
 /// Memory has settled when the last samples differ by at most this fraction.
 const SETTLED_SHARE: f64 = 0.01;
@@ -51,9 +51,9 @@ pub struct Program {
 pub struct Member {
     /// The process and its settings.
     pub process: Process,
-    /// Settings for calls outside the load.
+    /// TLS settings and token for setup and status calls, which are not part of the measured load.
     pub(super) access: Access,
-    /// Removed after the process has ended.
+    /// The member's temporary directory, removed after the process has exited.
     pub(super) dir: TempDir,
 }
 
@@ -125,11 +125,11 @@ impl Member {
         self.call("/etcdserverpb.Maintenance/Status", &pb::StatusRequest::default()).await
     }
 
-    /// Makes the server's storage release the write buffer of a burst of writes.
+    /// Makes the server release the write buffer left over from a burst of writes.
     ///
-    /// etcd 3.4 keeps the write buffer of a burst until a storage commit that writes no key, and copies it for each
-    /// read until then. It commits every 100 ms if anything is pending; a lease that is granted and revoked causes
-    /// two such commits. Both sides receive the same calls.
+    /// After a burst, etcd 3.4 copies its write buffer on every read, until a backend commit that writes no key clears
+    /// the buffer. Granting and revoking a lease triggers two such commits, because etcd commits every 100 ms if
+    /// anything is pending. For fairness, Folkmoot receives the same calls.
     pub async fn rest(&self) -> Result<(), ServerError> {
         let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
         let lease: pb::LeaseGrantResponse = self.call("/etcdserverpb.Lease/LeaseGrant", &grant).await?;
@@ -159,7 +159,7 @@ impl Member {
         }
     }
 
-    /// Waits until the memory of the process has settled, at most 20 seconds, and returns it.
+    /// Waits up to 20 seconds for the process's memory usage to settle, and returns that usage.
     pub async fn settled_memory(&self) -> Result<crate::procfs::Memory, ServerError> {
         let pid = self.pid().ok_or_else(|| self.not_running())?;
         let mut seen = Vec::new();

@@ -1,4 +1,5 @@
-//! TLS for clients, and users. The members communicate with each other without TLS.
+//! Sets up client TLS and user authentication on a benchmark cluster. The members communicate with each other without
+//! TLS.
 
 use folkmoot_harness::{Authority, Issued};
 use folkmoot_proto::{authpb, etcdserverpb as pb};
@@ -9,16 +10,16 @@ use crate::wire::Access;
 
 /// Password of all users.
 pub const PASSWORD: &str = "bench-password";
-/// User and role of the load. Not root, because a server skips the check of permissions for root.
+/// Name of the user and role that the load runs as. It is not root, because servers skip permission checks for root.
 const WRITER: &str = "writer";
 
-/// Writes a new certificate and key for all members, over the previous ones.
+/// Issues the certificate and key that all members share, overwriting the previous files.
 pub fn issue_certificate(authority: &Authority) -> Issued {
     authority.issue("server", &["127.0.0.1"])
 }
 
 impl Cluster {
-    /// Makes the members require TLS from clients after their next start. Returns the authority of their certificate.
+    /// Makes the members require TLS from clients after their next start. Returns the CA that signed their certificate.
     pub fn require_tls(&mut self) -> Result<Authority, ServerError> {
         let authority = Authority::create(self.members[0].dir.path(), "authority");
         let issued = issue_certificate(&authority);
@@ -35,8 +36,8 @@ impl Cluster {
         Ok(authority)
     }
 
-    /// Adds these users without roles, and enables authentication. Returns the access of another user, which may
-    /// read and write the keys of the point workloads.
+    /// Adds these users without roles, and enables authentication. Also creates the user `WRITER`, which can read and
+    /// write the single-key workloads' keys, and returns its credentials.
     pub async fn enable_auth(&mut self, users: &[String]) -> Result<Access, ServerError> {
         let member = &self.members[self.leader().await?.index];
         for name in users.iter().map(String::as_str).chain(["root", WRITER]) {

@@ -1,4 +1,4 @@
-//! Figures of a comparison: groups, units, targets and measured values.
+//! The figures (metrics) on which Folkmoot and etcd are compared: their groups, units, targets and measured values.
 
 use std::collections::BTreeMap;
 
@@ -49,9 +49,10 @@ pub enum Group {
 pub enum Setup {
     /// Few keys with small values.
     Shared,
-    /// TLS for clients, and authentication.
+    /// Client TLS and authentication are enabled.
     Secure,
-    /// Large values; storing them in the background would slow down other groups.
+    /// Large values. They get their own cluster, because writing them out in the background would slow down other
+    /// groups.
     LargeValues,
     /// Many keys, on one member.
     ManyKeys,
@@ -260,7 +261,7 @@ impl Row {
         }
     }
 
-    /// Returns the lowest and highest ratio of a single round, if there are several rounds.
+    /// Returns the lowest and highest per-round ratio, if there are several rounds.
     pub fn ratio_spread(&self) -> Option<(f64, f64)> {
         let ratios: Vec<f64> = self
             .etcd

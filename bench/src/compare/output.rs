@@ -26,7 +26,7 @@ pub struct Setting {
     pub kernel: String,
     /// File system of the data directories.
     pub file_system: String,
-    /// Rounds; the order of the two sides alternates.
+    /// Number of rounds. Folkmoot and etcd take turns going first.
     pub rounds: usize,
     /// Members of each cluster.
     pub members: usize,
@@ -199,7 +199,7 @@ pub fn machine() -> (String, usize, String) {
     (cpu, count, kernel)
 }
 
-/// Returns the name of the file system. Rejects a file system in memory, where fsync costs nothing.
+/// Returns the name of the file system. Rejects an in-memory file system, where fsync costs nothing.
 pub fn file_system(path: &Path) -> Result<String, String> {
     let stat = rustix::fs::statfs(path).map_err(|error| {
         format!("cannot read the file system of --work-dir: {error} path={}", path.display())

@@ -23,8 +23,8 @@ const fn figure(id: &'static str, group: Group, title: &'static str, unit: Unit)
 const SINGLE: [Figure; 37] = [
     figure("put.ops", G::Put, "put, 8×32: throughput", PerSecond).aim(AtLeast(1.7)),
     figure("put.server_cpu", G::Put, "put, 8×32: server CPU per put", Micros).aim(AtMost(0.45)),
-    // Reads have two rows, because etcd 3.4 answers them several times slower right after a burst of puts: it
-    // copies the write buffer of the burst for each read.
+    // Reads are measured both at rest and right after a burst of puts. etcd 3.4 is several times slower in the second
+    // case, because it copies the burst's write buffer on every read.
     figure(
         "range_after_writes.ops",
         G::RangeAfterWrites,

@@ -1,5 +1,5 @@
-//! Sends a known sequence of unary calls as fast as the server answers: to load keys, and to grant and revoke
-//! leases. Stops at the first failure.
+//! Sends a fixed sequence of unary calls as fast as the server answers, and stops at the first failure. Used to load
+//! keys and to grant and revoke leases.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::wire::{CallError, Channel, Method};
 
-/// Opens the connections with these numbers, distributed round-robin over the endpoints.
+/// Opens one connection for each index in `numbers`, assigning endpoints round-robin by index.
 pub async fn connect(endpoints: &[String], numbers: Range<usize>) -> Result<Vec<Channel>, CallError> {
     let mut channels = Vec::with_capacity(numbers.len());
     for number in numbers {

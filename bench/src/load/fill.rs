@@ -1,4 +1,4 @@
-//! Loads keys: the fill workload, and the keys that other workloads need before they start.
+//! Populates the store with keys, either as the measured `fill` workload or as setup for another workload.
 
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ pub async fn fill(spec: &Spec) -> Result<Report, LoadError> {
     Ok(Report::new(spec, total, spec.key_count, &used))
 }
 
-/// Loads the keys of the point workloads, unless the server holds all of them.
+/// Loads the keys for the single-key workloads (put, range, txn), unless the server already has them all.
 pub(super) async fn ensure_keys(spec: &Spec) -> Result<(), LoadError> {
     ensure(spec, KEY_PREFIX, spec.key_count).await
 }
@@ -51,7 +51,7 @@ pub(super) async fn ensure_list(spec: &Spec) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// Returns the number of keys of the point workloads, by a linearizable read.
+/// Counts the keys of the single-key workloads, using a linearizable read.
 pub async fn count_keys(endpoint: &str) -> Result<u64, CallError> {
     count(endpoint, KEY_PREFIX).await
 }
@@ -84,8 +84,8 @@ async fn load(
     let method = Method::new(path);
     let value = payload::value(spec.value_bytes);
     let requests = batches(prefix, wanted, batch, &value);
-    // A batch costs the server as much as many puts. Fewer batches in flight keep it equally busy, with no more
-    // bytes in flight than with single puts.
+    // One batch is as much work as many single puts, so lower the concurrency by the batch size. This keeps the server
+    // equally busy, with about the same number of bytes in flight.
     let in_flight = spec.in_flight.div_ceil(batch).max(2).min(spec.in_flight);
     let recorder = recorder.cloned();
     let answered = move |start, _| {
@@ -112,8 +112,8 @@ fn batches(
     let step = batch as u64;
     let whole = payload::put_batch(prefix, batch, value);
     let rest_count = (wanted % step) as usize;
-    // Always a transaction, even for a single put: a remainder exists only if `batch` is above 1, and then all
-    // requests go to `Txn`.
+    // Send the remainder as a transaction even if it is a single put. A remainder implies `batch > 1`, in which case
+    // every request goes to the `Txn` method.
     let rest = (rest_count > 0).then(|| payload::put_txn(prefix, rest_count, value));
     let mut arena = Arena::default();
     let mut next = 0;

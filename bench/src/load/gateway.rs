@@ -1,6 +1,7 @@
 //! Puts and reads through the JSON gateway, over HTTP/1.1 with keep-alive.
 //!
-//! The client is minimal, to leave the CPU to the server: responses must have a `Content-Length`.
+//! The HTTP client is kept minimal so that it takes little CPU from the server. It only handles responses that have a
+//! `Content-Length`.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use memchr::memmem::find;
@@ -26,7 +27,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects for puts of this value, or for linearizable reads if there is none.
+    /// Opens a connection that sends puts of `value`, or linearizable reads if `value` is `None`.
     pub async fn connect(endpoint: &str, value: Option<&[u8]>) -> Result<Self, CallError> {
         let (method, fields, expected) = match value {
             Some(value) => ("put", format!(r#""value":"{}","#, BASE64_STANDARD.encode(value)), "revision"),

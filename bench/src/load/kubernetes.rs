@@ -1,4 +1,4 @@
-//! The write of a Kubernetes API server: put an object if its mod revision is unchanged, otherwise read it.
+//! Imitates how a Kubernetes API server writes: put an object if its mod revision is unchanged, otherwise read it.
 //!
 //! Each writer has objects of its own, so a compare fails only for an object from an earlier run.
 
@@ -15,9 +15,10 @@ use crate::payload;
 use crate::wire::{CallError, UnaryChannel, frame};
 
 const OBJECT_BYTES: RangeInclusive<usize> = 1_000..=20_000;
-/// Objects of each writer; few, so that they are created during the warm-up.
+/// Number of objects per writer. Kept small so that all of them are created during the warm-up.
 const OBJECTS: u64 = 4;
-/// Data from which objects are cut; large, so that a compressor gains nothing from neighbouring objects.
+/// Random bytes that object values are sliced from. The pool is large so that objects rarely overlap, which would make
+/// them compressible.
 static POOL: LazyLock<Bytes> = LazyLock::new(|| payload::value(16 << 20));
 
 /// A client that updates its objects, one at a time.

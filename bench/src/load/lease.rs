@@ -44,8 +44,8 @@ impl Load {
         let first = share.before(spec.connections);
         let connections = share.part(spec.connections).min(count);
         let channels = connect(&spec.endpoints, first..first + connections).await?;
-        // The upper half is random, so that a second run against the same server uses other ids. It is positive,
-        // like the ids that etcd assigns.
+        // Randomize the upper 32 bits of the lease ids, so that two runs against the same server do not collide. The
+        // ids stay positive, like those that etcd assigns.
         let base = i64::from(rand::random::<u32>() >> 1) << 32;
         let leases: Vec<i64> = (1..=count as i64).map(|number| base + number).collect();
         let grant = Method::new("/etcdserverpb.Lease/LeaseGrant");

@@ -56,7 +56,7 @@ struct Operation {
 }
 
 impl Operation {
-    /// Returns the path of the workload's method, and its call.
+    /// Returns the workload's gRPC method path and the operation to repeat.
     fn of(spec: &Spec) -> Result<(&'static str, Self), LoadError> {
         let value = payload::value(spec.value_bytes);
         let (path, template, expect) = match spec.workload {
@@ -107,7 +107,7 @@ impl Caller {
         })
     }
 
-    /// Sends one call and returns the time of its answer.
+    /// Sends one call and returns the instant at which the response arrived.
     async fn call(&mut self, key_count: u64, random: &mut SmallRng) -> Result<Instant, CallError> {
         let number = random.random_range(0..key_count);
         match self {
@@ -150,8 +150,8 @@ impl Load {
     pub async fn drive(mut self, starts: Starts, recorder: &SharedRecorder, deadline: tokio::time::Instant) {
         let mut slots = JoinSet::new();
         let mut seed = self.seed;
-        // Every connection gets its first slot before any gets a second one. An open loop serves idle slots in this
-        // order, which spreads the calls over the connections.
+        // Every connection gets its first slot before any gets a second one. At a fixed rate (open loop), calls are
+        // handed to idle slots in this order, which spreads them over the connections.
         for _ in 0..self.in_flight {
             for caller in self.connections.iter_mut().filter_map(Vec::pop) {
                 seed = seed.wrapping_add(1);

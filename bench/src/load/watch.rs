@@ -116,7 +116,8 @@ impl Load {
                 arrivals.reached(seen * self.watchers).await;
                 start = Instant::now();
             }
-            // In an open loop, the first puts may have been due before `zero`.
+            // At a fixed rate (open loop), the first puts may have been due before `zero`, the origin of the
+            // timestamps.
             let stamp = start.saturating_duration_since(zero);
             let request = pb::PutRequest {
                 key: Bytes::from_static(WATCH_KEY.as_bytes()),

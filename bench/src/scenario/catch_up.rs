@@ -1,7 +1,7 @@
 //! Measures how a new member catches up from a snapshot while clients write.
 //!
 //! The cluster is filled with incompressible values. Then small puts are sent to the leader at a fixed rate: first
-//! without other activity, then from the admission of the new member until it answers a linearizable read. If the
+//! without other activity, then from the moment the new member is added until it answers a linearizable read. If the
 //! leader stalls while it creates or sends the snapshot, latencies rise in the second phase.
 
 use std::path::Path;
@@ -23,8 +23,8 @@ use crate::procfs;
 use crate::report::Report;
 use crate::wire::{Method, frame};
 
-/// Size of the random data from which values are cut; large, so that neighbouring values have nothing in common
-/// that a compressor could use.
+/// Size of the random pool that values are sliced from. It is large so that values rarely overlap, which would make
+/// them compressible.
 const POOL_BYTES: usize = 64 << 20;
 /// Bytes of values in flight while the cluster is filled.
 const FILL_IN_FLIGHT_BYTES: usize = 4 << 20;
@@ -33,12 +33,12 @@ const FILL_CONNECTIONS: usize = 8;
 /// needs a snapshot. Folkmoot ignores the flag and keeps fewer entries by default.
 const SNAPSHOT_COUNT: u64 = 10_000;
 const KEYS_MIN: u64 = 2 * SNAPSHOT_COUNT;
-/// Target: highest ratio between the puts' p99 latency during catch-up and before.
+/// Target: catch-up raises the p99 put latency by at most this factor.
 const SLOWDOWN_MAX: f64 = 4.0;
 /// Timeout of a single step.
 const STEP_MAX: Duration = Duration::from_secs(3600);
 
-/// Measures each given program.
+/// Runs the scenario on each server binary in `args`.
 pub async fn catch_up(args: &CatchUpArgs) -> Result<ExitCode, String> {
     let bytes = (args.gib * f64::from(1 << 30)) as u64;
     let key_count = bytes / args.value_bytes.max(1) as u64;
@@ -124,7 +124,7 @@ async fn measure(args: &CatchUpArgs, key_count: u64, mut cluster: Cluster) -> Re
     within(STEP_MAX, fill(args.value_bytes, key_count, &endpoint)).await?;
     let filled_per_s = key_count as f64 / filling.elapsed().as_secs_f64();
     println!("  filled: {filled_per_s:.0} values/s");
-    // Pending background writes belong to the filling, not to the measured puts.
+    // Let the background writes caused by the fill finish, so that they do not slow down the measured puts.
     tokio::time::sleep(args.rest).await;
 
     let spec = Spec {

@@ -1,7 +1,7 @@
-//! Replaces the members' certificate for clients every second under load, and counts failed calls.
+//! Rotates the members' client-facing certificate every second under load, and counts failed calls.
 //!
-//! Puts with TLS and a token run in a closed loop on connections that stay open. Other puts each open a new
-//! connection, because only a handshake uses the certificate.
+//! The main load sends authenticated puts back to back over long-lived TLS connections. A second load opens a new
+//! connection for each put, because the certificate is only used during the handshake.
 
 use std::collections::HashSet;
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ const CONNECT_EVERY: Duration = Duration::from_millis(20);
 /// Timeout of a put on a new connection.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Measures each given program.
+/// Runs the scenario on each server binary in `args`.
 pub async fn certificates(args: &CertificatesArgs) -> Result<ExitCode, String> {
     measure_each(&args.cluster, 0, &[], async |cluster| measure(args, cluster).await).await
 }

@@ -1,7 +1,9 @@
-//! Measures puts and the leader's memory alone, and beside idle connections and stalled readers.
+//! Measures put latency and the leader's memory, first undisturbed and then during a flood of idle connections and
+//! stalled readers.
 //!
-//! Half of the readers list 100 MB, and the others watch the same keys from the first revision. The windows do not
-//! alternate, because the memory may need a minute to return after the connections are closed.
+//! Half of the readers list 100 MB, and the others watch the same keys from the first revision. All undisturbed
+//! measurements run before the flood instead of alternating with it, because memory usage can take a minute to recover
+//! after the connections close.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,14 +23,15 @@ use crate::wire::{CallError, SilentConnection, frame};
 
 const LIST_COUNT: u64 = 2_000;
 const LIST_VALUE_BYTES: usize = 50_000;
-/// Memory is back at this multiple of that before. Above 1, because the puts add data and the lists fill caches.
+/// Memory counts as recovered once it drops to this multiple of its pre-flood level. The ratio is above 1 because the
+/// puts add data and the lists fill caches.
 const BACK_RATIO: f64 = 1.25;
-/// Target: seconds after which the memory is back.
+/// Target: memory usage recovers within this many seconds.
 const BACK_SECONDS_MAX: usize = 60;
-/// Timeout of filling, and of opening a connection.
+/// Timeout for loading the keys and for opening a connection.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
-/// Measures each given program.
+/// Runs the scenario on each server binary in `args`.
 pub async fn connections(args: &ConnectionsArgs) -> Result<ExitCode, String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
@@ -47,7 +50,7 @@ struct Results {
     rss_before_mib: f64,
     /// Resident memory at the end of each window.
     rss_during_mib: Vec<f64>,
-    /// Resident memory in each second after the connections were closed, until it is back.
+    /// Resident memory, sampled every second from when the connections are closed until it has recovered.
     rss_after_mib: Vec<f64>,
 }
 
@@ -92,7 +95,8 @@ async fn measure(args: &ConnectionsArgs, mut cluster: Cluster) -> Result<Results
         list_count: LIST_COUNT,
         value_bytes: LIST_VALUE_BYTES,
         preload: true,
-        // Buffers for a burst of writes would raise the memory before the flood.
+        // Load the keys over one connection. A burst of writes would grow the server's buffers and inflate the baseline
+        // memory.
         connections: 1,
         ..spec.clone()
     };

@@ -32,9 +32,9 @@ const RENEWALS: u32 = 3;
 const LEADER_PERCENT_MAX: f64 = 60.0;
 /// Timeout of a single step.
 const STEP_MAX: Duration = Duration::from_secs(1800);
-/// Time after the last keepalive in which answers are still accepted.
+/// How long to wait for outstanding responses after the last keepalive is sent.
 const DRAIN: Duration = Duration::from_secs(10);
-/// Measures each given program.
+/// Runs the scenario on each server binary in `args`.
 pub async fn leases(args: &LeasesArgs) -> Result<ExitCode, String> {
     if args.leases < args.streams as u64 || args.streams == 0 || args.connections == 0 || args.in_flight == 0
     {
@@ -57,7 +57,7 @@ struct Results {
     /// Keepalives answered in the measured phase.
     keepalives: u64,
     keepalives_per_s: f64,
-    /// Rate at which each lease would be renewed as often as planned.
+    /// Total keepalive rate needed to renew every lease `RENEWALS` times per TTL.
     keepalives_wanted_per_s: f64,
     keepalive: Latency,
     leader_percent_of_core: f64,
@@ -69,7 +69,7 @@ struct Results {
     servers: Vec<ServerUse>,
     /// Leases that no longer existed when their keepalive was answered.
     lost: u64,
-    /// Keepalives that had no answer when the next one of the same lease was due, or at the end.
+    /// Keepalives still unanswered when the lease's next keepalive was due, or when the run ended.
     unanswered: u64,
     /// Leases that the cluster lists at the end.
     listed: u64,
@@ -167,7 +167,7 @@ async fn measure(args: &LeasesArgs, mut cluster: Cluster) -> Result<Results, Err
     }
     let used = meter.stop()?;
     keepers.iter().for_each(|keeper| keeper.end());
-    // Keepalives whose answers take longer count as unanswered.
+    // Keepalives that get no response within `DRAIN` count as unanswered.
     let _ = tokio::time::timeout(DRAIN, async { while streams.join_next().await.is_some() {} }).await;
     still_leads(&cluster, leader).await?;
 
@@ -197,7 +197,7 @@ async fn measure(args: &LeasesArgs, mut cluster: Cluster) -> Result<Results, Err
     })
 }
 
-/// Grants all leases, passes each to the keeper of its stream, and returns the latency of the grants.
+/// Grants all leases, hands each to the `Keeper` that will renew it, and returns the grant latency.
 async fn grant_all(
     args: &LeasesArgs,
     endpoints: &[String],

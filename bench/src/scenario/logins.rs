@@ -1,7 +1,7 @@
-//! Measures puts alone and during a flood of logins, in alternating windows.
+//! Measures put latency with and without a flood of logins, alternating between the two.
 //!
-//! Half of the logins have a wrong password. They come from many loopback addresses, because a server that throttles
-//! by address would soon hash no password from a single one.
+//! Half of the logins have a wrong password. The logins come from many loopback addresses. With a single address, a
+//! server that throttles by address would soon reject them all without hashing any password.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ const OK: &str = "ok";
 const BUSY: &str = "refused as busy";
 const WRONG: &str = "rejected as wrong";
 
-/// Measures each given program.
+/// Runs the scenario on each server binary in `args`.
 pub async fn logins(args: &LoginsArgs) -> Result<ExitCode, String> {
     measure_each(&args.cluster, 0, &[], async |cluster| measure(args, cluster).await).await
 }

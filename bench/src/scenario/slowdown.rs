@@ -9,10 +9,10 @@ use crate::load::Spec;
 use crate::report::Report;
 use crate::stats::median;
 
-/// Target: the ratio between the puts' p99 latency during the flood and alone is below this.
+/// Target: the flood raises the p99 put latency by less than this factor.
 const SLOWDOWN_MAX: f64 = 2.0;
 
-/// Returns the load of one window: puts in an open loop.
+/// Returns the load for one measurement window: puts at a fixed rate.
 pub fn puts(args: &SlowdownArgs, leader: &Member) -> Spec {
     Spec {
         endpoints: vec![leader.endpoint()],

@@ -32,7 +32,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Returns the settings of a client that uses TLS and trusts the authority in this PEM file.
+    /// Returns the settings of a client that uses TLS and trusts the CA certificate in this PEM file.
     pub fn trusting(authority: &Path) -> Result<Self, Box<dyn std::error::Error>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(authority)?)?;

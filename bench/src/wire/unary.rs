@@ -1,11 +1,12 @@
 //! A minimal HTTP/2 client for unary calls of a single gRPC method.
 //!
-//! The load generator shares the machine with the server, and a general HTTP/2 client needs as much CPU time per
-//! call as the server: the load would mostly measure itself. Unary calls of one method allow these savings:
+//! The load generator shares the machine with the server, and a general HTTP/2 client needs as much CPU time per call
+//! as the server: the benchmark would largely measure the client. Supporting only unary calls to one method allows
+//! these shortcuts:
 //!
 //! - All requests of a connection have the same headers. They are sent once; later requests refer to them with
 //!   one byte each, through HPACK's dynamic table (RFC 7541, 6.1).
-//! - One write carries the requests of all slots that are ready, and one read returns all answers that have arrived.
+//! - One write carries all queued requests, and one read returns all answers that have arrived.
 //! - An answer is used in place, in the read buffer.
 //!
 //! [`UnaryChannel::call`] appends a request to the output and wakes the [`Pump`], a task. The pump writes the
@@ -125,8 +126,8 @@ impl UnaryChannel {
         Ok(Self { _held: Arc::new(CloseOnDrop(Arc::clone(&shared))), shared })
     }
 
-    /// Sends one framed message and returns the message of the answer, without its frame header. Dropping the
-    /// future abandons the call.
+    /// Sends one framed message and returns the response message, without its frame header. Dropping the future
+    /// abandons the call.
     pub async fn call(&self, framed: Bytes) -> Result<Bytes, CallError> {
         let stream = self.shared.lock().open(framed)?;
         let waiting = Waiting { shared: &self.shared, stream };

@@ -1,4 +1,4 @@
-//! One member: its process, its directory, and whether it ended as expected.
+//! One member: its process, its directory, and any unexpected exits.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,19 +25,19 @@ pub enum State {
 /// The member at one index of a cluster.
 pub struct Member {
     node: NodeIndex,
-    /// The process. A replacement has another name.
+    /// The member's process. When the member is replaced, the new one gets a different name.
     pub process: Process,
-    /// Whether the member has joined its cluster. Before that it may exit because it cannot reach the other
-    /// members, and is restarted.
+    /// Whether the member has joined its cluster. Until then, an exit is not a failure: the member may be unable to
+    /// reach its peers, and is simply restarted.
     pub joined: bool,
     /// Directory for the data of this member and its later replacements; it may be a mount point.
     pub home: PathBuf,
     state: State,
-    /// Whether this process may end by itself, because it got SIGTERM or its member was removed.
+    /// Whether an exit is expected, because the process received SIGTERM or the member was removed.
     may_end: bool,
-    /// Whether the member's processes may exit, even after restarts, because the disk is full.
+    /// Whether the disk is full, in which case exits are expected. Unlike `may_end`, this is not reset by a restart.
     disk_full: bool,
-    /// Exits that were not permitted.
+    /// Exit statuses of unexpected exits.
     unwanted_ends: Vec<ExitStatus>,
 }
 
@@ -58,7 +58,7 @@ impl Member {
         })
     }
 
-    /// Starts the process, unless there is one.
+    /// Starts the process, unless it is already running or paused.
     pub fn start(&mut self, network: &Network) -> Result<(), String> {
         if matches!(self.state(), State::Running | State::Paused) {
             return Ok(());
@@ -68,7 +68,7 @@ impl Member {
         Ok(())
     }
 
-    /// Returns the current state of the process, and records an exit that was not permitted.
+    /// Returns the current state of the process, and records any unexpected exit.
     pub fn state(&mut self) -> State {
         if matches!(self.state, State::Running | State::Paused)
             && let Some(status) = self.process.exit_status()
@@ -81,19 +81,19 @@ impl Member {
         self.state
     }
 
-    /// Permits the process to end by itself until the next start.
+    /// Treats an exit of the process as expected, until the member is next started.
     pub fn may_end(&mut self) {
         self.may_end = true;
     }
 
-    /// Permits processes to end by themselves while the disk is full, however often they are restarted.
+    /// Marks the disk as full or not. While it is full, exits count as expected, even across restarts.
     pub fn disk_full(&mut self, full: bool) {
         // If the process has already exited, record that before the setting changes.
         self.state();
         self.disk_full = full;
     }
 
-    /// Returns all exits that were not permitted.
+    /// Returns the statuses of all unexpected exits.
     pub fn unwanted_ends(&mut self) -> Vec<ExitStatus> {
         self.state();
         self.unwanted_ends.clone()

@@ -1,8 +1,8 @@
-//! Replaces a member: removes it from the cluster, deletes its data, and adds a new member at its place.
+//! Replaces a member: removes it from the cluster, deletes its data, and adds a new member in its place.
 //!
-//! Every step is repeated until it certainly took effect: a removal or an addition may succeed without an answer, and
-//! the member list shows that. Data is deleted only after the removal is certain, as operators are told to do,
-//! because Raft does not tolerate a member that forgets its vote or its log.
+//! Every step is retried until it is known to have taken effect. A removal or addition can succeed even though its
+//! response is lost, so each retry checks for that. Data is deleted only after the removal is certain, as operators are
+//! told to do, because Raft does not tolerate a member that forgets its vote or its log.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a member until it answers, and restarts it whenever it exits, like a supervisor.
+    /// Starts a member and waits until it responds. Like a supervisor, restarts it whenever it exits in the meantime.
     async fn join(&self, node: NodeIndex, deadline: Instant) -> Result<(), String> {
         loop {
             self.start_member(node)?;
@@ -135,7 +135,7 @@ impl Cluster {
         let call = async |mut client: pb::cluster_client::ClusterClient<_>| {
             within(CALL_PATIENCE, client.member_remove(pb::MemberRemoveRequest { id })).await.map(|_| ())
         };
-        // An earlier attempt without an answer took effect.
+        // `NotFound` means that an earlier attempt succeeded but its response was lost.
         let gone = |status: &Status| (status.code() == Code::NotFound).then_some(());
         self.ask_others(node, deadline, call, gone).await
     }
@@ -150,7 +150,7 @@ impl Cluster {
     ) -> Result<(u64, String), String> {
         let url = self.peer_url(node);
         let call = async |mut client: pb::cluster_client::ClusterClient<tonic::transport::Channel>| {
-            // An earlier attempt without an answer may have taken effect.
+            // An earlier attempt may have succeeded even though its response was lost.
             let list = client.member_list(pb::MemberListRequest { linearizable: true });
             let members = within(CALL_PATIENCE, list).await?.members;
             match members.iter().find(|member| member.peer_urls.contains(&url)) {
@@ -176,7 +176,7 @@ impl Cluster {
         let call = async |mut client: pb::cluster_client::ClusterClient<_>| {
             within(CALL_PATIENCE, client.member_promote(pb::MemberPromoteRequest { id })).await.map(|_| ())
         };
-        // An earlier attempt without an answer took effect.
+        // If the member is already a voter, an earlier attempt succeeded but its response was lost.
         let voter =
             |status: &Status| status.message().ends_with("can only promote a learner member").then_some(());
         let problem = |e| format!("cannot promote member name={}: {e}", self.name(node));

@@ -1,7 +1,8 @@
 //! A cluster of real member processes: starts, stops, pauses and queries them.
 //!
-//! Many faults use one cluster at the same time, so every method takes `&self` and locks one member for one short
-//! step. Dropping a cluster stops all processes and removes its mounts and, unless they are to be kept, its files.
+//! Several fault-injection tasks share a cluster, so every method takes `&self` and locks one member for one short
+//! step. Dropping a cluster stops all processes and removes its mounts. It also deletes its files, unless `keep` was
+//! called.
 
 mod member;
 mod membership;
@@ -41,11 +42,12 @@ pub struct ClusterConfig {
     pub carrier: Carrier,
     /// Additional flags for every member.
     pub member_args: Vec<String>,
-    /// Parent of the directory with all files.
+    /// Directory in which the cluster's temporary directory is created.
     pub data_root: PathBuf,
     /// Seed of the network's random numbers.
     pub seed: u64,
-    /// The member whose data is on a small file system in memory, and its size in bytes. Needs namespaces.
+    /// The member whose data goes on a small in-memory file system, and that file system's size in bytes. Requires
+    /// network namespaces.
     pub small_disk: Option<(NodeIndex, u64)>,
 }
 
@@ -119,7 +121,7 @@ impl Cluster {
         0..self.config.member_count
     }
 
-    /// Returns the node index of the clients in the network.
+    /// Returns the index of the network node that all clients share.
     pub fn clients(&self) -> NodeIndex {
         self.config.member_count
     }
@@ -128,12 +130,12 @@ impl Cluster {
         self.members[node].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the address for clients of each member.
+    /// Returns every member's client address.
     pub fn client_addresses(&self) -> Vec<SocketAddr> {
         self.nodes().map(|node| self.client_address(node)).collect()
     }
 
-    /// Returns the address for clients of a member.
+    /// Returns a member's client address.
     pub fn client_address(&self, node: NodeIndex) -> SocketAddr {
         self.network.addresses(node).client
     }
@@ -156,12 +158,12 @@ impl Cluster {
         self.ids[node].store(id, Ordering::SeqCst);
     }
 
-    /// Returns the directory with all files.
+    /// Returns the directory that holds all of the cluster's files.
     pub fn root(&self) -> &Path {
         self.root.as_ref().map_or(Path::new(""), TempDir::path)
     }
 
-    /// Keeps all files and returns their directory.
+    /// Prevents the cluster's files from being deleted on drop, and returns their directory.
     pub fn keep(&mut self) -> PathBuf {
         self.root.take().map(TempDir::keep).unwrap_or_default()
     }
@@ -176,7 +178,7 @@ impl Cluster {
         self.state(node) == State::Running
     }
 
-    /// Starts a member on its existing data, unless it runs. Does not wait until it answers.
+    /// Starts a member on its existing data, unless it is already running. Does not wait until it answers.
     pub fn start_member(&self, node: NodeIndex) -> Result<(), String> {
         self.member(node).start(&self.network)
     }
@@ -213,22 +215,22 @@ impl Cluster {
         result
     }
 
-    /// Sends SIGTERM to a member without waiting for its end.
+    /// Sends SIGTERM to a member without waiting for it to exit.
     pub fn signal_stop(&self, node: NodeIndex) {
         self.member(node).terminate();
     }
 
-    /// Permits a member to end by itself until its next start.
+    /// Treats an exit of this member as expected, until it is next started.
     pub fn may_end(&self, node: NodeIndex) {
         self.member(node).may_end();
     }
 
-    /// Permits a member to end by itself while its disk is full.
+    /// Marks a member's disk as full or not. While it is full, exits count as expected.
     pub fn disk_full(&self, node: NodeIndex, full: bool) {
         self.member(node).disk_full(full);
     }
 
-    /// Returns the exits of a member that were not permitted, such as after a panic.
+    /// Returns the statuses of a member's unexpected exits, such as panics.
     pub fn unwanted_ends(&self, node: NodeIndex) -> Vec<std::process::ExitStatus> {
         self.member(node).unwanted_ends()
     }

@@ -124,7 +124,7 @@ pub fn read_reply(reply: pb::RangeResponse) -> h::RangeReply {
     h::RangeReply { kvs: reply.kvs.into_iter().map(kv).collect(), count: reply.count, more: reply.more }
 }
 
-/// Converts the answer to a transaction, without answers to nested transactions, which no client sends.
+/// Converts a transaction response. Nested transactions are skipped, because the test clients never send them.
 pub fn txn_reply(reply: pb::TxnResponse) -> h::TxnReply {
     let one = |op: pb::ResponseOp| match op.response? {
         WireReply::ResponsePut(put) => Some(h::OpReply::Put(put_reply(put))),

@@ -1,4 +1,4 @@
-//! A client that reads and writes a few keys that all such clients share.
+//! A test client that reads and writes a small set of keys shared with the other key-value clients.
 
 use bytes::Bytes;
 use folkmoot_check::history as h;
@@ -38,7 +38,7 @@ impl Writer {
         key(self.session.rng.random_range(0..super::KEY_COUNT))
     }
 
-    /// Returns a value that no other put of this history has.
+    /// Returns a value that is unique among all puts of this run.
     fn value(&mut self) -> Bytes {
         self.written += 1;
         let mut value = format!("c{} w{}", self.session.client, self.written).into_bytes();

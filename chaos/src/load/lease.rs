@@ -41,7 +41,7 @@ pub async fn abandon(mut session: Session, context: Context) -> Recorded {
     Recorded { operations: session.operations, ..Recorded::default() }
 }
 
-/// Attaches a key to a lease. This works as long as the lease exists, even if it is overdue.
+/// Attaches a key to a lease. This works as long as the lease exists, even if its TTL has already run out.
 pub async fn attach_key(session: &mut Session, lease: h::LeaseId, name: &str) {
     let put = h::PutRequest {
         key: format!("{LEASE_PREFIX}{lease:x}/{name}").into(),

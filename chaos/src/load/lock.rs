@@ -53,7 +53,7 @@ struct Contender {
     session: Session,
     holds: Vec<h::LockHold>,
     lease: h::LeaseId,
-    /// Until this time of its own clock, the client can be sure that its lease lives.
+    /// The time, on the client's own clock, until which its lease is guaranteed not to expire.
     sure_until: h::Nanos,
     renewed: h::Nanos,
 }
@@ -95,7 +95,7 @@ impl Contender {
                 });
             }
         }
-        // Otherwise the client leaves, and its lease has to expire.
+        // Usually revoke the lease. The rest of the time, abandon it so that it has to expire.
         if self.session.rng.random_bool(0.7) {
             self.session.call(h::Request::LeaseRevoke { id: self.lease }).await;
         }
@@ -120,7 +120,7 @@ impl Contender {
         }
     }
 
-    /// Renews the lease if that is due. Returns false if the lease is gone, or may be.
+    /// Renews the lease if a renewal is due. Returns false if the lease has expired or might have.
     async fn renew(&mut self) -> bool {
         let asked = self.session.clock.now();
         if u128::from(asked - self.renewed) < RENEW_EVERY.as_nanos() {
@@ -196,8 +196,8 @@ impl Contender {
                 break;
             }
         }
-        // A client may be suspended for too long and then continue as if nothing had happened. The fencing token
-        // protects the resource in this case. The client notices the loss when it reads its clock the next time.
+        // Simulate a client that is suspended, possibly past its lease, and then uses the resource without checking its
+        // clock. Only the fencing token protects the resource in this case.
         if self.session.rng.random_bool(0.1) && !context.is_over() {
             let asleep = Duration::from_millis(self.session.rng.random_range(500..4000));
             context.sleep(asleep).await;

@@ -84,7 +84,7 @@ pub enum Phase {
     Work,
     /// Clients start no new work, and watches continue until they have received an event newer than this revision.
     Drain(h::Revision),
-    /// Clients stop. Events up to this revision, if one is given, count as lost if they are missing.
+    /// Clients stop. If a revision is given, any event up to it that a watch has not received counts as lost.
     Over(Option<h::Revision>),
 }
 
@@ -154,7 +154,7 @@ pub struct Recorded {
     pub holds: Vec<h::LockHold>,
     /// Uses of protected resources.
     pub fence_uses: Vec<h::FenceUse>,
-    /// All events that the observer received, in order.
+    /// All events, in order, as received by the observer: the client that watches every key from revision 1.
     pub observed: Vec<h::Event>,
 }
 
@@ -214,7 +214,7 @@ impl Load {
         load
     }
 
-    /// Creates one more client, for calls that must be in the history.
+    /// Creates an extra client, so that the caller's own requests can be recorded in the history.
     pub fn session(&mut self) -> Session {
         let client = self.next_client;
         self.next_client += 1;
@@ -294,7 +294,7 @@ async fn observe(mut session: Session, context: Context) -> Recorded {
     Recorded { watches: vec![watch], observed: events, ..Recorded::default() }
 }
 
-/// A client with one long watch, or with short ones in sequence.
+/// Runs a client that keeps either one long-lived watch or a series of short-lived ones.
 async fn watch_keys(mut session: Session, context: Context, index: usize, etcd_bugs: bool) -> Recorded {
     let mut recorded = Recorded::default();
     let ms = Duration::from_millis;

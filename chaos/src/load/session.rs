@@ -1,7 +1,7 @@
 //! One client: it sends its calls to one member at a time, and records each call with its outcome.
 //!
-//! A failed call is never retried implicitly, so every attempt is in the history. Only errors of calls that certainly
-//! had no effect count as refusals; every other outcome is unknown.
+//! A failed call is never retried implicitly, so every attempt is in the history. An error is recorded as a refusal
+//! only if it proves that the call had no effect. Any other error is recorded as an unknown outcome.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const CALL_PATIENCE: Duration = Duration::from_millis(1500);
 /// Pause after a failed call, which limits the load on a cluster that does not answer.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
-/// The clock of a history.
+/// The clock that timestamps recorded calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
@@ -43,7 +43,7 @@ impl Clock {
     }
 }
 
-/// A client with its connections and its record.
+/// A client with its connections and its recorded calls.
 pub struct Session {
     /// Number of the client.
     pub client: h::ClientId,
@@ -213,7 +213,7 @@ fn outcome_of(status: &Status) -> h::Outcome {
         Code::NotFound if text.contains("requested lease not found") => h::Refusal::LeaseNotFound,
         Code::FailedPrecondition if text.contains("lease already exists") => h::Refusal::LeaseExists,
         Code::InvalidArgument if text.contains("key not found") => h::Refusal::KeyNotFound,
-        // Refused before anything was proposed, or in the same way by every member.
+        // These calls had no effect: they were rejected either before being proposed, or by every member at apply time.
         Code::InvalidArgument | Code::ResourceExhausted | Code::FailedPrecondition => {
             h::Refusal::Other(text.to_owned())
         }

@@ -31,9 +31,9 @@ pub struct WatchPlan {
     pub pause: Duration,
     /// Whether to request progress notifications.
     pub progress: bool,
-    /// Whether to resume after a compaction at the compacted revision itself, and not at the one after it.
+    /// Whether a compacted watch resumes at the compacted revision itself, instead of the next one.
     pub from_compacted: bool,
-    /// Average time after which the client leaves a healthy stream and resumes, mostly at another member.
+    /// Average time after which the client deliberately drops a healthy stream and resumes, usually on another member.
     pub restless: Option<Duration>,
     /// Time after which the client stops in any case.
     pub lifetime: Option<Duration>,
@@ -61,7 +61,8 @@ enum Left {
     Done,
 }
 
-/// Reads a member's history up to a revision that the member has reached. Events that arrive too late count as lost.
+/// Replays a member's events through a watch, up to revision `to`, which the member must have reached. Events that do
+/// not arrive within `patience` count as lost.
 pub async fn read_history(
     session: &mut Session,
     plan: &WatchPlan,
@@ -88,14 +89,16 @@ struct Watching<'a> {
     context: &'a Context,
     plan: &'a WatchPlan,
     watch: h::Watch,
-    /// First revision that was not delivered yet; for a watch without a start revision, 0 until the member confirms it.
+    /// The next revision to be delivered. If the watch has no start revision, this is 0 until the member confirms the
+    /// watch.
     next: h::Revision,
     /// Newest revision of a delivered event.
     newest: h::Revision,
     ends: Option<Instant>,
 }
 
-/// Watches until the load is over and everything before its end was delivered. `seen` is called for every event.
+/// Watches until the load is over and all events up to that point have been delivered. `seen` is called for every
+/// event.
 pub async fn follow(
     session: &mut Session,
     context: &Context,

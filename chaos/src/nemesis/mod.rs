@@ -1,7 +1,7 @@
 //! The nemesis: carries out a plan of faults on a cluster and heals the cluster afterwards.
 //!
 //! The faults run independently and may overlap. Each one ends at its planned time, except the replacement of a member,
-//! which always runs to its end. After that, [`Nemesis::heal`] gets all members to run again, or reports the problems.
+//! which always runs to completion. After that, [`Nemesis::heal`] brings every member back up and reports any problems.
 
 mod plan;
 
@@ -29,20 +29,21 @@ use crate::wire;
 const REPLACE_PATIENCE: Duration = Duration::from_secs(60);
 /// Timeout of a leadership transfer.
 const MOVE_PATIENCE: Duration = Duration::from_secs(5);
-/// Time within which a member must notice that its disk was full.
+/// How long to wait for a member to exit after its disk has been full.
 const END_PATIENCE: Duration = Duration::from_millis(500);
-/// Pause between two checks whether a member with a full disk has exited.
+/// Polling interval while waiting for a member with a full disk to exit.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// Pause between two compactions.
 const COMPACT_PAUSE: Duration = Duration::from_millis(300);
 /// Bytes written at once when a disk is filled.
 const FILL_BYTES: usize = 64 * 1024;
 
-/// Sends compactions that are recorded in the history and remove no revision that the checkers still need.
+/// Sends compactions and records them in the history. It never compacts a revision that the checkers still need.
 pub struct Compactor {
     /// The client that sends the compactions.
     pub session: Session,
-    /// Returns the newest revision that the observer has received; compactions go no further.
+    /// Returns the newest revision that the observer (the client that records every event) has received; compactions go
+    /// no further.
     pub observed: Box<dyn Fn() -> h::Revision + Send + Sync>,
     /// Informs the other clients of a compaction.
     pub note: Box<dyn Fn(h::Revision) + Send + Sync>,
@@ -85,7 +86,8 @@ impl Nemesis {
         futures_util::future::join_all(faults).await;
     }
 
-    /// Continues paused members and starts those that are down. Links have no faults once all faults have ended.
+    /// Resumes paused members and restarts stopped ones. The network needs no healing, because link faults remove
+    /// themselves when they end.
     pub async fn heal(&self) -> Result<(), String> {
         for node in self.cluster.nodes() {
             self.cluster.resume(node);
@@ -202,7 +204,7 @@ impl Nemesis {
         }
     }
 
-    /// Chooses the members that a fault hits, except one that is being replaced, and notes them in the timeline.
+    /// Chooses the targets of a fault and logs them in the timeline. A member that is being replaced is never a target.
     async fn hit(&self, fault: Fault, selector: Selector, rng: &mut ChaCha8Rng) -> Vec<NodeIndex> {
         let mut nodes = self.choose(selector, rng).await;
         nodes.retain(|node| !self.is_replaced(*node));
@@ -321,7 +323,8 @@ impl Nemesis {
         if oldest > newest {
             return;
         }
-        // Half of the compactions go up to revisions that other watches have only just received, or still need.
+        // Half the time, compact as far as possible, to race with watches that have only just received that revision or
+        // still need it.
         let revision = match rng.random_bool(0.5) {
             true => newest,
             false => rng.random_range(oldest..=newest),
@@ -350,6 +353,6 @@ async fn fill(path: PathBuf) -> usize {
         }
         bytes
     };
-    // This fails only if the program is ending.
+    // This fails only if the program is shutting down.
     tokio::task::spawn_blocking(fill).await.unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! The faults of a round, drawn from a seed.
 //!
-//! Each round leaves out a random subset of the kinds of fault. So over many rounds every combination occurs, including
-//! those in which a fault's effect is not hidden by other faults.
+//! Each round disables a random subset of the fault kinds. Over many rounds this covers every combination, including
+//! those that expose a bug which other faults would mask.
 
 use std::fmt;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub enum Fault {
     Bridge,
     /// All links between members are slow.
     Slow {
-        /// Least delay in milliseconds.
+        /// Minimum delay in milliseconds.
         delay_ms: u64,
         /// Largest random addition to the delay, in milliseconds.
         jitter_ms: u64,
@@ -159,14 +159,14 @@ pub fn draw_plan(rng: &mut ChaCha8Rng, length: Duration, permits: Permits) -> Ve
         let fault = draw(kind, rng);
         let at = length.mul_f64(rng.random_range(0.0..0.85));
         let lasts = Duration::from_millis(rng.random_range(300..3500));
-        // At most one of these in a round, because they must run to their end.
+        // Allow at most one replacement and one full disk per round, because neither can be interrupted.
         let again = |other: &Planned| std::mem::discriminant(&other.fault) == std::mem::discriminant(&fault);
         let once = matches!(fault, Fault::Replace { .. } | Fault::FullDisk { .. });
         if permitted(&fault) && !(once && plan.iter().any(again)) {
             plan.push(Planned { at, lasts, fault });
         }
     }
-    // Half of the rounds get an additional compaction: it costs little, and much depends on it.
+    // Half of the rounds get an additional compaction: it is cheap and exercises many code paths.
     if rng.random_bool(0.5) {
         let at = length.mul_f64(rng.random_range(0.2..0.85));
         plan.push(Planned { at, lasts: Duration::from_secs(2), fault: Fault::Compact });
@@ -189,7 +189,8 @@ pub fn pauses() -> Vec<Planned> {
     ]
 }
 
-/// Whether a plan is that of [`pauses`], during which the other members must soon commit writes again.
+/// Whether this is the pause-only plan from [`pauses`]. Under that plan, the unpaused members must resume committing
+/// writes quickly.
 pub fn are_pauses(plan: &[Planned]) -> bool {
     plan == pauses()
 }

@@ -29,7 +29,7 @@ pub struct Isolated(());
 /// Failure to move the program into namespaces.
 #[derive(Debug)]
 pub enum EnterError {
-    /// The machine does not permit this. The program has not moved.
+    /// The machine does not permit this. The program is still in its original namespaces.
     NotPermitted(String),
     /// The program is in the new namespaces, but their setup failed. It has no network there and must end.
     Incomplete(String),
@@ -74,12 +74,12 @@ impl Isolated {
         run_ip(&["link", "set", "lo", "up"])
     }
 
-    /// Creates a tunnel device with this address in the calling thread's network namespace. The descriptor returns
-    /// the packets that are sent to the device, and packets written to it arrive from the device.
+    /// Creates a tunnel device with this address in the calling thread's network namespace. Reading the returned
+    /// descriptor yields the namespace's outgoing packets; writing to it injects incoming packets.
     pub fn device(self, address: std::net::Ipv4Addr, prefix_bits: u8) -> Result<OwnedFd, String> {
         let tun = open_tun()?;
         let request = InterfaceRequest::new(DEVICE);
-        // SAFETY: TUNSETIFF reads a `struct ifreq`, which `InterfaceRequest` is laid out as.
+        // SAFETY: TUNSETIFF reads a `struct ifreq`, and `InterfaceRequest` has the same layout.
         unsafe {
             let set = ioctl::Setter::<TUNSETIFF, InterfaceRequest>::new(request);
             ioctl::ioctl(&tun, set).map_err(|e| format!("cannot make a tunnel device: {e}"))?;
@@ -89,14 +89,14 @@ impl Isolated {
         Ok(tun)
     }
 
-    /// Mounts a file system in memory, which only this program and its children can see.
+    /// Mounts a tmpfs that only this program and its children can see.
     pub fn mount_memory(self, at: &Path, bytes: u64) -> Result<(), String> {
         let options = std::ffi::CString::new(format!("size={bytes},mode=0700")).unwrap_or_default();
         rustix::mount::mount("tmpfs", at, "tmpfs", rustix::mount::MountFlags::empty(), options.as_c_str())
             .map_err(|e| format!("cannot mount memory at={}: {e}", at.display()))
     }
 
-    /// Unmounts such a file system.
+    /// Unmounts a file system mounted by `mount_memory`.
     pub fn unmount(self, at: &Path) -> Result<(), String> {
         rustix::mount::unmount(at, rustix::mount::UnmountFlags::DETACH)
             .map_err(|e| format!("cannot unmount at={}: {e}", at.display()))
@@ -132,7 +132,7 @@ const TUNSETIFF: ioctl::Opcode = ioctl::opcode::write::<std::ffi::c_int>(b'T', 2
 const IFF_TUN: u16 = 0x0001;
 const IFF_NO_PI: u16 = 0x1000;
 
-/// `struct ifreq` of `linux/if.h`, as far as TUNSETIFF reads it.
+/// The fields of `struct ifreq` (`linux/if.h`) that TUNSETIFF reads, padded to the full size.
 #[repr(C)]
 struct InterfaceRequest {
     name: [u8; 16],

@@ -1,8 +1,9 @@
 //! The current condition of each link, which is a directed pair of nodes.
 //!
-//! Members come first in the numbering of nodes, the clients last. Link faults, called troubles here, are imposed one
+//! Each member is a node, and one last node stands for all clients. Link faults, called troubles here, are imposed one
 //! by one and may overlap; the condition of a link combines all of them. A trouble ends when its guard is dropped, so
-//! none remains by accident. The carriers (`switch`, `proxy`) only read conditions.
+//! none remains by accident. The modules that forward traffic (`switch`, `proxy`) read the conditions but never change
+//! them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Index of a member, or of the clients, which come after the last member.
+/// Index of a network node: one per member, followed by one that all clients share.
 pub type NodeIndex = usize;
 
 /// One fault of a link.
@@ -20,11 +21,11 @@ pub enum Trouble {
     Blocked,
     /// Each packet is lost with this probability; the proxy resets connections instead.
     Loss(f64),
-    /// All data arrives later by `base` and up to `jitter` more.
+    /// Delays all data by `base` plus a random amount of up to `jitter`.
     Delay {
-        /// The least delay.
+        /// The minimum delay.
         base: Duration,
-        /// Added at random, without changing the order.
+        /// The maximum random extra delay. It never reorders data.
         jitter: Duration,
     },
     /// Limits the rate to this many bytes a second.
@@ -38,7 +39,7 @@ pub struct Condition {
     pub blocked: bool,
     /// Probability of loss.
     pub loss: f64,
-    /// Least delay.
+    /// Minimum delay.
     pub delay: Duration,
     /// Random addition to the delay.
     pub jitter: Duration,
@@ -47,7 +48,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Whether data may have to wait on this link.
+    /// Whether this link delays or throttles data.
     pub fn waits(&self) -> bool {
         !self.delay.is_zero() || !self.jitter.is_zero() || self.rate.is_some()
     }
@@ -74,7 +75,7 @@ struct Imposed {
 struct State {
     next_id: u64,
     imposed: Vec<Imposed>,
-    /// Row `from`, column `to`.
+    /// One condition per link, at index `from * node_count + to`.
     conditions: Vec<Condition>,
 }
 

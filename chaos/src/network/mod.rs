@@ -1,8 +1,8 @@
 //! The network of a cluster, with faults for any directed pair of nodes.
 //!
-//! The faults in [`Links`] are applied by one of two mechanisms, called carriers: network namespaces connected by a
-//! switch (`switch`, all traffic), and, where namespaces are not permitted, proxies on loopback (`proxy`, only traffic
-//! between members).
+//! One of two mechanisms, called carriers, applies the faults in [`Links`]. The preferred one puts each member in a
+//! network namespace and routes all traffic through a software switch (`switch`). Where namespaces are not permitted,
+//! loopback proxies (`proxy`) are used instead; they affect only peer traffic.
 
 pub mod isolation;
 pub mod links;
@@ -68,7 +68,7 @@ impl Network {
         }
     }
 
-    /// The clients share the namespace of this program and its single device.
+    /// Gives each member its own namespace. The clients all use this program's namespace and its one tunnel device.
     fn with_namespaces(
         isolated: Isolated,
         member_count: usize,

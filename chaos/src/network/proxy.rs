@@ -1,9 +1,9 @@
 //! A proxy in front of each member's peer port, for machines that do not permit namespaces.
 //!
-//! All members share the loopback interface, so the proxy finds out in `/proc` which member has connected: the local
-//! port belongs to one socket, and the socket to one process. Each direction of a connection then follows the
-//! condition of its link. This is coarser than a real network: data on a blocked link waits instead of being lost, a
-//! new connection is accepted before it is held, and a loss resets the connection.
+//! All members share the loopback interface, so the proxy identifies the connecting member through `/proc`, by mapping
+//! the source port to a socket and the socket to a process. Each direction of the connection is then subject to the
+//! faults on that link. This is coarser than a real network: data on a blocked link waits instead of being lost, a new
+//! connection on such a link is accepted and then stalls, and packet loss resets the connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -72,7 +72,7 @@ fn socket_between(from: SocketAddr, to: SocketAddr) -> Option<String> {
     table.lines().find_map(fields)
 }
 
-/// A proxy in front of one member. It ends with its connections when this handle is dropped.
+/// A proxy in front of one member. Dropping this handle stops the proxy and closes its connections.
 pub struct Proxy {
     /// Address that other members connect to.
     pub address: SocketAddr,
@@ -138,7 +138,7 @@ async fn carry(dialler: TcpStream, target: SocketAddr, direction: Direction) {
         return;
     }
     let Ok(member) = TcpStream::connect(target).await else { return };
-    // Small messages must be sent at once. If the option cannot be set, they are only slower.
+    // Disable Nagle's algorithm so that small messages go out immediately. A failure here only adds latency.
     let _ = (dialler.set_nodelay(true), member.set_nodelay(true));
     let (dialler_reads, dialler_writes) = dialler.into_split();
     let (member_reads, member_writes) = member.into_split();
@@ -151,7 +151,7 @@ async fn carry(dialler: TcpStream, target: SocketAddr, direction: Direction) {
     }
 }
 
-/// Carries one direction until a side closes or a loss ends the connection.
+/// Forwards data in one direction until either side closes, or until simulated packet loss ends the connection.
 async fn pump(mut reads: OwnedReadHalf, mut writes: OwnedWriteHalf, direction: Direction) {
     let Direction { from, to, links, seed } = direction;
     let (queue, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);

@@ -1,5 +1,5 @@
-//! The switch between the namespaces: a thread that reads packets from one tunnel device, applies the condition of
-//! their link, and writes them to another device, at once, later or never.
+//! A software switch that connects the members' network namespaces. Its thread reads each packet from a tunnel device,
+//! and then forwards, delays or drops it according to the faults on that link.
 //!
 //! The members see a real network: TCP retransmits lost packets, and connection attempts time out. Every
 //! queue is bounded like that of a network card, and a packet that finds its queue full is lost. Packets of
@@ -33,7 +33,7 @@ const PACKET_BYTES_MAX: usize = 16 * 1024;
 const SOURCE: std::ops::Range<usize> = 12..16;
 const DESTINATION: std::ops::Range<usize> = 16..20;
 
-/// Returns the address of a node. All nodes are in one /24 network, which exists only here.
+/// Returns the address of a node. All nodes are in one /24 network, which exists only inside the namespaces.
 pub fn address(node: NodeIndex) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, u8::try_from(node + 1).unwrap_or(u8::MAX))
 }
@@ -48,7 +48,7 @@ pub struct Switch {
 }
 
 impl Switch {
-    /// Starts a switch between devices. The index of a device is its node.
+    /// Starts a switch between devices. `devices[i]` belongs to node `i`.
     pub fn start(devices: Vec<OwnedFd>, links: Arc<Links>, seed: u64) -> Result<Switch, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start the switch: {e}"))?;
@@ -73,7 +73,7 @@ impl Drop for Switch {
     fn drop(&mut self) {
         self.end = None;
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, the network had stopped long before.
+            // Ignore a panic of the thread: it would already have shown up as a dead network.
             let _ = thread.join();
         }
     }
@@ -94,7 +94,7 @@ struct DelayQueue {
 struct Wires {
     devices: Vec<AsyncFd<OwnedFd>>,
     links: Arc<Links>,
-    /// Row `from`, column `to`.
+    /// One queue per link, in a row-major matrix with the sender as row and the receiver as column.
     queues: Vec<DelayQueue>,
     rng: RefCell<ChaCha8Rng>,
 }
@@ -217,7 +217,7 @@ mod tests {
     use super::super::links::{Trouble, between, one_way};
     use super::*;
 
-    /// Returns sockets that stand for the tunnel devices of three nodes.
+    /// Returns sockets that stand in for the tunnel devices of three nodes.
     fn nodes(links: &Arc<Links>) -> (Switch, Vec<UnixDatagram>) {
         let (mut devices, mut nodes) = (Vec::new(), Vec::new());
         for _ in 0..3 {

@@ -1,8 +1,8 @@
 //! The calm period after the faults, in which leases must expire in time.
 //!
-//! A lease may outlive its TTL while there is no leader, and every new leader restarts the TTL. So a late lease can
-//! be detected only here: clients continue, no faults happen, and one leader stays for longer than the shortest
-//! lease may take to expire.
+//! A lease may outlive its TTL while there is no leader, and every new leader restarts the TTL. Late expiry can
+//! therefore be detected only in a calm period: clients keep running, no faults are injected, and the leader stays the
+//! same long enough for the shortest leases to expire.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::load::session::Session;
 use crate::load::{TTL_SECONDS_MIN, lease};
 use crate::timeline::Timeline;
 
-/// A lease is gone at most this long after its TTL: an election timeout, and a second until the leader notices.
+/// How long a lease is allowed to outlive its TTL: one election timeout, plus a second for the leader to notice.
 pub const LEASE_SLACK: Duration = Duration::from_secs(2);
 /// A lease granted up to this long after the start of the calm period must still expire within the period.
 const GRANTED: Duration = Duration::from_millis(500);
 /// Length of the calm period.
 const LENGTH: Duration =
     Duration::from_secs(TTL_SECONDS_MIN.unsigned_abs()).saturating_add(LEASE_SLACK).saturating_add(GRANTED);
-/// Time within which a healed cluster must keep a leader for a whole calm period.
+/// How long to keep trying for a full calm period without a leader change.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Lets the clients work for a whole calm period under one leader, and then checks which leases still exist.
@@ -60,8 +60,8 @@ async fn try_leases(cluster: &Cluster, session: &mut Session) -> Result<(), Stri
     Ok(())
 }
 
-/// Returns the grants of leases that existed in the calm period and had to expire in it, because they were
-/// neither renewed nor revoked.
+/// Returns the grants of abandoned leases: those that were never renewed or revoked, and so were due to expire during
+/// the calm period.
 pub fn abandoned<'a>(history: &'a h::History, settings: &LeaseSettings) -> Vec<&'a h::Operation> {
     let Some(calm) = settings.live.last() else { return Vec::new() };
     let until_then = || history.operations.iter().filter(|operation| operation.invoked < calm.to);
@@ -90,7 +90,7 @@ mod tests {
 
     const SECOND: h::Nanos = 1_000_000_000;
 
-    /// Returns a call at a time in seconds, which is answered after one millisecond.
+    /// Returns a call that starts `at` seconds into the history and is answered one millisecond later.
     fn operation(at: f64, request: h::Request, body: h::ReplyBody) -> h::Operation {
         let invoked = (at * SECOND as f64) as h::Nanos;
         let completed = Some(invoked + SECOND / 1000);
@@ -107,7 +107,7 @@ mod tests {
     fn only_leases_without_renewals_must_expire_in_the_calm_period() {
         let renew = h::Request::LeaseKeepAlive { id: 3 };
         let operations = vec![
-            // It had to expire before the calm period.
+            // Due to expire before the calm period starts.
             grant(1, 7.5),
             grant(2, 8.5),
             grant(3, 9.0),
@@ -117,7 +117,7 @@ mod tests {
             grant(5, 10.4),
             // It may outlive the calm period.
             grant(6, 10.6),
-            // A lease that is revoked after the calm period existed until then.
+            // Revoked only after the calm period, so lease 5 still counts as abandoned.
             operation(15.0, h::Request::LeaseRevoke { id: 5 }, h::ReplyBody::LeaseRevoke),
         ];
         let history = h::History { operations, ..h::History::default() };

@@ -35,8 +35,8 @@ const SMALL_DISK_BYTES: u64 = 400 << 20;
 const LINGER: Duration = Duration::from_secs(10);
 /// Violations shown for each rule, because one bug often breaks a rule many times.
 const SHOWN_OF_A_RULE: u64 = 4;
-/// Longest time without an acknowledged write while single members are paused: an election, a second one after a
-/// split vote, and a margin for a busy machine.
+/// Longest tolerated write stall while members are paused one at a time. It allows for an election, a second election
+/// after a split vote, and a busy machine.
 const PAUSE_SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Parts per million by which two clocks of one machine may differ.
 const CLOCK_ERROR_PPM: u64 = 1000;
@@ -50,7 +50,7 @@ pub struct RoundConfig {
     pub length: Duration,
     /// Numbers of clients.
     pub load: LoadConfig,
-    /// Whether to mutate the histories afterwards, and to check that this is detected.
+    /// Whether to test the checkers afterwards, by injecting errors into the history that they must detect.
     pub mutate: bool,
     /// The faults to inject; `None` for random faults.
     pub plan: Option<Vec<Planned>>,
@@ -80,7 +80,7 @@ pub struct Verdict {
     pub counts: Counts,
     /// Applied mutations, and whether each was detected.
     pub mutations: Vec<(Mutation, bool)>,
-    /// Number of leases that were neither renewed nor revoked, and that had to expire in time after the faults.
+    /// Number of leases that were left to expire after the faults ended, and whose expiry time was checked.
     pub abandoned_leases: usize,
     /// The timeline of the round.
     pub timeline: String,
@@ -129,8 +129,8 @@ impl Round<'_> {
         self.timeline.note(text);
     }
 
-    /// Runs the round and collects the evidence, without checking it. Also returns the problems that were found without
-    /// the checkers.
+    /// Runs the round and collects the evidence, without checking it. Also returns any problems noticed while running
+    /// it.
     async fn attack(
         &self,
         plan: &[Planned],

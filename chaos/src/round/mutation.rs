@@ -1,7 +1,7 @@
 //! Mutations of histories, which show that the checkers detect each kind of bug.
 //!
-//! A mutation changes a finished history as if the store had behaved that way. It returns a description of the
-//! change, or `None` if the history has no suitable place.
+//! A mutation changes a finished history as if the store had behaved that way. It returns a description of the change,
+//! or `None` if the history contains nothing that it can be applied to.
 
 use bytes::Bytes;
 use folkmoot_check::history as h;
@@ -16,11 +16,11 @@ use crate::load::TTL_SECONDS_MIN;
 /// A kind of mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutation {
-    /// An acknowledged write was lost, and another one has its revision.
+    /// An acknowledged write was lost, and its revision was reused by another write.
     LostWrite,
     /// A linearizable read returns an earlier result.
     StaleRead,
-    /// A linearizable read returns a current revision with older keys.
+    /// A linearizable read reports the current revision but returns stale data.
     StaleContent,
     /// A failed compare-and-swap reports success.
     WrongSwap,
@@ -239,7 +239,8 @@ fn early_lease(history: &mut h::History, rng: &mut ChaCha8Rng) -> Option<String>
     Some(format!("lease {id:x} was gone one nanosecond after it was granted"))
 }
 
-/// Adds a TTL query that finds a lease at the end of the calm period, although it had to expire before.
+/// Adds a TTL query that finds a lease still alive at the end of the fault-free (calm) period, when it should have
+/// expired.
 fn late_lease(history: &mut h::History, leases: &LeaseSettings, rng: &mut ChaCha8Rng) -> Option<String> {
     let grant = pick(&calm::abandoned(history, leases), rng)?.clone();
     let asked = leases.live.last()?.to;

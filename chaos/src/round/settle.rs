@@ -1,4 +1,4 @@
-//! After the faults: brings a healed cluster to rest and reads the complete state of every member.
+//! After the faults: quiesces the healed cluster and reads the complete state of every member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::wire;
 
 /// Time within which all members of a healed cluster must have applied the same entries.
 pub const AGREE_PATIENCE: Duration = Duration::from_secs(60);
-/// Time within which members must end all leases and deliver their history.
+/// Timeout for revoking all leases, and for reading a member's history.
 const REST_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The state of all members.
@@ -25,7 +25,7 @@ const REST_PATIENCE: Duration = Duration::from_secs(30);
 pub struct Found {
     /// Newest revision.
     pub revision: h::Revision,
-    /// History of each member from its compacted revision on, as a watch.
+    /// Each member's event history since its compacted revision, recorded by a watch.
     pub histories: Vec<h::Watch>,
     /// Hash of each member's history up to the newest revision.
     pub hashes: Vec<(h::MemberId, u64)>,
@@ -59,7 +59,7 @@ pub async fn leases(cluster: &Cluster) -> Result<BTreeSet<h::LeaseId>, String> {
     Ok(leases)
 }
 
-/// Revokes all leases, so that nothing changes by itself any more.
+/// Revokes all leases, so that no expiry can change the store later.
 pub async fn end_leases(cluster: &Cluster, session: &mut Session) -> Result<(), String> {
     let deadline = Instant::now() + REST_PATIENCE;
     loop {
@@ -71,7 +71,7 @@ pub async fn end_leases(cluster: &Cluster, session: &mut Session) -> Result<(), 
             return Err(format!("leases remain after they were revoked: {leases:x?}"));
         }
         for id in leases {
-            // This fails if the lease has just expired, which has the same effect.
+            // This fails if the lease has just expired, which is fine: it is gone either way.
             session.call(h::Request::LeaseRevoke { id }).await;
         }
     }
@@ -83,7 +83,8 @@ pub async fn revision(session: &mut Session) -> Result<h::Revision, String> {
     Ok(insist(session, h::Request::Range(read)).await?.revision)
 }
 
-/// Puts and deletes every watched key, so that each watch has to deliver an event that is newer than all before.
+/// Puts and deletes every watched key as an end marker. A watch that receives the marker must have received all earlier
+/// events.
 pub async fn mark(session: &mut Session) -> Result<(), String> {
     for index in 0..KEY_COUNT {
         let value = format!("c{} mark {index}", session.client).into();
@@ -119,8 +120,8 @@ pub async fn read_all(
             }
             session.turn_to(node);
         }
-        // Revision 0 is the current one. If the request gave the current revision by number and the store were
-        // compacted at that revision, the response would report the previous compaction.
+        // Pass 0 to hash at the current revision. With an explicit revision that equals the compacted one, the response
+        // would report the previous compaction instead of the latest.
         let hash = wire::hash_kv(cluster.client_address(node), 0).await;
         let hash = hash.map_err(|status| format!("no hash from name={name}: {}", status.message()))?;
         let id = hash.header.map_or(0, |header| header.member_id);

@@ -11,7 +11,7 @@ pub struct KeyValue {
     pub key: Bytes,
     /// The value; empty is legal.
     pub value: Bytes,
-    /// Revision of the put that created the key, since its last deletion.
+    /// Revision at which the key was most recently created.
     pub create_revision: Revision,
     /// Revision of the last put.
     pub mod_revision: Revision,
@@ -53,7 +53,7 @@ impl Event {
 pub struct Change {
     /// The revision.
     pub revision: Revision,
-    /// The changes. Their `prev_kv` is ignored in ground truth.
+    /// The changes. In the ground truth (`History::truth`), the checkers ignore their `prev_kv`.
     pub events: Vec<Event>,
     /// Time at which the change was committed or first applied by a member, if the recorder has that time, as the
     /// simulator does. With `None`, checkers derive bounds from the observations of clients.

@@ -19,14 +19,14 @@ pub struct LockHold {
     /// `header.revision` of the reply that showed the client that it holds the lock. A client that waited for another
     /// key to be deleted reads once more before it takes the lock.
     pub acquired_revision: Revision,
-    /// Time at which the client had that reply.
+    /// Time at which the client received that reply.
     pub acquired: Nanos,
     /// Time at which the client stopped using the lock; `None` if it held it until the end of the history. Not
     /// checked.
     pub released: Option<Nanos>,
 }
 
-/// Use of a resource that stores the largest token it has seen and rejects smaller ones.
+/// One access to a fenced resource. The resource remembers the largest token it has seen and rejects smaller ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FenceUse {
     /// Name of the resource.

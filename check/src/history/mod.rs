@@ -10,7 +10,7 @@
 //! - The outcome is [`Outcome::Refused`] only if the operation certainly had no effect and never will. In all other
 //!   cases without a reply it is [`Outcome::Unknown`].
 //! - A client that retries a request records every attempt as its own operation.
-//! - The store starts empty at revision 1. Only the operations in the history and the ends of leases change it. Other
+//! - The store starts empty at revision 1. Only the operations in the history and lease expiries change it. Other
 //!   changes, such as automatic compaction, must be recorded too, or allowed in the settings of the checkers.
 //! - The order of the vectors has no meaning, except for the messages of one watch and the uses of one fenced
 //!   resource. These are in the order in which they happened.
@@ -52,6 +52,6 @@ pub struct History {
     pub fence_uses: Vec<FenceUse>,
     /// Ground truth: all committed changes in order, from revision 2 on, if known. The simulator reads them from a
     /// store, a fault test collects them with a watch on all keys. With `None`, the checkers derive them from the
-    /// observations of clients. Where unknown outcomes leave several possibilities, nothing is reported.
+    /// observations of clients. If calls with unknown outcomes make the result ambiguous, no violation is reported.
     pub truth: Option<Vec<Change>>,
 }

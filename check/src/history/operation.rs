@@ -13,7 +13,7 @@ pub struct Operation {
     pub member: MemberId,
     /// Time just before the client sent the request.
     pub invoked: Nanos,
-    /// Time at which the client had the outcome; `None` if it was still waiting at the end of the history.
+    /// Time at which the client learned the outcome; `None` if it was still waiting at the end of the history.
     pub completed: Option<Nanos>,
     /// The request.
     pub request: Request,
@@ -28,12 +28,13 @@ pub enum Outcome {
     Ok(Reply),
     /// The request was rejected, and certainly has no effect, now or later.
     Refused(Refusal),
-    /// The request may have taken effect, or may still do so: timeout, lost connection, change of leader, end of the
-    /// client.
+    /// The request may have taken effect, or may still do so. This happens after a timeout, a lost connection, a leader
+    /// change or a client exit.
     Unknown,
 }
 
-/// Reason for a rejection. Each reason except [`Refusal::Other`] is a statement about the store, and is checked.
+/// Reason for a rejection. Each reason except [`Refusal::Other`] makes a claim about the store's state, which the
+/// checkers verify.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The requested revision is compacted (range, txn, compact).
@@ -44,7 +45,7 @@ pub enum Refusal {
     LeaseNotFound,
     /// The lease already exists (grant).
     LeaseExists,
-    /// The key whose value or lease is to be kept does not exist (put, txn).
+    /// `ignore_value` or `ignore_lease` is set, but the key does not exist (put, txn).
     KeyNotFound,
     /// Any other rejection before execution: overload, no leader, invalid argument.
     Other(String),
@@ -97,7 +98,8 @@ pub enum Request {
 pub struct PutRequest {
     /// The key.
     pub key: Bytes,
-    /// The value. Without ground truth, the checkers find more violations if every value is unique in the history.
+    /// The value. If the store's committed changes are not recorded, unique values let the checkers find more
+    /// violations.
     pub value: Bytes,
     /// Lease to attach the key to; 0 for none.
     pub lease: LeaseId,
@@ -155,8 +157,8 @@ pub struct TxnRequest {
     pub failure: Vec<OpRequest>,
 }
 
-/// Condition that every key in `range` must satisfy. For an absent key, numbers count as 0, and a comparison of
-/// values is false.
+/// Condition that every key in `range` must satisfy. For an absent key, version, revisions and lease count as 0, and
+/// any value comparison is false.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compare {
     /// Key or range of keys to compare.
@@ -244,8 +246,8 @@ pub enum ReplyBody {
     },
     /// Reply to a query for the remaining time.
     LeaseTimeToLive {
-        /// Remaining whole seconds; -1 if the lease does not exist. An existing lease that is about to end has 0 or
-        /// less.
+        /// Remaining whole seconds; -1 if the lease does not exist. A lease that still exists but is about to expire
+        /// can also report 0 or less.
         ttl: i64,
         /// Granted time to live in seconds.
         granted_ttl: i64,

@@ -15,9 +15,9 @@ pub struct Watch {
     pub request: WatchRequest,
     /// All messages in order, and the points at which the client resumed the watch.
     pub messages: Vec<WatchMessage>,
-    /// Revision up to which all events must have been delivered. The recorder sets it if a progress message or the
-    /// event of a marker key shows that the watch caught up after the faults ended. With `None`, only events before the
-    /// last message are checked.
+    /// Revision up to which all events must have been delivered. Set once the watch is known to have caught up after
+    /// the faults, because it received a progress message or an event for a marker key. With `None`, only events before
+    /// the last message are checked.
     pub drained_to: Option<Revision>,
 }
 
@@ -28,7 +28,7 @@ pub struct WatchRequest {
     pub range: KeyRange,
     /// First revision to deliver; 0 for everything after the current one.
     pub start_revision: Revision,
-    /// Whether to send the previous key with each event.
+    /// Whether to send the previous key-value pair with each event.
     pub prev_kv: bool,
     /// Whether to omit puts.
     pub no_put: bool,
@@ -101,8 +101,8 @@ pub enum WatchMessage {
         at: Nanos,
         /// Member that received the request.
         member: MemberId,
-        /// First revision to deliver; 0 for everything after the current one. To miss and repeat nothing, the client
-        /// requests the revision after the last one delivered, by an event or by progress.
+        /// First revision to deliver; 0 for everything after the current one. To avoid gaps and duplicates, the client
+        /// starts just after the last revision covered by an event or a progress message.
         start_revision: Revision,
     },
 }

@@ -1,4 +1,4 @@
-//! Finds the operations that can have made a change, by the keys and values that they write.
+//! Finds the operations that could have caused a change, by looking up the keys and values that they write.
 
 use std::collections::HashMap;
 
@@ -82,7 +82,7 @@ impl<'a> Candidates<'a> {
         &self.all
     }
 
-    /// Returns the operations that can write the first of `events` and that pass `fits`.
+    /// Returns the operations that could have produced the first of `events` and that satisfy `fits`.
     pub fn explain(&self, events: &[Event], mut fits: impl FnMut(&Operation, usize) -> bool) -> Vec<u32> {
         let Some(event) = events.first() else { return Vec::new() };
         let key: &[u8] = &event.kv.key;
@@ -104,7 +104,7 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Whether two lists contain the same changes in the same order. Previous keys are ignored.
+/// Whether two lists contain the same changes in the same order. `prev_kv` is ignored.
 pub fn same_changes(a: &[Event], b: &[Event]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.kind == b.kind && a.kv == b.kv)
 }

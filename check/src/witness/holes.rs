@@ -1,9 +1,10 @@
-//! Resolves revisions without an acknowledged write, in a history without ground truth.
+//! Works out what happened at "holes": revisions that no acknowledged write accounts for. This is needed when the
+//! store's committed changes (the ground truth) were not recorded.
 //!
 //! Each observation of such a revision is evidence: a key with this mod revision, or an event of a watch. If exactly
-//! one write of unknown outcome, or exactly one lease, can have caused the observed changes, it is taken as the cause.
-//! If there are several, the keys that they may have changed become uncertain. If there is none, the revision is a
-//! violation.
+//! one write of unknown outcome, or the end of exactly one lease, could have caused the observed changes, it is taken
+//! as the cause. If there are several, the keys that they may have changed become uncertain. If there is none, the
+//! revision is a violation.
 
 use std::collections::HashMap;
 
@@ -55,7 +56,7 @@ impl Evidence {
 
     fn add(&mut self, event: Event) {
         let events = self.seen.entry(event.revision()).or_default();
-        // Keep the first observation of a key. The check of contents reports others that differ.
+        // Keep the first observation of a key. `session::check_content` reports any conflicting ones.
         if !events.iter().any(|seen| seen.kv.key == event.kv.key) {
             events.push(event);
         }
@@ -99,8 +100,8 @@ impl Replay<'_> {
             }
         }
         let certain = match makers.as_slice() {
-            // An uncertain key may have a different lease than in the model, and the end of that lease may explain the
-            // change.
+            // No candidate fits, but that is not a violation: an uncertain key may be attached to a lease that the
+            // model is unaware of, and that lease may have ended.
             [] if self.model.has_doubts() => None,
             [] => {
                 let change = Change { revision, events: seen.clone(), at: None };
@@ -168,7 +169,7 @@ impl Replay<'_> {
                     self.model.doubt(event.kv.key.clone());
                 }
             }
-            // Whether the model rejects the request also depends on uncertain keys.
+            // The model's rejection cannot be trusted, because it also depends on uncertain keys.
             Err(_) => self.doubt_all(&operation.request),
         }
         Resolved { events, at: None, cause: Cause::Operation(number), known: false, prev_known: false }
@@ -183,8 +184,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Returns the operations of unknown outcome that can have caused the changes at `revision`, of which `seen` is a
-    /// part.
+    /// Returns the operations of unknown outcome that could have created `revision`. `seen` holds the changes observed
+    /// at that revision, and may be incomplete.
     fn suspects(&self, seen: &[Event], revision: Revision) -> Vec<usize> {
         let fits = |operation: &Operation, number: usize| {
             !self.placed[number]

@@ -1,4 +1,4 @@
-//! Compares replies with the model at their revision.
+//! Compares each reply with what the reference model returns at the reply's revision.
 
 use bytes::Bytes;
 
@@ -12,7 +12,8 @@ use crate::history::{
 };
 use crate::{Report, Rule};
 
-/// Replies to check after a revision is applied: those of operations without changes, and reads at an old revision.
+/// Queue of replies that are checked when the replay reaches their revision. It holds operations that changed nothing,
+/// and historical reads.
 pub struct Judgements {
     /// Ordered by descending revision, so that the next one is at the end.
     todo: Vec<(Revision, u32, Part)>,
@@ -140,7 +141,8 @@ fn revoked(replay: &mut Replay, operation: &Operation, lease: LeaseId, revision:
     });
 }
 
-/// Whether the lease id was granted or requested at most once. An id that is used again may have keys again.
+/// Whether at most one grant requested or returned this lease id. A reused id can have keys again after the first lease
+/// has ended.
 fn granted_once(context: &Context, lease: LeaseId) -> bool {
     let grants =
         context.operations().filter(|(_, operation)| match (&operation.request, operation.reply()) {
@@ -169,7 +171,7 @@ pub fn differs(request: &Request, expected: &ReplyBody, actual: &ReplyBody) -> b
     })
 }
 
-/// Reports a reply that differs from the model, with the last change of the first key that differs.
+/// Reports a reply that differs from the model. The report includes the latest change to the first mismatching key.
 pub fn report_difference(
     replay: &mut Replay,
     operation: &Operation,
@@ -226,8 +228,8 @@ pub fn kvs_of(body: &ReplyBody) -> Vec<&KeyValue> {
 }
 
 impl Replay<'_> {
-    /// Updates uncertain keys from a reply. Returns whether the reply still depends on uncertain keys, so that it
-    /// cannot be checked.
+    /// Uses a reply to learn the state of uncertain keys, which are keys that an unobserved write may have changed.
+    /// Returns whether the reply still depends on uncertain keys, so that it cannot be checked.
     pub(super) fn dispel_doubts(&mut self, operation: &Operation, reply: &Reply) -> bool {
         match (&operation.request, &reply.body) {
             (Request::Range(range), ReplyBody::Range(answer)) => {
@@ -258,7 +260,7 @@ impl Replay<'_> {
         self.model.doubts(&request.range).next().is_some()
     }
 
-    /// Sets the uncertain keys in `range`. `kvs` must contain all keys that exist in it.
+    /// Resolves the uncertain keys in `range` from `kvs`, which must list every key that exists in the range.
     fn learn(&mut self, range: &KeyRange, kvs: &[KeyValue]) {
         let doubts: Vec<Bytes> = self.model.doubts(range).cloned().collect();
         for key in doubts {

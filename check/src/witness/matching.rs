@@ -1,20 +1,21 @@
 //! Assigns changes to operations of unknown outcome, each operation to at most one change: a bipartite matching.
 //!
-//! Assigning the first operation that fits would cause false alarms. For example, a prefix delete may fit a change
-//! that a single-key delete also explains, and then be missing for a change that only the prefix delete explains.
+//! Assigning the first operation that fits would cause false alarms. For example, suppose that change A could come from
+//! a prefix delete or a single-key delete, and change B only from the prefix delete. Assigning the prefix delete to A
+//! would leave B unexplained.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::history::Revision;
 
-/// Changes, each with the operations that can have made it.
+/// Changes, each with the operations that could have made it.
 #[derive(Debug, Default)]
 pub struct Matching {
     changes: Vec<(Revision, Vec<u32>)>,
 }
 
 impl Matching {
-    /// Adds a change and the operations that can have made it.
+    /// Adds a change and the operations that could have made it.
     pub fn add(&mut self, revision: Revision, candidates: Vec<u32>) {
         self.changes.push((revision, candidates));
     }

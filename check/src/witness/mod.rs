@@ -1,8 +1,9 @@
 //! Replays all changes in the order of their revisions and compares the replies with the reference [`Model`].
 //!
-//! Every reply contains a revision, so the order of writes need not be searched. A reply must equal the model's at
-//! its revision. Only writes of unknown outcome and the ends of leases have no known revision. With ground truth they
-//! are found by their changes ([`candidates`]), otherwise by what clients observed of them ([`holes`]).
+//! Every reply contains a revision, so there is no need to search for a valid order of writes: each reply must match
+//! what the model returns at that revision. Only writes of unknown outcome and lease expiries have no known revision.
+//! If the store's committed changes (the ground truth) were recorded, [`candidates`] matches them against those
+//! changes. Otherwise [`holes`] infers them from what clients observed.
 
 mod candidates;
 mod holes;
@@ -36,7 +37,7 @@ pub struct Timeline {
 /// Changes of one revision.
 #[derive(Clone, Debug)]
 pub struct Resolved {
-    /// The changes, each with the previous key.
+    /// The changes, each with its `prev_kv`.
     pub events: Vec<Event>,
     /// Time of the change, if recorded.
     pub at: Option<Nanos>,
@@ -44,7 +45,7 @@ pub struct Resolved {
     pub cause: Cause,
     /// Whether `events` is complete. Otherwise it contains only the observed changes.
     pub known: bool,
-    /// Whether the previous keys are certain.
+    /// Whether the events' `prev_kv` values are known for certain.
     pub prev_known: bool,
 }
 
@@ -67,7 +68,7 @@ impl Timeline {
         i64::try_from(self.changes.len()).unwrap_or(i64::MAX - 1) + 1
     }
 
-    /// Returns a revision from 2 to [`Self::last`].
+    /// Returns the changes at `revision`, or `None` unless it is between 2 and [`Self::last`].
     pub fn get(&self, revision: Revision) -> Option<&Resolved> {
         self.changes.get(usize::try_from(revision.checked_sub(2)?).ok()?)
     }
@@ -140,7 +141,7 @@ struct Replay<'a> {
     timeline: Timeline,
     /// Committed changes at index `revision - 2`, if there is ground truth.
     truth: Vec<Option<&'a Change>>,
-    /// Index of the acknowledged write of each revision, at index `revision - 2`.
+    /// `claims[revision - 2]` is the index of the operation that was acknowledged as writing `revision`.
     claims: Vec<Option<u32>>,
     candidates: Candidates<'a>,
     /// Rejected writes; collected on first use, because most histories do not need them.
@@ -253,7 +254,7 @@ impl<'a> Replay<'a> {
         self.timeline.push(resolved);
     }
 
-    /// Applies `events` to the model and fills in their previous keys.
+    /// Applies `events` to the model and fills in their `prev_kv`.
     fn apply(&mut self, events: &mut [Event]) {
         for event in events.iter_mut() {
             event.prev_kv = self.model.get(&event.kv.key).cloned();
@@ -332,7 +333,7 @@ impl<'a> Replay<'a> {
         (lease != 0 && same_changes(&self.model.plan_lease_end(lease, revision), events)).then_some(lease)
     }
 
-    /// Assigns operations of unknown outcome to the changes that need one, each to at most one change.
+    /// Matches the still unexplained changes to operations of unknown outcome, using each operation at most once.
     fn settle(&mut self) {
         for (revision, candidates, operation) in self.matching.solve() {
             match operation {

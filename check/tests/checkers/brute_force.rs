@@ -1,4 +1,4 @@
-//! Compares the checkers with a brute-force search that tries all orders of small histories.
+//! Compares the checkers with a brute-force search that tries every ordering of the operations in a small history.
 
 #![allow(clippy::print_stdout)] // Prints counts with `--nocapture`.
 
@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use world::{Bug, Config};
 
-/// Search through all orders that real time allows.
+/// A search over all orderings of the operations that are consistent with real time.
 struct Search<'a> {
     operations: Vec<&'a Operation>,
 }
@@ -19,7 +19,8 @@ impl Search<'_> {
         self.go(0, &mut vec![Keys::default()])
     }
 
-    /// Extends an order. `done` is the set of operations in it, `states` holds the keys after each revision.
+    /// Tries to complete a partial ordering. `done` is a bitmask of the operations placed so far, and `states` holds
+    /// the keys after each revision.
     fn go(&self, done: u32, states: &mut Vec<Keys>) -> bool {
         let must = |operation: &Operation| operation.reply().is_some();
         if self.operations.iter().enumerate().all(|(i, operation)| done >> i & 1 == 1 || !must(operation)) {
@@ -39,7 +40,8 @@ impl Search<'_> {
                     continue;
                 }
             } else if events.is_empty() {
-                // An operation of unknown outcome without changes can be left out.
+                // If an operation of unknown outcome would change nothing here, placing it is the same as leaving it
+                // out.
                 continue;
             }
             let changed = !events.is_empty();
@@ -56,7 +58,7 @@ impl Search<'_> {
         false
     }
 
-    /// Whether the operation can be next: all operations that completed before it was invoked are in the order.
+    /// Whether the operation can be next: all operations that completed before it was invoked have already been placed.
     /// Serializable reads can come earlier, because they may be stale.
     fn may_be_next(&self, operation: &Operation, done: u32) -> bool {
         !operation.request.is_linearizable()

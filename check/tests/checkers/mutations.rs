@@ -1,4 +1,4 @@
-//! Tests that a change of any relevant detail in a correct history is reported.
+//! Tests that corrupting any relevant detail of a correct history makes the checkers report a violation.
 
 #![allow(clippy::print_stdout)] // Prints counts with `--nocapture`.
 
@@ -183,8 +183,8 @@ fn against_time(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
     Some(())
 }
 
-/// Returns the event messages with more than `least` events, from watches with `drained_to` set, after their last
-/// resume.
+/// Returns the messages that hold more than `least` events. Only considers watches that have `drained_to` set, and only
+/// messages after the watch's last resume.
 fn messages(history: &mut History, least: usize) -> Vec<&mut Vec<Event>> {
     let drained = history.watches.iter_mut().filter(|watch| watch.drained_to.is_some());
     drained

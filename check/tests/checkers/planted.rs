@@ -1,5 +1,5 @@
 //! Handwritten histories of requests and replies. Each fault must be reported, and the same history without the fault
-//! must not.
+//! must pass.
 
 use crate::hand::*;
 use folkmoot_check::history::*;
@@ -131,7 +131,7 @@ fn a_torn_transaction_is_reported() {
     let unknown = operation((0, 10), Request::Txn(txn), Outcome::Unknown);
     fine(&with(&unknown, vec![a.clone(), b]));
     reports(&with(&unknown, vec![a]), Rule::UnexplainedChange, &[]);
-    // Without ground truth, a read shows the missing part.
+    // Even without a record of the committed changes, a read reveals that half of the transaction is missing.
     reports(&history(vec![answered, get((20, 30), "b", &[], 2)]), Rule::WrongReply, &[]);
 }
 

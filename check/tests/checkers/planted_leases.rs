@@ -1,5 +1,5 @@
-//! Handwritten histories of leases and locks. Each fault must be reported, and the same history without the fault
-//! must not.
+//! Handwritten histories of leases and locks. Each fault must be reported, and the same history without the fault must
+//! pass.
 
 use crate::hand::*;
 use folkmoot_check::history::*;
@@ -13,8 +13,8 @@ fn renewed(times: (Nanos, Nanos), id: LeaseId, ttl: i64) -> Operation {
     operation(times, Request::LeaseKeepAlive { id }, ok(1, ReplyBody::LeaseKeepAlive { ttl }))
 }
 
-/// Returns a history of lease 7 with a TTL of 2 s and one key. It is granted at 0 s, renewed at 1 s, and its end is
-/// observed at `seen`.
+/// Returns a history of lease 7 with a TTL of 2 s and one key. It is granted at 0 s, renewed at 1 s, and found to have
+/// expired at `seen`.
 fn leased(seen: Nanos, more: &[Operation]) -> History {
     let mut operations = vec![
         granted((0, 10), 7, 2),
@@ -38,7 +38,7 @@ fn a_lease_that_ends_early_is_reported() {
         ok(3, ReplyBody::LeaseRevoke),
     );
     fine(&leased(3 * SECOND - 1, &[revoke]));
-    // Without a key, the reply to a renewal shows the end.
+    // If the lease has no keys, the early expiry shows up in the keepalive reply.
     reports(
         &history(vec![granted((0, 10), 7, 2), renewed((SECOND, SECOND + 10), 7, 0)]),
         Rule::LeaseEarly,
@@ -77,7 +77,7 @@ fn a_lease_that_stays_too_long_is_reported_in_live_periods_only() {
     let live = settings(0, 20 * SECOND);
     assert!(check(&alive(4 * SECOND), &live).is_ok());
     assert!(check(&alive(4 * SECOND + 100), &live).has(Rule::LeaseLate));
-    // A leader elected at 3 s starts the lease again at its full time.
+    // A leader elected at 3 s resets the lease to its full TTL.
     assert!(check(&alive(5 * SECOND), &settings(3 * SECOND, 20 * SECOND)).is_ok());
     assert!(check(&alive(6 * SECOND + 100), &settings(3 * SECOND, 20 * SECOND)).has(Rule::LeaseLate));
     assert!(check(&alive(6 * SECOND), &settings(0, 3 * SECOND)).is_ok());

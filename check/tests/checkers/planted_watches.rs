@@ -1,4 +1,4 @@
-//! Handwritten histories of watches. Each fault must be reported, and the same history without the fault must not.
+//! Handwritten histories of watches. Each fault must be reported, and the same history without the fault must pass.
 
 use crate::hand::*;
 use folkmoot_check::Rule;
@@ -116,7 +116,7 @@ fn a_wrong_previous_key_is_reported() {
     let mut missing = all.clone();
     missing[2].prev_kv = None;
     reports(&watched(vec![events(&missing)], asked), Rule::WatchPrevKv, &["absent"]);
-    // After a compaction, the previous key may be missing.
+    // After a compaction, `prev_kv` may be missing.
     let mut compacted = watched(vec![events(&missing)], asked);
     compacted.operations.push(operation((8, 9), Request::Compact { revision: 4 }, ok(5, ReplyBody::Compact)));
     fine(&compacted);
@@ -161,7 +161,7 @@ fn compaction_is_reported_never_skipped() {
         &["delivered another message"],
     );
     let nobody = watched(vec![events(&all[..1]), cancelled, resumed, events(&all[2..])], as_asked);
-    reports(&nobody, Rule::WatchCompaction, &["none beyond 0"]);
+    reports(&nobody, Rule::WatchCompaction, &["by then was to 0"]);
 }
 
 #[test]

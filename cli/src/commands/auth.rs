@@ -11,9 +11,9 @@ use super::Context;
 use crate::failure::Result;
 use crate::output::{fields, json, plain};
 
-/// Name of the user and of the role that may do everything.
+/// Name of both the superuser and the superuser role.
 const ROOT: &str = "root";
-/// Error of the store if the user `root` does not have the role `root`.
+/// The store's error message when the user `root` does not have the role `root`.
 const ROOT_ROLE_MISSING: &str = "etcdserver: root user does not have root role";
 
 /// Enable or disable authentication
@@ -78,7 +78,8 @@ async fn enable(context: &Context) -> Result<AuthEnableResponse> {
 }
 
 async fn status(context: &Context) -> Result<()> {
-    // Connecting would fail without a user if authentication is enabled.
+    // Connect lazily: with authentication enabled, an eager connect needs credentials, but this command must work
+    // without them.
     let store = context.connect.lazy()?.messages();
     let response = context.connect.unless_unreachable(store.auth_status(AuthStatusRequest {})).await?;
     let (enabled, revision) = (response.enabled, response.auth_revision);

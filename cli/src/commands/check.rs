@@ -17,7 +17,7 @@ use crate::output::plain;
 use crate::signals::StopRequests;
 
 const VALUE_BYTES: usize = 1024;
-/// Smallest share of the planned write rate that passes.
+/// Fraction of the target write rate that the store must reach to pass.
 const SHARE_MIN: f64 = 0.9;
 const SLOWEST_MAX: Duration = Duration::from_millis(500);
 const DEVIATION_MAX: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl PerfArgs {
             )));
         }
         let (rate, clients) = self.load.size();
-        // Progress message for a run that lasts a minute; a failure to print it does not matter.
+        // The run takes a minute by default, so show that it has started. Ignore any failure to print.
         let _ = writeln!(io::stderr(), "writing {rate} keys/s for {:?}", self.duration);
         let outcome = tokio::select! {
             measured = self.write(&store, rate, clients) => Ok(measured),

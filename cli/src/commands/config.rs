@@ -280,7 +280,7 @@ async fn get(context: &Context, config: &Config, path: &str) -> Result<()> {
     context.printer.print(
         || {
             let mut text = bytes.to_vec();
-            // A terminal needs a line feed at the end; a file must equal the stored value.
+            // Add a trailing newline only on a terminal. Redirected output must match the stored value byte for byte.
             if io::stdout().is_terminal() && !text.ends_with(b"\n") {
                 text.push(b'\n');
             }

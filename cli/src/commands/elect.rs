@@ -14,7 +14,7 @@ use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
 
-/// Environment variable with the key of the leadership.
+/// Environment variable that passes the leader key to the child command.
 const KEY_VARIABLE: &str = "FOLKMOOT_LEADER_KEY";
 /// Environment variable with the fencing token, a number that grows with every leader.
 const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
@@ -70,7 +70,7 @@ impl ElectArgs {
             () = stop_requests.next() => return Err(interrupted()),
         };
         let outcome = self.lead(context, &session, &value.into_vec(), &mut stop_requests).await;
-        // Revoking the lease also deletes the leader's key, even if resigning failed or was never reached.
+        // Revoking the lease also deletes the leader's key, even if resigning failed or was skipped by an early return.
         let closed = session.close().await;
         outcome.and(Ok(closed?))
     }
@@ -142,7 +142,7 @@ fn print_leader(context: &Context, key: &GetResponse) -> Result<()> {
     )
 }
 
-/// Reads the leader's key as of the revision in `leader`, for the fields that [`Leader`] lacks.
+/// Reads the leader's key as of the revision in `leader`, to get the fields that [`Leader`] lacks.
 async fn in_full(store: &Client, leader: Leader) -> Result<GetResponse> {
     match store.get(Get::new(leader.key.clone()).at_revision(leader.revision)).await {
         // The revision may be compacted if this observer lags behind.

@@ -81,7 +81,7 @@ impl EndpointArgs {
     }
 }
 
-/// Returns the endpoints of `--endpoints`, or with `--cluster` those of all members.
+/// Returns the endpoints given by `--endpoints`, or every member's client URLs if `--cluster` is set.
 pub async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>> {
     let given = &context.connect.endpoints;
     if cluster {
@@ -95,7 +95,7 @@ pub async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>> 
     }
 }
 
-/// Sends the request to all endpoints concurrently, so that one without a response does not delay the others.
+/// Sends the request to all endpoints concurrently, so that an unresponsive one does not delay the others.
 async fn query_each<T>(endpoints: &[String], query: impl AsyncFn(&str) -> T) -> Vec<(String, T)> {
     let query = &query;
     join_all(endpoints.iter().map(async |endpoint| (endpoint.clone(), query(endpoint).await))).await

@@ -135,7 +135,7 @@ impl GetArgs {
     /// Returns the request that the flags describe.
     pub fn request(&self) -> Result<Get> {
         let sort = match self.sort_by {
-            // The store returns keys in ascending order without sorting.
+            // Request a sort by key only if `--order` is given: the store already returns keys in ascending order.
             None | Some(SortBy::Key) => self.order.map(|_| SortField::Key),
             Some(SortBy::Version) => Some(SortField::Version),
             Some(SortBy::Create) => Some(SortField::Create),
@@ -208,7 +208,7 @@ pub struct PutArgs {
 }
 
 impl PutArgs {
-    /// Returns the request that the flags describe; if they hold no value, `missing_value` supplies it.
+    /// Returns the request that the flags describe. Calls `missing_value` if no value was given.
     pub fn request(&self, missing_value: impl FnOnce() -> Result<Vec<u8>>) -> Result<Put> {
         let value = match &self.value {
             Some(value) => value.as_bytes().to_vec(),
@@ -234,8 +234,8 @@ impl PutArgs {
     }
 }
 
-/// Reads a value from standard input. An empty one is rejected: most likely there was no input, or the program before
-/// the pipe has failed. `ways` lists all ways to pass a value, for the error message.
+/// Reads a value from standard input. Empty input is rejected, because it usually means that the value was forgotten or
+/// that an earlier command in the pipeline failed. `ways` lists all ways to pass a value, for the error message.
 pub fn value_from_stdin(ways: &str) -> Result<Vec<u8>> {
     let mut value = Vec::new();
     if !stdin_is_null()? {
@@ -247,7 +247,7 @@ pub fn value_from_stdin(ways: &str) -> Result<Vec<u8>> {
     }
 }
 
-/// Whether standard input is a device such as /dev/null, as for processes in the background. A terminal does not
+/// Whether standard input is a device such as /dev/null, which is typical of background processes. A terminal does not
 /// count, because the user can type there.
 fn stdin_is_null() -> Result<bool> {
     let kind =

@@ -145,9 +145,9 @@ async fn keep_alive(context: &Context, id: i64, once: bool) -> Result<()> {
     }
 }
 
-/// Renews the lease at regular intervals, or `once`. After the first success it retries while the store is unreachable:
-/// only the store can determine whether the lease still exists, because a new leader extends every lease to its full
-/// TTL.
+/// Renews the lease periodically, or a single time if `once` is set. After the first success, it keeps retrying while
+/// the store is unreachable, even beyond the TTL: the lease may have survived, because a new leader resets every lease
+/// to its full TTL.
 async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
     let store = context.store().await?;
     let (mut is_kept, mut is_reachable) = (false, true);
@@ -182,7 +182,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
 
 /// Prints a notice to standard error.
 fn note(text: &str) {
-    // There is no other place to report to if standard error is closed.
+    // Ignore write errors: if stderr is closed, there is nowhere to report them.
     let _ = writeln!(io::stderr(), "{text}");
 }
 

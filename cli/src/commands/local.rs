@@ -49,7 +49,7 @@ impl VersionArgs {
     pub fn run(self, printer: Printer) -> Result<()> {
         let (version, api) = (env!("CARGO_PKG_VERSION"), api_version());
         let title = match program::name().as_str() {
-            // Scripts compare the versions of etcd's tools.
+            // When invoked as an etcd tool, print an etcd version, because scripts check it.
             name @ ("etcdctl" | "etcdutl") => format!("{name} version: {ETCD_VERSION}"),
             _ => format!("folkmoot version: {version}"),
         };

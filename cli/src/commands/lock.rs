@@ -14,10 +14,10 @@ use crate::failure::{Failure, Result};
 use crate::output::{json, plain};
 use crate::signals::StopRequests;
 
-/// Environment variables with the key that exists as long as the lock is held; the second has etcdctl's name.
+/// Environment variables that pass the lock's key to the child command. The second is the name that etcdctl uses.
 const KEY_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_KEY", "ETCD_LOCK_KEY"];
-/// Environment variables with the create revision of that key, the fencing token. It grows with every holder, so the
-/// protected resource can reject a former holder that has not noticed the loss yet.
+/// Environment variables that pass the fencing token (the lock key's create revision) to the child command. It grows
+/// with every holder, so the protected resource can reject a former holder that has not noticed the loss yet.
 const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 
 /// Acquire a lock, and hold it until Ctrl-C or while a command runs
@@ -83,7 +83,7 @@ impl LockArgs {
             () = stop_requests.next() => return Err(interrupted()),
         };
         let outcome = self.hold(context, &session, &mut stop_requests).await;
-        // Revoking the lease also deletes the lock's key, even if unlocking failed or was never reached.
+        // Revoking the lease also deletes the lock's key, even if unlocking failed or was skipped by an early return.
         let closed = session.close().await;
         outcome.and(Ok(closed?))
     }
@@ -147,8 +147,8 @@ pub fn lost(what: &str, why: &Error) -> Failure {
     Failure::new(format!("the {what} was lost: {}", why.message()))
 }
 
-/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`: after that, the end of
-/// its lease releases it.
+/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`. If that times out, it is
+/// released anyway when its lease ends.
 pub async fn release_in_time(
     context: &Context,
     what: &str,

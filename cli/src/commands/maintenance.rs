@@ -150,7 +150,7 @@ impl MoveLeaderArgs {
     }
 }
 
-/// Returns the leader's id, its endpoint, and a client of the leader alone.
+/// Returns the leader's id, its endpoint, and a client that connects only to the leader.
 async fn leader(context: &Context) -> Result<(u64, String, Client)> {
     let endpoints = endpoints(context, false).await?;
     for endpoint in &endpoints {

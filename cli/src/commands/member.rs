@@ -130,7 +130,7 @@ impl MemberArgs {
     }
 }
 
-/// Returns etcdctl's message about a change.
+/// Formats the confirmation of a membership change as etcdctl does.
 fn change_line(id: u64, what: &str, header: Option<&ResponseHeader>) -> String {
     let cluster = header.map_or(0, |header| header.cluster_id);
     format!("Member {id:16x} {what} cluster {cluster:16x}")
@@ -158,7 +158,7 @@ fn reject_used_name(name: &str, members: &[Member]) -> Result<()> {
     )))
 }
 
-/// Returns the result and the command that starts the new member.
+/// Returns the output of `member add`: a confirmation, and the command that starts the new member.
 fn how_to_start(
     name: &str,
     added: &Member,

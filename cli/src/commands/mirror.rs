@@ -21,8 +21,8 @@ use crate::signals::StopRequests;
 
 /// Keys per read.
 const PAGE_KEYS: i64 = 256;
-/// Bytes of keys and values in one transaction. Members reject requests of more than 1.5 MiB, and a single key may
-/// come close to that by itself.
+/// Maximum total size of the keys and values in one transaction. Members reject requests of more than 1.5 MiB, and a
+/// single key-value pair may come close to that by itself.
 const TXN_BYTES_MAX: usize = 1 << 20;
 
 /// Copy keys to another store, and keep them up to date until Ctrl-C
@@ -86,7 +86,8 @@ pub struct MakeMirrorArgs {
 
 impl MakeMirrorArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        // May ask for a password, so Ctrl-C must still end the process.
+        // This may prompt for a password. Do it before installing the signal handlers, so that Ctrl-C can abort the
+        // prompt.
         let destination = self.destination(context)?;
         let mut stop_requests = StopRequests::listen()?;
         // The last revision that the mirror contains completely.
@@ -220,7 +221,7 @@ impl MakeMirrorArgs {
 }
 
 /// Whether two clients are connected to the same store: grants a lease through one and looks it up through the other.
-/// Cluster ids are no proof, because all stores started with default settings have the same one.
+/// Comparing cluster ids would not work, because all stores started with default settings have the same one.
 async fn is_same_store(one: &Client, other: &Client) -> Result<bool> {
     let lease = other.lease_grant(Duration::from_secs(10)).await?;
     let known = one.lease_ttl(lease.id, false).await;
@@ -260,8 +261,8 @@ fn change(event: Event) -> Change {
     }
 }
 
-/// Groups changes, in order, into transactions within the limits of number and size. A change that is too large by
-/// itself gets its own transaction.
+/// Groups changes, in order, into transactions of at most `changes_max` operations and `TXN_BYTES_MAX` bytes. A change
+/// that is too large by itself gets its own transaction.
 fn steps(changes: Vec<Change>, changes_max: usize) -> Vec<Vec<Change>> {
     let mut steps: Vec<Vec<Change>> = Vec::new();
     let mut bytes = 0;

@@ -1,7 +1,7 @@
 //! The commands, one file per subject: flags, requests and output.
 //!
-//! A command calls the client library and prints the result; decisions belong to the server or to the library's
-//! recipes.
+//! A command only calls the client library and prints the result. Any real logic belongs in the server or in the
+//! library.
 
 use clap::Subcommand;
 

@@ -222,7 +222,8 @@ impl RegisterArgs {
         Ok(registry.register(instance).ttl(ttl).on_conflict(on_conflict).open().await?)
     }
 
-    /// Keeps the instance registered until a stop request arrives, the command exits, or another client takes the id.
+    /// Keeps the instance registered until this process is signalled to stop, the command exits, or another client
+    /// takes the id.
     async fn keep(
         &self,
         context: &Context,
@@ -285,7 +286,7 @@ impl RegisterArgs {
 
 /// Prints a notice to standard error.
 fn note(text: &str) {
-    // There is no other place to report to if standard error is closed.
+    // Ignore write errors: if stderr is closed, there is nowhere to report them.
     let _ = writeln!(io::stderr(), "{text}");
 }
 

@@ -17,7 +17,7 @@ use super::kv::IntervalArgs;
 use crate::failure::Result;
 use crate::output::{fields, json, plain};
 
-/// End of a range without an upper bound, and the smallest key.
+/// The smallest key. As a range end, it means that the range has no upper bound.
 const ZERO: &[u8] = b"\0";
 
 /// Manage roles and their permissions
@@ -179,12 +179,12 @@ fn range(interval: &IntervalArgs) -> Result<(Bytes, Bytes)> {
     Ok((key, range_end))
 }
 
-/// Joins texts. They are bytes, because keys need not be UTF-8.
+/// Concatenates byte strings. Output is built as bytes because keys need not be UTF-8.
 fn concat(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }
 
-/// Returns the text of a range that does not consist of a single key.
+/// Formats a key range as a half-open interval. Not used for single keys.
 fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     match range_end {
         ZERO => concat(&[b"[", key, b", <open ended>"]),

@@ -173,12 +173,12 @@ async fn save(context: &Context, file: &Path) -> Result<()> {
     };
     reject_special_file(file)?;
     let part = part_path(file);
-    // No timeout: a large store takes long, and a lost member is detected by its connection.
+    // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails instead.
     let parts = context.member(endpoint).await?.messages().snapshot(endpoint).await?;
     let saved = match write_parts(parts, &part).await {
         Ok(saved) => saved,
         Err(failure) => {
-            // An incomplete snapshot is useless. If it cannot be removed, the first failure is still the one to
+            // Delete the incomplete snapshot. Ignore any error in doing so, because the original failure is the one to
             // report.
             let _ = fs::remove_file(&part);
             return Err(failure);
@@ -233,8 +233,8 @@ async fn write_parts(
     Ok(Saved { size_bytes, version, hash })
 }
 
-/// Hashes all bytes except the last 32, which must equal that hash. Parts of the stream may end anywhere, so the last
-/// 32 bytes received are always held back.
+/// Verifies a stream whose last 32 bytes are the SHA-256 of everything before them. Any chunk could be the last, so the
+/// most recent 32 bytes are always kept out of the hash.
 #[derive(Default)]
 struct Trailer {
     hash: Sha256,

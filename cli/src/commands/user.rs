@@ -21,7 +21,7 @@ pub struct UserArgs {
     command: UserCommand,
 }
 
-// Positional arguments are not called `user`: this id belongs to the global flag `--user`.
+// Positional arguments cannot be named `user`, because that clap id is taken by the global `--user` flag.
 #[derive(Subcommand)]
 enum UserCommand {
     /// Add a user
@@ -111,7 +111,7 @@ struct AddArgs {
 }
 
 impl AddArgs {
-    /// Returns the name, and the password unless the user has none.
+    /// Returns the user name and the password, which is `None` with `--no-password`.
     fn credentials(self) -> Result<(String, Option<String>)> {
         if self.no_password {
             return Ok((self.name, None));
@@ -183,7 +183,7 @@ async fn add(context: &Context, args: AddArgs) -> Result<()> {
     print_change(context, text, response.header)
 }
 
-/// Prints the roles of a user, with `detail` also their permissions.
+/// Prints a user's roles and, if `detail` is set, each role's permissions.
 async fn get(context: &Context, name: String, detail: bool) -> Result<()> {
     let store = context.store().await?.messages();
     let response = store.user_get(AuthUserGetRequest { name: name.clone() }).await?;

@@ -1,6 +1,6 @@
-//! The documents of `-w fields`: a line with name and value for each field of a response, as etcdctl prints them.
+//! Output for `-w fields`: one name-value line per response field, as etcdctl prints it.
 //!
-//! Texts are quoted and escaped, so each line has one field whatever the keys and values contain.
+//! Strings are quoted and escaped, so that a newline in a key or value cannot split a field across lines.
 
 use std::fmt::{Display, Write as _};
 
@@ -42,7 +42,7 @@ impl Fields {
         self
     }
 
-    /// Adds a text, or bytes.
+    /// Adds a string or byte field, quoted and escaped.
     pub fn text(self, name: &str, text: impl AsRef<[u8]>) -> Self {
         self.value(name, quote(text.as_ref()))
     }
@@ -76,7 +76,7 @@ impl Fields {
     }
 }
 
-/// Returns the fields of a header. Responses without further fields consist of it alone.
+/// Returns the fields of a response header. For some responses, this is the whole output.
 pub fn header(header: impl Into<Header>) -> Fields {
     let header = header.into();
     Fields::default()

@@ -1,8 +1,8 @@
 //! The JSON documents of `-w json`, in the shape of etcdctl's.
 //!
-//! Fields have the names of the protocol, zero values are omitted, 64-bit integers are numbers, bytes are base64,
-//! enums are their numbers. Where etcdctl prints a struct of its Go client instead (leases, watches, endpoints), the
-//! names are those of the struct, and its zero values are included.
+//! Fields use their protobuf names, zero values are omitted, 64-bit integers are numbers, bytes are base64, enums are
+//! their numbers. Where etcdctl prints a struct of its Go client instead (leases, watches, endpoints), the names are
+//! those of the struct, and its zero values are included.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -74,7 +74,7 @@ fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Returns the header's fields as an object: responses of the lease service include them directly.
+/// Returns the header's fields as an object. Lease responses put these at the top level instead of under `header`.
 fn header_fields(header: impl Into<Header>) -> Object {
     let header = header.into();
     Object::default()
@@ -200,7 +200,7 @@ fn member(member: &Member) -> Value {
         .into()
 }
 
-/// Returns the document of all members; `added` is the member that the command has added.
+/// Returns the member list as JSON. For `member add`, `added` is the new member.
 pub fn members(header: Option<&ResponseHeader>, added: Option<&Member>, all: &[Member]) -> Value {
     let mut object = Object::default().header(header.copied());
     if let Some(added) = added {
@@ -251,7 +251,7 @@ pub fn status(endpoint: &str, response: &StatusResponse) -> Value {
     json!({ "Endpoint": endpoint, "Status": status_fields(response) })
 }
 
-/// Returns the response without its endpoint.
+/// Returns a status response as JSON, without the wrapper object that names the endpoint.
 pub fn status_fields(response: &StatusResponse) -> Value {
     let downgrade = response.downgrade_info.as_ref().map(|info| {
         Object::default()
@@ -280,7 +280,7 @@ pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Value {
     json!({ "Endpoint": endpoint, "HashKV": hash_kv_fields(response) })
 }
 
-/// Returns the response without its endpoint.
+/// Returns a HashKV response as JSON, without the wrapper object that names the endpoint.
 pub fn hash_kv_fields(response: &HashKvResponse) -> Value {
     Object::default()
         .header(response.header)

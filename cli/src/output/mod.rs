@@ -22,7 +22,7 @@ pub enum Format {
     Simple,
     // One JSON document per result.
     Json,
-    // A line for each field of a response of the protocol; everything else as `Simple`.
+    // One line per field for etcd API responses. Other results print as with `Simple`.
     Fields,
     // A table for results with columns, such as members; everything else as `Simple`.
     Table,
@@ -73,7 +73,7 @@ impl Printer {
         self.print_response(text, fields, json)
     }
 
-    /// Writes a response of the protocol, like [`Printer::print`]. Only such a response has the format `fields`.
+    /// Like [`Printer::print`], but for etcd API responses, which also support the `fields` format.
     pub fn print_response(
         self,
         plain: impl FnOnce() -> Vec<u8>,
@@ -86,8 +86,8 @@ impl Printer {
         }
     }
 
-    /// Writes one result in the selected format; only that closure runs. Flushes, so that the reader of a pipe
-    /// receives the result at once.
+    /// Writes one result in the selected format, calling only the closure for that format. Flushes, so that the reader
+    /// of a pipe receives the result at once.
     pub fn print(self, plain: impl FnOnce() -> Vec<u8>, json: impl FnOnce() -> Value) -> Result<()> {
         let mut text = match self.format {
             Format::Simple | Format::Table | Format::Fields => plain(),

@@ -7,7 +7,7 @@ use folkmoot_proto::etcdserverpb::{
     AlarmMember, AlarmType, HashKvResponse, LeaseTimeToLiveResponse, Member, StatusResponse,
 };
 
-/// The parts of a key that are printed.
+/// Which parts of a key-value pair to print.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Show {
     /// The key on one line and the value on the next.

@@ -1,8 +1,8 @@
 //! Finds the members of a new cluster, in an etcd v3 store (`--discovery-endpoints`) or in DNS (`--discovery-srv`).
 //!
 //! In the store, `/_etcd/registry/<token>/_config/size` is the size of the cluster. Each new member puts its name and
-//! peer URLs under `/_etcd/registry/<token>/members/<id>`, and waits until there are enough. Those that came first
-//! create the cluster. In DNS, the cluster consists of the targets of the SRV records.
+//! peer URLs under `/_etcd/registry/<token>/members/<id>`, and waits until that many members have registered. The first
+//! ones to register form the cluster. In DNS, the cluster consists of the targets of the SRV records.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -24,13 +24,13 @@ use crate::signals::StopRequests;
 const REGISTRY: &str = "/_etcd/registry";
 /// Interval at which a member looks for the others.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Services of members in SRV records, with the scheme of their URLs.
+/// The URL scheme and SRV service name for each kind of peer record.
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];
 
 /// Runs discovery, and stores the result in `config` as the initial cluster. Skipped for a member that has data.
 ///
 /// # Errors
-/// The settings are invalid, or the discovery cannot succeed. An unreachable store is asked again.
+/// Fails if the settings are invalid or discovery can never succeed. An unreachable discovery store is retried instead.
 pub fn resolve(config: &mut Config) -> Result<()> {
     if !config.discovery.is_wanted() {
         return Ok(());
@@ -54,7 +54,8 @@ fn failed(error: impl Display) -> Failure {
     Failure::new(error.to_string())
 }
 
-/// Exits on a stop request if this process is PID 1, as in a container: PID 1 ignores signals that have no handler.
+/// Exits on SIGINT or SIGTERM if this process is PID 1, as in a container. PID 1 would otherwise ignore these signals,
+/// because no handler is installed yet.
 async fn stop_of_first_process() -> Result<()> {
     if std::process::id() != 1 {
         return future::pending().await;
@@ -68,7 +69,7 @@ async fn stop_of_first_process() -> Result<()> {
 async fn find(settings: &Settings, discovery: &Discovery, config: &mut Config) -> Result<()> {
     if discovery.endpoints.is_empty() {
         let members = look_up(settings, discovery).await?;
-        // The other members know this one by the URLs in DNS.
+        // Advertise the URLs found in DNS, because the other members use them to identify this member.
         config.initial_advertise_peer_urls = members.own_urls;
         config.initial_cluster = members.cluster.join(",");
     } else {
@@ -127,7 +128,7 @@ fn connect_options(discovery: &Discovery) -> Result<ConnectOptions> {
     })
 }
 
-/// A server cannot ask for a password.
+/// Fails instead of prompting for a password, because a server is not interactive.
 fn no_password(user: &str) -> Result<String> {
     Err(Failure::usage(format!(
         "no password given for --discovery-user, set --discovery-password; user={user}"
@@ -163,7 +164,8 @@ struct Registry {
 }
 
 impl Registry {
-    /// Registers this member if that was not done, and returns the initial cluster if it is complete. May be repeated.
+    /// Registers this member unless it is already registered, and returns the initial cluster once it is complete. Safe
+    /// to retry.
     async fn step(&self, client: &Client) -> std::result::Result<Option<String>, Refusal> {
         let size_key = format!("{}/_config/size", self.folder);
         let size = client.get(size_key.as_str()).await?;
@@ -202,7 +204,7 @@ impl Registry {
 
 /// Members found in DNS.
 struct Members {
-    /// `NAME=URL` of each.
+    /// One `NAME=URL` entry per member.
     cluster: Vec<String>,
     /// URLs of this member.
     own_urls: Vec<String>,
@@ -217,7 +219,7 @@ fn no_resolver(error: impl Display) -> Failure {
     Failure::new(format!("cannot create a DNS resolver, check /etc/resolv.conf: {error}"))
 }
 
-/// Looks up the SRV records of both services.
+/// Looks up the SRV records of the TLS and the plaintext peer service.
 async fn look_up(settings: &Settings, discovery: &Discovery) -> Result<Members> {
     let resolver = resolver()?;
     let (own, mut problems) = (own_addresses(settings).await, Vec::new());

@@ -1,4 +1,4 @@
-//! Parses the flags of a server as Go does, so that every command line of etcd works.
+//! Parses server flags the way Go's `flag` package does, so that any etcd command line works.
 //!
 //! A flag has one or two dashes. Its value follows `=`, or is the next argument even if that begins with a dash. A
 //! boolean flag takes a value only after `=`. A flag may be repeated.
@@ -70,12 +70,12 @@ fn stray(word: &str) -> Failure {
     Failure::new(format!("{word:?} is not a valid flag"))
 }
 
-/// Returns whether a word is a flag of a server.
+/// Returns whether a word is a known server flag.
 pub fn is_flag(word: &str) -> bool {
     split(word).is_some_and(|(name, _)| Setting::find(name).is_some())
 }
 
-/// Splits `--name=value` into name and value. Returns `None` if the word is no flag.
+/// Splits `--name=value` into name and value. Returns `None` if the word is not a flag.
 fn split(word: &str) -> Option<(&str, Option<&str>)> {
     let flag = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
     if flag.is_empty() || flag.starts_with(['-', '=']) {

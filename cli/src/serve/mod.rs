@@ -76,10 +76,11 @@ impl FromArgMatches for ServeArgs {
     }
 }
 
-/// Runs a member until the process receives a stop signal. `words` are the arguments of a server.
+/// Runs a member until the process receives a stop signal. `words` are the server's command-line arguments.
 ///
 /// # Errors
-/// Invalid flags have exit code 2, all other failures 1. With JSON logs, a failure is a log line.
+/// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
+/// line.
 pub fn run(words: Vec<OsString>) -> Result<()> {
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
@@ -106,15 +107,16 @@ fn choose_from_flags(flags: &[Given]) -> Result<()> {
     choose(flags, Vec::new()).map(drop).map_err(Failure::usage)
 }
 
-/// Returns the failure for settings that cannot be used. Programs that read the log expect JSON from the first line on.
+/// Reports invalid settings and returns the failure to exit with. The error is logged as JSON, because log parsers
+/// expect JSON from the very first line.
 fn refused(reason: &str) -> Failure {
     // Cannot fail: the default configuration has no log file to open.
     let _ = log::init(&Config::default());
     logged(LogFormat::Json, "failed to verify flags", reason)
 }
 
-/// Returns the failure to exit with. JSON logs are read by programs, which expect nothing but log lines; people get one
-/// line of text.
+/// Returns the failure to exit with. With JSON logging, the error is written as a log line, because plain text would
+/// break log parsers. With console logging, it is printed as plain text.
 fn logged(format: LogFormat, event: &str, reason: &str) -> Failure {
     if format == LogFormat::Console {
         return Failure::new(reason);
@@ -142,14 +144,14 @@ fn log_origins(chosen: &Chosen) {
 
 fn serve(mut config: Config) -> Result<()> {
     // mimalloc reserves memory in large blocks and touches little of each; transparent huge pages would make all of it
-    // resident. If they cannot be disabled, the server only uses more memory.
+    // resident. A failure to disable them just costs memory, so it is ignored.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     if config.memory_mlock {
         lock_memory()?;
     }
     discovery::resolve(&mut config)?;
-    // JSON logs are read by programs, which expect nothing but log lines.
+    // Print the greeting only with console logging: plain text would break JSON log parsers.
     let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
     let greet = |server: &Server| {
         if let Some(config) = shown {
@@ -166,7 +168,7 @@ fn serve(mut config: Config) -> Result<()> {
         .map_err(|error| Failure::new(error.to_string()))
 }
 
-/// Keeps all pages in RAM that this process has touched or will touch.
+/// Locks all current and future pages of this process in RAM as they are touched.
 fn lock_memory() -> Result<()> {
     // SAFETY: the argument is a constant.
     let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
@@ -186,7 +188,7 @@ fn print_help() -> Result<()> {
     ServeArgs::augment_args(command).print_help().map_err(Failure::from)
 }
 
-/// Prints the version in four lines, as etcd does: programs read the first one.
+/// Prints the version in etcd's four-line format, because other tools parse its first line.
 fn print_version() -> Result<()> {
     let architecture = match env::consts::ARCH {
         "x86_64" => "amd64",
@@ -201,7 +203,7 @@ fn print_version() -> Result<()> {
     io::stdout().write_all(text.as_bytes()).map_err(Failure::from)
 }
 
-/// Returns the text for the user after a start: client URL, data directory and first commands to try.
+/// Returns the greeting shown at startup: client URL, data directory and first commands to try.
 fn greeting(url: &str, config: &Config, program: &Path) -> String {
     let url = url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://[::1]:");
     let address = url.strip_prefix("http://").unwrap_or(&url);
@@ -218,7 +220,7 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
     )
 }
 
-/// Returns the options with which a client verifies this server, and those for a certificate if it needs one.
+/// Returns the TLS flags that a client needs to verify this server and, if required, to present its own certificate.
 fn certificate_options(url: &str, config: &Config) -> String {
     let tls = &config.client_tls;
     if !url.starts_with("https://") {

@@ -1,7 +1,7 @@
 //! Parses transactions in etcdctl's text format.
 //!
-//! The text has three lists, each ended by an empty line: conditions, operations for the case that all of them hold,
-//! and operations for the case that one does not.
+//! The text has three lists, each ended by an empty line: the conditions, the operations to run if they all hold, and
+//! the operations to run otherwise.
 //!
 //! ```text
 //! mod("config/version") = "41"
@@ -13,7 +13,8 @@
 //!
 //! ```
 //!
-//! The end of the text may also end the third list, but not the first two: a truncated transaction must not run.
+//! The empty line after the third list is optional. The first two are required, so that a truncated transaction never
+//! runs.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -109,7 +110,7 @@ fn compare(line: &[u8]) -> std::result::Result<Compare, String> {
         b"c" | b"create" => Compare::create_revision(key, is, number(10)?),
         b"m" | b"mod" => Compare::mod_revision(key, is, number(10)?),
         b"val" | b"value" => Compare::value(key, is, &given),
-        // Lease ids are hexadecimal wherever they are printed.
+        // Parse lease ids as hexadecimal, because the other commands print them that way.
         b"lease" => Compare::lease(key, is, number(16)?),
         _ => return Err(malformed("only version, create, mod, value and lease can be compared")),
     })

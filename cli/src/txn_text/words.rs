@@ -1,4 +1,4 @@
-//! Splits a line into words at blanks; a word in quotes may contain blanks.
+//! Splits a line into words at whitespace. A quoted word may contain whitespace.
 //!
 //! Double quotes support backslash escapes, among them `\xff` for any byte and `\u00e9` for a character. Single
 //! quotes take every character literally.
@@ -62,8 +62,8 @@ pub fn quoted(text: &[u8]) -> Result<Option<(Vec<u8>, &[u8])>> {
     }
 }
 
-/// Returns `text` in double quotes, with escapes for control characters and invalid UTF-8, as etcdctl passes keys and
-/// values to other programs.
+/// Returns `text` in double quotes, with escapes for control characters and invalid UTF-8. This matches how etcdctl
+/// quotes the keys and values that it passes to other programs.
 pub fn quote(text: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in text.utf8_chunks() {

@@ -334,7 +334,7 @@ fn a_saved_snapshot_is_complete() {
     let saved = server.json(["snapshot", "save", name]);
     let size_bytes = fs::metadata(&file).expect("was written").len();
     assert_eq!(saved["size"], size_bytes);
-    // etcd's tools accept a file as a snapshot only with a size like this.
+    // etcd's tools expect a snapshot's size to be a multiple of 512 bytes plus the 32-byte hash.
     assert_eq!(size_bytes % 512, 32);
     assert_eq!(fs::metadata(&file).expect("was written").mode() & 0o777, 0o600, "its owner alone reads it");
     assert_eq!(fs::read_dir(folder.path()).expect("is there").count(), 1, "no incomplete file is left");

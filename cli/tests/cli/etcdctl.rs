@@ -1,4 +1,4 @@
-//! Flags and formats that scripts for etcdctl use.
+//! Tests the flags and output formats that existing etcdctl scripts rely on.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! `inspect` on one member. `cluster` has the test with several.
+//! Tests `inspect` against a single member. The multi-member test is in `cluster`.
 
 use crate::support::{Server, text};
 

@@ -1,4 +1,4 @@
-//! The commands as users type them, with members in processes of their own.
+//! End-to-end tests that run the CLI as a user would, against members in separate processes.
 
 mod cluster;
 mod commands;

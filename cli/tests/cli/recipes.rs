@@ -173,7 +173,8 @@ fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
     command
 }
 
-/// Queues for a lock or a leadership with `folkmoot` and etcdctl in turn: each must wait for the one before it.
+/// Alternates `folkmoot` and etcdctl as contenders for a lock or an election, and checks that each waits for its
+/// predecessor.
 fn queue_with_etcdctl(server: &Server, name: &str, ours: &[&str], theirs: &[&str]) {
     if Command::new("etcdctl").arg("version").output().is_err() {
         return;
@@ -301,7 +302,7 @@ fn instances_of_other_clients_can_be_drained_and_restored() {
     assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, UP, 100, , , \n");
     let none = failure(&server.run(["registry", "drain", "api", "a", "b"]), 1);
     assert!(none.contains("id=\"b\""), "{none}");
-    // The instances before the unknown one have been drained.
+    // Instances listed before the unknown id were still drained.
     assert_eq!(server.text(["registry", "list", "api"]), "a, h:1, DRAINING, 100, , , \n");
     failure(&server.run(["registry", "drain", "api"]), 2);
     instance.signal(Signal::TERM);

@@ -1,4 +1,4 @@
-//! TLS and logins of the commands, with Folkmoot and with etcd.
+//! Tests the CLI's TLS and login options against both Folkmoot and etcd.
 
 use std::process::Output;
 
@@ -10,7 +10,8 @@ use tempfile::TempDir;
 struct Secured {
     url: String,
     _member: Member,
-    /// Contains the certificates `ca`, `server`, `client` and `other`. `other` has not signed any certificate.
+    /// Contains the certificates `ca`, `server`, `client` and `other`. `other` is an unrelated CA that signed none of
+    /// the rest.
     folder: TempDir,
 }
 

@@ -148,7 +148,7 @@ fn a_password_can_come_from_standard_input() {
         assert!(
             failure(&store.run_with(["user", "passwd", "kim"], "\n"), 2).ends_with("Error: empty password")
         );
-        // The program before the pipe has failed.
+        // Empty input is rejected, because it suggests that an earlier command in the pipeline failed.
         failure(&store.run(["user", "passwd", "kim", "--interactive=false"]), 2);
         store.text(["auth", "enable"]);
         assert!(store.text(["user", "get", "kim", "--user", "kim:a b"]).starts_with("User: kim\n"));
@@ -166,7 +166,7 @@ fn a_password_can_come_from_standard_input() {
 struct Terminal {
     screen: File,
     shown: mpsc::Receiver<u8>,
-    /// Also keeps the terminal open.
+    /// The slave side of the pseudo-terminal. Holding it keeps the terminal open.
     device: File,
 }
 
@@ -190,7 +190,7 @@ impl Terminal {
         self.device.try_clone().expect("there are files").into()
     }
 
-    /// Reads until the screen shows this text at its end.
+    /// Reads until the terminal's output ends with `text`.
     fn wait_for(&self, text: &str) -> String {
         let mut shown = Vec::new();
         while !shown.ends_with(text.as_bytes()) {
@@ -229,7 +229,7 @@ fn a_password_is_not_shown_on_the_terminal() {
 
 #[test]
 fn the_status_of_authentication_needs_no_user() {
-    // etcd 3.4 does not have this call.
+    // Tested against Folkmoot only, because etcd 3.4 does not have this call.
     let store = Server::start();
     assert_eq!(store.text(["auth", "status"]), "Authentication Status: false\nAuthRevision: 1\n");
     store.text(["user", "add", "root:secret"]);

@@ -66,8 +66,8 @@ impl Adapter {
                 let answer: Value = serde_json::from_str(&line).unwrap_or_default();
                 let id = answer["id"].as_u64();
                 let call = waiting.lock().as_mut().zip(id).and_then(|(calls, id)| calls.remove(&id));
-                // No call matches after a cancel, or if the line is invalid. In the latter case the scenario fails,
-                // because its call stays unanswered.
+                // There is no matching call if the call was cancelled or the line is invalid. In the latter case the
+                // scenario fails, because its call stays unanswered.
                 call.map(|call| call.send(answer));
             }
             waiting.lock().take();
@@ -123,15 +123,15 @@ impl Adapter {
         kill_process(self.pid, signal).map_err(|error| format!("cannot signal the actor: {error}"))
     }
 
-    /// Ends the process. Closing its input first lets it end its own child processes; it is killed if it still runs
-    /// after 2 seconds.
+    /// Ends the process. Its stdin is closed first, which gives it a chance to stop its own children. It is killed if
+    /// it is still running 2 seconds later.
     pub async fn abandon(&self) {
         self.input.lock().await.take();
         let mut child = self.child.lock().await;
         if matches!(child.try_wait(), Ok(Some(_))) {
             return;
         }
-        // The process may be stopped by SIGSTOP.
+        // Resume the process in case the scenario paused it with SIGSTOP.
         let _ = kill_process(self.pid, Signal::CONT);
         if tokio::time::timeout(ABANDON_MAX, child.wait()).await.is_err() {
             let _ = child.kill().await;

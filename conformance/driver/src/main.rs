@@ -1,7 +1,7 @@
 //! Runs the conformance scenarios with the SDKs as actors and reports which ones passed.
 //!
-//! Each SDK provides a small program that executes single operations ([`adapter`]). Order, time, faults and
-//! comparisons are implemented here, once for all languages ([`scenario_run`]).
+//! Each SDK provides a small program that executes single operations ([`adapter`]). Sequencing, timeouts, fault
+//! injection and assertions are implemented here, once for all languages ([`scenario_run`]).
 
 mod adapter;
 mod control;
@@ -74,8 +74,7 @@ async fn play(testd: &Arc<Testd>, languages: &ActorLanguages, scenario: &Scenari
     }
 }
 
-/// Converts the result of a scenario that must fail or is marked `unsolved`: there, the expected result is a
-/// failure.
+/// Inverts the verdict of a scenario that is expected to fail: one from `must-fail/`, or one marked `unsolved`.
 fn turned(scenario: &Scenario, result: Verdict) -> Verdict {
     if let Some(why) = &scenario.unsolved {
         return match result {

@@ -1,4 +1,4 @@
-//! References to saved results, generated long values, and patterns that results must match.
+//! The value language of scenario files: expands references and generated values, and matches results against patterns.
 
 use serde_json::{Map, Value, json};
 

@@ -17,7 +17,7 @@ pub struct Scenario {
     /// Purpose of the scenario, in one sentence.
     #[serde(rename = "about")]
     _about: String,
-    /// Clauses of the contract that it tests.
+    /// Ids of the clauses of the SDK contract (`docs/recipes.md`) that the scenario tests.
     #[serde(rename = "clauses")]
     _clauses: Vec<String>,
     #[serde(default = "one")]
@@ -30,9 +30,10 @@ pub struct Scenario {
     /// Whether leases may remain at the end.
     #[serde(default)]
     pub leaves_leases: bool,
-    /// Reason why it fails at present, in every language.
+    /// If set, the scenario is known to fail in every language, for this reason.
     pub unsolved: Option<String>,
-    /// Step that must fail, in scenarios that prove that the suite can fail.
+    /// The step that is expected to fail. Set only in `must-fail/` scenarios, which prove that the suite detects
+    /// failures.
     pub fails_at: Option<String>,
 }
 
@@ -49,7 +50,7 @@ pub enum Expect {
     Error(Value),
 }
 
-/// Fields that all steps with an answer share.
+/// Fields shared by all steps that produce a result.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Answer {
     pub save: Option<String>,
@@ -85,7 +86,7 @@ pub enum Step {
         #[serde(flatten)]
         answer: Answer,
     },
-    /// Reads items of a stream until one matches `until`, or until there are `count`.
+    /// Reads items of a stream until one matches `until`, or until `count` items have been read.
     Collect {
         actor: String,
         collect: String,
@@ -159,8 +160,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads all scenarios below a folder, in the order of their paths. The path of a file must be the id of its
-/// scenario.
+/// Reads all scenarios below a folder, in the order of their paths. Each scenario's id must match its file path.
 pub fn load(dir: &Path, schema: &Value) -> Result<Vec<Scenario>, String> {
     let schema = jsonschema::validator_for(schema).map_err(|error| format!("invalid schema: {error}"))?;
     let mut paths = Vec::new();

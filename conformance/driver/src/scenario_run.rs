@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The failed step and the reason.
 #[derive(Debug)]
 pub struct Failed {
-    /// Number of the step; `step.branch.step` within a branch; or `start` or `end`.
+    /// Where it failed: a step number, `step.branch.step` inside a parallel branch, `start` or `end`.
     pub at: String,
     pub why: String,
 }
@@ -48,7 +48,7 @@ struct Actor {
 pub struct ActorLanguages {
     /// Languages under test; the actors of a scenario are assigned to them in turn.
     pub tested: Vec<Language>,
-    /// Another client that implements the same recipes.
+    /// A third-party client (etcdctl by default) for interoperability scenarios.
     pub foreign: Language,
 }
 
@@ -90,7 +90,7 @@ impl ScenarioRun {
             Ok(None)
         };
         let played = played.await;
-        // Actors that are stopped by a signal would otherwise keep their pipes open.
+        // End every actor explicitly: one that was paused with SIGSTOP would otherwise keep its pipes open.
         for actor in run.actors.values() {
             actor.adapter.abandon().await;
         }
@@ -344,7 +344,7 @@ impl ScenarioRun {
         })))
     }
 
-    /// Compares the outcome with the expected one, and saves the result if the step names it.
+    /// Compares the outcome with the expected one, and saves the result if the step has a `save` name.
     fn judge(&self, answer: &Answer, outcome: Outcome) -> Result<(), String> {
         match (&answer.expect, &outcome) {
             (Some(Expect::Result(wanted)), Ok(result)) => {
@@ -377,7 +377,7 @@ fn code(wanted: &Value) -> Value {
 }
 
 /// Returns the result or the client's error from an actor's answer. A fault of the actor itself is an `Err`, which
-/// ends the scenario whatever it expects.
+/// fails the scenario regardless of what the step expects.
 pub fn read(op: &str, answer: Option<Value>) -> Result<Outcome, String> {
     let Some(answer) = answer else {
         return Err(format!("the actor exited before it responded to {op}"));

@@ -1,5 +1,5 @@
-//! Operations of scenarios that consist of many calls to an actor. They are implemented here, so that all languages
-//! execute them in the same way.
+//! Scenario operations that expand into many calls to an actor (an SDK test process). The driver does the expansion, so
+//! that it is the same for all languages.
 
 use std::collections::BTreeMap;
 

@@ -48,7 +48,8 @@ enum Verb {
     },
 }
 
-/// Returns the public surfaces of a language; none if its SDK does not exist. Python has two, which must be alike.
+/// Returns the public APIs of a language's SDK, or an empty list if there is no SDK. Python has two, async and sync,
+/// which must match.
 fn surfaces(root: &Path, language: Language) -> Result<Vec<(&'static str, Surface)>, String> {
     let (rust, python) = (root.join("sdk-rust"), root.join("sdk-python/python/folkmoot"));
     let node = root.join("sdk-node");
@@ -56,7 +57,7 @@ fn surfaces(root: &Path, language: Language) -> Result<Vec<(&'static str, Surfac
         Language::Rust if rust.exists() => vec![("rust", surface::rust::surface(&rust)?)],
         Language::Python if python.exists() => vec![
             ("python", surface::python::surface(&python, "")?),
-            // Both surfaces share the classes of values and errors.
+            // The sync API reuses the async package's value and error classes.
             (
                 "python-sync",
                 surface::python::surface(&python, "sync")?.over(surface::python::surface(&python, "")?),

@@ -199,8 +199,9 @@ impl Manifest {
         found
     }
 
-    /// Returns names that several operations use but that are not listed as shared, and listed names that are not
-    /// shared. If one of several operations with the same name were missing, the comparison would not show it.
+    /// Checks the manifest's `shared` list. Reports names that several operations use but that are not listed, and
+    /// listed names that are not actually shared. Sharing must be declared because it can hide a missing operation: the
+    /// name would still exist.
     fn coarse(&self, language: Language) -> Vec<String> {
         let mut operations = BTreeMap::<String, Vec<&str>>::new();
         for operation in &self.operations {
@@ -225,7 +226,7 @@ impl Manifest {
         found
     }
 
-    /// Returns the names of an operation in a language; the error is the reason why it is absent.
+    /// Returns the names of an operation in a language, or `Err` with the reason why that language lacks it.
     pub fn symbol(&self, operation: &Operation, language: Language) -> Result<Vec<String>, String> {
         match operation.names.of(language) {
             Some(Symbol::Name(name)) => Ok(vec![name.clone()]),
@@ -284,10 +285,10 @@ impl Manifest {
                 let value = match language {
                     Language::Rust => upper_camel(value),
                     Language::Python => value.to_uppercase(),
-                    // A union of string literals has no named values.
+                    // Node represents enums as unions of string literals, so there are no member names to check.
                     Language::Node => continue,
                 };
-                // The same holds for a Python type without constants: it is not an enumeration.
+                // Likewise, a Python type without constants is a union of literals, not an enum.
                 let prefix = format!("{name}.");
                 let is_constant = |one: &String| {
                     let member = one.strip_prefix(&prefix);

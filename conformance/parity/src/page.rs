@@ -80,7 +80,7 @@ fn signature(operation: &Operation) -> String {
     format!("({}){result}", args.join(", "))
 }
 
-/// Returns the page. The same input gives the same bytes.
+/// Renders the page. The output is deterministic.
 pub fn page(
     manifest: &Manifest,
     there: &BTreeMap<&str, bool>,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Surface {
     pub names: BTreeMap<String, BTreeSet<String>>,
-    /// Parents of each type, for languages whose reader does not resolve inheritance.
+    /// Base types of each type. Filled only by the parsers that do not resolve inheritance themselves.
     parents: BTreeMap<String, Vec<String>>,
 }
 

@@ -57,8 +57,8 @@ async fn main() {
         });
         calls.insert(id, task);
     }
-    // The driver has closed the input. Running calls are aborted, and open resources end with the process, as in a
-    // crash.
+    // The driver has closed the input. Running calls are aborted, and open resources are abandoned without cleanup, as
+    // in a crash.
     drop(answers);
     calls.lock().drain().for_each(|(_, task)| task.abort());
     let _ = writing.await;

@@ -1,4 +1,4 @@
-//! The operations of the protocol, implemented with the client.
+//! Implements the operations of the conformance protocol (`conformance/README.md`) with the Rust client.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::show;
 pub enum Failure {
     /// The client's error.
     Error(Value),
-    /// The request is invalid. No scenario expects this.
+    /// The request is invalid. This always fails the scenario.
     Fault(String),
 }
 

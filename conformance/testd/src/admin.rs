@@ -95,7 +95,8 @@ impl Admin {
         self.login = Some((name.to_owned(), password.to_owned()));
     }
 
-    /// Adds a new token to each call if authentication is enabled, because tokens do not survive a restart.
+    /// Wraps a message in a request. If authentication is enabled, fetches a fresh token every time, because tokens do
+    /// not survive a member restart.
     async fn request<M>(&self, channel: &Channel, message: M) -> Result<Request<M>, Status> {
         let mut request = Request::new(message);
         if let Some((name, password)) = &self.login {
@@ -108,7 +109,8 @@ impl Admin {
         Ok(request)
     }
 
-    /// Sends a call to one member after the other until one succeeds, for about 20 s. A call may be executed twice.
+    /// Tries the call on each member in turn until one succeeds, giving up after about 20 s. A call may be executed
+    /// twice.
     async fn ask<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, Refusal>
     where
         F: Future<Output = Result<T, Status>>,
@@ -203,7 +205,7 @@ impl Admin {
             let compact = pb::CompactionRequest { revision, physical: true };
             let request = self.request(&channel, compact).await?;
             match KvClient::new(channel).compact(request).await {
-                // An earlier attempt has compacted the store, although its member returned an error.
+                // An earlier attempt returned an error but did compact the store.
                 Err(status) if status.message().contains("has been compacted") => Ok(()),
                 answer => answer.map(drop),
             }
@@ -262,8 +264,8 @@ impl Admin {
         Some(MaintenanceClient::new(channel).status(request).await.ok()?.into_inner())
     }
 
-    /// Returns the index of the leader, once all running members agree on it, and the index and id of each running
-    /// member.
+    /// Waits until all running members agree on the leader. Returns the leader's index, and the index and id of each
+    /// running member.
     ///
     /// # Errors
     /// The members did not agree in time.

@@ -34,7 +34,8 @@ impl IntoResponse for Refusal {
 }
 
 impl Control {
-    /// Creates a control endpoint whose worlds have this kind of store.
+    /// Creates a control endpoint. Each world (a test cluster with its fault proxies) runs this kind of store by
+    /// default.
     pub fn new(kind: Kind) -> Arc<Self> {
         Arc::new(Self { kind, worlds: Mutex::default(), next: AtomicU64::new(1) })
     }

@@ -1,4 +1,4 @@
-//! The members of one store: either in this process, or as processes of a program with etcd's flags.
+//! Runs the members of one test store, either inside this process or as child processes that take etcd's flags.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ const HEARTBEAT_MS: u64 = 50;
 const ELECTION_MS: u64 = 500;
 /// The lowest bcrypt cost for password hashes, because many stores run at the same time and each client logs in.
 const BCRYPT_COST: u32 = 4;
-/// Hosts that the certificate of the members covers.
+/// Hosts that the members' TLS certificate is valid for.
 const HOSTS: [&str; 2] = ["127.0.0.1", "store.test"];
 
 /// Implementation of a store.
@@ -30,7 +30,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns whether the members are processes of etcd.
+    /// Returns whether the members are etcd processes.
     pub fn is_etcd(&self) -> bool {
         match self {
             #[cfg(feature = "embedded")]
@@ -71,11 +71,11 @@ impl Kind {
 pub struct Options {
     /// Number of members: 1, 3 or 5.
     pub members: usize,
-    /// Implementation, as in [`Kind::parse`]. By default, that of the command line.
+    /// Server implementation, in the syntax of [`Kind::parse`]. Defaults to the one chosen on the command line.
     pub store: Option<String>,
-    /// Further flags of the processes.
+    /// Extra command-line flags for the member processes.
     pub flags: Vec<String>,
-    /// Whether clients must use TLS and a certificate. [`Store::client_files`] returns their files.
+    /// Whether clients must use TLS with a client certificate. [`Store::client_files`] returns the files they need.
     pub tls: bool,
 }
 
@@ -123,7 +123,7 @@ impl Certificates {
 }
 
 struct Member {
-    /// The process. An embedded member starts none, and uses only the settings and the ports.
+    /// The member's child process. An embedded member never starts it, and uses only its settings and ports.
     process: folkmoot_harness::Member,
     /// Port for administrative calls if clients use TLS. With http and https on one port, etcd 3.4 sometimes hangs.
     admin_port: Port,
@@ -141,7 +141,7 @@ impl Member {
     }
 }
 
-/// A store of one or more members. All methods block. Dropping it ends the members.
+/// A store of one or more members. All methods block. Dropping it stops the members.
 pub struct Store {
     kind: Kind,
     options: Options,
@@ -149,8 +149,8 @@ pub struct Store {
     /// TLS certificates; `None` without TLS.
     certificates: Option<Certificates>,
     members: Vec<Member>,
-    /// Number of times that the cluster was replaced; part of the cluster token, from which cluster and member ids are
-    /// derived.
+    /// How many times the cluster was replaced. The count is part of the cluster token, so each replacement gets new
+    /// cluster and member ids.
     clusters: u32,
 }
 
@@ -158,7 +158,7 @@ impl Store {
     /// Starts a store.
     ///
     /// # Errors
-    /// The number of members is not 1, 3 or 5, a member does not start, or an embedded one has flags.
+    /// The number of members is not 1, 3 or 5, a member does not start, or extra flags are given for an embedded store.
     pub fn start(kind: Kind, options: Options) -> Result<Self, Refusal> {
         let count = options.members;
         if !matches!(count, 1 | 3 | 5) {
@@ -209,8 +209,8 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares a further member, which [`Self::start_members`] starts once it has been added to the cluster's member
-    /// list. Returns its index and its peer URL.
+    /// Prepares an additional member and returns its index and peer URL. Add it to the cluster's member list, then
+    /// start it with [`Self::start_members`].
     ///
     /// # Errors
     /// The store is embedded, or no port is free.
@@ -226,7 +226,7 @@ impl Store {
         Ok((at, settings.peer_url()))
     }
 
-    /// Returns the last log lines of all members that are processes.
+    /// Returns the last log lines of each member process.
     pub fn log_tails(&self) -> String {
         self.members.iter().map(|member| member.process.log_tail()).collect::<Vec<_>>().join("\n")
     }
@@ -256,7 +256,7 @@ impl Store {
     /// Starts stopped members and waits until they accept connections.
     ///
     /// # Errors
-    /// One of them already runs or does not start.
+    /// One of the members is already running or fails to start.
     pub fn start_members(&mut self, which: &[usize]) -> Result<(), Refusal> {
         if let Some(at) = which.iter().find(|at| self.members[**at].is_running()) {
             return Err(Refusal::wrong(format!("member already runs member={at}")));
@@ -322,8 +322,8 @@ impl Store {
         which.iter().try_for_each(|at| self.members[*at].process.wait_until_listening(START_MAX))
     }
 
-    /// Stops a member. With `leave`, it shuts down gracefully and hands over leadership; otherwise it ends as in a
-    /// crash.
+    /// Stops a member. With `leave`, it shuts down gracefully and hands over leadership; otherwise it stops abruptly,
+    /// as in a crash.
     ///
     /// # Errors
     /// The member does not run.

@@ -1,4 +1,5 @@
-//! A store with its clients' links, and the operations on both. Every scenario has a world of its own.
+//! A world is one scenario's test environment: a store, plus a fault-injecting proxy (a link) between each client and
+//! each member. This module defines the operations that a scenario can run on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub enum Selector {
     Number(usize),
 }
 
-/// A fault of [`Op::Chaos`].
+/// A fault that [`Op::Chaos`] can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
@@ -129,8 +130,8 @@ pub enum Op {
     Start { member: usize },
     /// Kills a member and starts it again.
     Restart { member: Selector },
-    /// Prepares a further member and returns its peer URL. `Start` starts it, once a client has added it to the
-    /// cluster. Other operations ignore it.
+    /// Prepares an additional member and returns its peer URL. After a client has added the member to the cluster,
+    /// start it with `Start`. All other operations ignore this member.
     Prepare {},
     /// Returns the leader.
     Leader {},
@@ -157,7 +158,8 @@ pub enum Op {
         #[serde(default)]
         prefix: Option<String>,
     },
-    /// Waits until there are `count` keys with this prefix, or one with this value, or both.
+    /// Waits until exactly `count` keys have this prefix and one of them holds `value`. Either condition can be
+    /// omitted.
     WaitUntil {
         prefix: String,
         #[serde(default)]
@@ -167,7 +169,7 @@ pub enum Op {
         #[serde(default = "within_default")]
         within: f64,
     },
-    /// Waits until a new lease with this TTL has expired, which shows that this time has passed at the store.
+    /// Waits until `seconds` have passed on the store's clock, by granting a lease with that TTL and letting it expire.
     Hourglass { seconds: i64 },
     /// Enables authentication.
     EnableAuth { password: String },
@@ -175,7 +177,7 @@ pub enum Op {
     EndLogins {},
     /// Injects faults one after the other, chosen at random from this seed.
     Chaos { seed: u64, times: u32, faults: Vec<Fault> },
-    /// Waits until no client has an open connection and, with `leases`, no lease is left.
+    /// Waits until no client has an open connection and, if `leases` is set, no lease is left.
     Leaks {
         #[serde(default = "within_default")]
         within: f64,
@@ -214,7 +216,8 @@ impl World {
     /// # Errors
     /// The number of members is not 1, 3 or 5, or the store does not start.
     pub async fn start(kind: Kind, options: Options) -> Result<Self, Refusal> {
-        // Rarely, no member of a new etcd cluster with TLS responds. The cause is unknown, so the logs are reported.
+        // On rare occasions, a new etcd cluster with TLS does not respond at all. The cause is unknown, so report the
+        // logs and retry once.
         let mut retries = u32::from(options.tls && kind.is_etcd());
         let (store, admin) = loop {
             let (kind, options) = (kind.clone(), options.clone());
@@ -236,7 +239,7 @@ impl World {
         })
     }
 
-    /// Returns the client address of each member. Faults do not apply to connections that use it.
+    /// Returns each member's direct client address, which bypasses the proxies and their faults.
     pub fn addresses(&self) -> &[std::net::SocketAddr] {
         &self.addresses
     }
@@ -284,8 +287,8 @@ impl World {
         }
     }
 
-    /// Changes the links of one client (or of all) to one member (or to all), and waits until the change has taken
-    /// effect.
+    /// Applies `change` to the links between `client` and `member`, and waits until it has taken effect. `None` selects
+    /// all clients or all members.
     async fn each(
         &self,
         client: Option<&str>,

@@ -1,4 +1,4 @@
-//! Checks of active alarms before a command is executed.
+//! Checks a command against the active alarms before it is executed.
 
 use crate::cluster::{AlarmKind, Alarms};
 use crate::command::Kind;
@@ -21,8 +21,8 @@ fn is_refused_when_corrupt(kind: Kind) -> bool {
         Kind::Put | Kind::DeleteRange | Kind::Txn | Kind::Compact | Kind::LeaseGrant | Kind::LeaseRevoke => {
             true
         }
-        // Expired leases still end while the alarm is active. etcd rejects their revocation too, which leaves expired
-        // leases in place for ever.
+        // Leases still expire while the CORRUPT alarm is active. This differs from etcd, which also rejects these
+        // revocations and so leaves expired leases in place forever.
         Kind::LeaseExpire
         | Kind::LeaseCheckpoint
         | Kind::Alarm

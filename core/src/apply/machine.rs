@@ -27,9 +27,9 @@ pub enum Effect {
     Answer {
         /// Member that accepted the command.
         origin: MemberId,
-        /// Generation of that member: the number of its process start.
+        /// Generation of that member: a counter that increases each time its process starts.
         boot: u64,
-        /// The member's request number of the command.
+        /// Request number that the member assigned to the command.
         request: u64,
         /// The response.
         result: Result<Reply, Error>,
@@ -50,15 +50,15 @@ pub enum Effect {
     LoggedIn {
         /// SHA-256 of the new token.
         token_hash: [u8; 32],
-        /// User of the token.
+        /// User that the token belongs to.
         identity: Identity,
     },
     /// Members, alarms or the cluster version changed.
     ClusterChanged,
     /// An alarm was deactivated.
     AlarmOff(Alarm),
-    /// The set of voters or learners changed. The configuration of `raft` must be updated and must then equal this
-    /// one.
+    /// The set of voters or learners changed. The node must apply the change to `raft`, whose configuration must then
+    /// equal this `ConfState`.
     MembershipChanged(MembershipChange, ConfState),
     /// The first entry of a leader's term was applied.
     TermStarted(Term),
@@ -106,8 +106,8 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Reloads the state after a snapshot replaced the engine's rows. Readers of the key store, which were rejected
-    /// since [`Store::close`](crate::mvcc::Store::close), are served again.
+    /// Reloads the state after a snapshot replaced the engine's rows. The key store, which has rejected reads since
+    /// [`Store::close`](crate::mvcc::Store::close), then serves them again.
     pub fn reload(&mut self, options: mvcc::Options) -> Result<(), Fatal> {
         self.applied = load_position(self.store.engine())?;
         self.rows = WriteBatch::new();
@@ -151,7 +151,8 @@ impl Machine {
         &self.store
     }
 
-    /// Returns the key store mutably, for its local state that is not replicated (stored revision, cached values).
+    /// Returns the key store mutably, so that the caller can update its unreplicated state (stored revision, cached
+    /// values).
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -181,8 +182,8 @@ impl Machine {
         self.entry_format
     }
 
-    /// Returns how often the store may have grown since this process started: through a command that takes space, or
-    /// through a snapshot. Not part of the replicated state.
+    /// Returns the number of events that may have grown the store since this process started: space-consuming commands
+    /// and installed snapshots. Not part of the replicated state.
     pub fn growths(&self) -> u64 {
         self.growths
     }
@@ -221,8 +222,9 @@ impl Machine {
         self.rows.size_bytes()
     }
 
-    /// Applies a committed entry. `asked(origin, boot, request)` returns whether a client of this member waits for the
-    /// command's response; only then are values for the response read. The state hash does not depend on `asked`.
+    /// Applies a committed entry. `asked(origin, boot, request)` returns whether a client of this member is waiting for
+    /// the command's response. If none is, values that only the response needs are not read. The state hash does not
+    /// depend on `asked`.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -346,11 +348,11 @@ impl Machine {
             }
             Kind::LeaseExpire => {
                 let (proposed_in, leases) = codec::lease::decode_expire(body)?;
-                // The proposal contains the term of its leader. A leader that was replaced since must not end leases
-                // that clients have renewed with its successor (etcd issue 15247).
+                // The proposal carries the term in which the leader made it. A deposed leader must not expire leases,
+                // because clients may have renewed them with its successor (etcd issue 15247).
                 if proposed_in == term || mutant!("an_old_leader_ends_leases") {
                     for (id, grant_index) in leases {
-                        // A lease that was revoked and granted again since the proposal must not end.
+                        // Skip a lease whose id was revoked and granted again after the expiry was proposed.
                         if self.leases.get(id).is_some_and(|lease| lease.grant_index == grant_index) {
                             self.revoke(id, effects)?;
                         }
@@ -519,7 +521,7 @@ impl Machine {
         }
     }
 
-    /// Stores the name and client URLs that a member published; its other fields stay.
+    /// Stores the name and client URLs that a member published, and leaves its other fields unchanged.
     fn publish(&mut self, announced: cluster::Member, effects: &mut Vec<Effect>) {
         let Some(known) = self.members.get(announced.id) else { return };
         let member =

@@ -1,7 +1,7 @@
 //! Commands that change the cluster membership.
 //!
-//! The leader checks whether a change is safe (enough members started, connected and caught up) before it proposes
-//! the change. Here only conditions that are the same on every member are checked. The member rows and the
+//! The leader checks whether a change is safe (enough members started, connected and caught up) before it proposes the
+//! change. This module checks only conditions that evaluate the same way on every member. The member rows and the
 //! configuration of `raft` change in the same entry.
 
 use super::machine::{Effect, Machine};
@@ -13,7 +13,7 @@ use crate::raft::MembershipChange;
 use crate::types::MemberId;
 
 impl Machine {
-    /// Returns the error with which adding this member would fail.
+    /// Checks whether this member can be added, without adding it.
     pub fn check_add(&self, member: &Member) -> Result<(), Error> {
         if self.members.was_removed(member.id) && !mutant!("a_removed_id_comes_back") {
             return Err(Error::MemberNotFound);
@@ -47,7 +47,7 @@ impl Machine {
         Ok(self.membership_changed(change, effects))
     }
 
-    /// Returns the error with which removing this member would fail.
+    /// Checks whether this member can be removed, without removing it.
     pub fn check_remove(&self, id: MemberId) -> Result<(), Error> {
         if self.members.get(id).is_none() {
             return Err(Error::MemberNotFound);
@@ -70,7 +70,7 @@ impl Machine {
         Ok(self.membership_changed(MembershipChange::Remove(id), effects))
     }
 
-    /// Returns the error with which promoting this member would fail.
+    /// Checks whether this member can be promoted, without promoting it.
     pub fn check_promote(&self, id: MemberId) -> Result<(), Error> {
         match self.members.get(id) {
             None => Err(Error::MemberNotFound),
@@ -102,7 +102,7 @@ impl Machine {
         effects.push(Effect::ClusterChanged);
     }
 
-    /// Replaces a member's peer URLs; its other fields stay.
+    /// Replaces a member's peer URLs and leaves its other fields unchanged.
     pub(super) fn update_member(
         &mut self,
         update: Member,

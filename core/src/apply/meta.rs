@@ -1,11 +1,11 @@
-//! The applied position: one row, written in every batch together with the effects of its entries. A second row marks
-//! the index of the last installed snapshot.
+//! Stores the position of the last applied log entry. It is a single row, written in the same batch as the changes that
+//! the applied entries made. A second row marks the index of the last installed snapshot.
 //!
-//! Layout: schema u8, then index, term, revision, compacted revision, chain hash and cluster id as 8 bytes le each,
-//! then voters and learners, each as count u32 le and ids u64 le.
+//! Layout (little-endian): the schema as a u8; the index, term, revision, compacted revision, chain hash and cluster id
+//! as 8 bytes each; then the voters and the learners, each as a u32 count followed by u64 ids.
 //!
 //! The schema is 1 until a user or role is added, then 2. Builds without support for authentication accept only schema
-//! 1: they would otherwise serve protected keys to any client.
+//! 1, which keeps them from serving protected keys to any client.
 
 use bytes::{Buf, BufMut};
 
@@ -16,9 +16,9 @@ use crate::types::{ClusterId, LogIndex, MemberId, Term};
 
 const KEY: &[u8] = b"applied";
 const INSTALLED: &[u8] = b"installed";
-/// Version of the layout of all rows, for a store that never had users or roles.
+/// Schema version of a store that has never had users or roles.
 pub const SCHEMA: u8 = 1;
-/// Version of the layout for a store with users and roles; newer versions are rejected.
+/// Schema version of a store with users or roles. Newer versions are rejected.
 pub const SCHEMA_WITH_USERS: u8 = 2;
 
 /// The applied position and related data.
@@ -91,13 +91,13 @@ impl Applied {
     }
 }
 
-/// Records that the rows up to `index` were installed as a whole: from a snapshot, from a backup, or at the creation
-/// of the cluster. The log may then start after `index`.
+/// Records that the state up to `index` was installed in one piece (from a snapshot, from a backup or at bootstrap)
+/// rather than applied from the log. The log therefore does not need to contain the entries up to `index`.
 pub fn mark_installed(rows: &mut WriteBatch, index: LogIndex) {
     rows.put(Family::Meta, INSTALLED, &index.0.to_le_bytes());
 }
 
-/// Returns the index at which rows were last installed as a whole, or 0.
+/// Returns the index that [`mark_installed`] last recorded, or 0.
 pub fn load_installed(engine: &dyn Engine) -> Result<LogIndex, Fatal> {
     let Some(value) = engine.get(Family::Meta, INSTALLED)? else { return Ok(LogIndex(0)) };
     let bytes = value

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - The rows of an entry and the applied index are written in one batch.
 //! - A rejected command changes nothing but the applied index and the hash.
-//! - A failure that every member has in common is an error response to the client; a failure of this member alone is
-//!   a [`crate::error::Fatal`].
+//! - A deterministic failure, which occurs on every member, becomes an error response to the client. A failure local to
+//!   this member is a [`crate::error::Fatal`].
 
 mod gate;
 mod machine;

@@ -17,7 +17,7 @@ impl Machine {
         &self.auth
     }
 
-    /// Returns a handle for the users, roles and permissions on other threads.
+    /// Returns a handle through which other threads can read the users, roles and permissions.
     pub fn auth_reader(&self) -> AuthReader {
         self.auth_reader.clone()
     }

@@ -1,4 +1,4 @@
-//! The permissions that each call needs, and the check whether its caller has them.
+//! Defines the permissions that each API call needs, and checks that the caller has them.
 //!
 //! All calls pass through [`needs`]: commands when they are applied, reads before they run.
 
@@ -60,9 +60,9 @@ pub enum Call<'a> {
 /// A permission that a call needs. The role `root` has all of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Need<'a> {
-    /// To be an existing user. Every other need implies this one.
+    /// The caller must be an existing user. Every other variant implies this one.
     User,
-    /// To have the role `root`.
+    /// The caller must have the role `root`.
     Root,
     /// READ on a range.
     Read(KeyRange),
@@ -72,9 +72,9 @@ enum Need<'a> {
     ReadAttached(LeaseId),
     /// WRITE on each key that is attached to a lease.
     WriteAttached(LeaseId),
-    /// To be this user.
+    /// The caller must be this user.
     BeUser(&'a str),
-    /// To have this role.
+    /// The caller must have this role.
     HaveRole(&'a str),
 }
 
@@ -128,8 +128,8 @@ fn needs_of_put(put: &PutRequest, needs: &mut Vec<Need<'_>>) {
         needs.push(Need::Read(key.clone()));
     }
     needs.push(Need::Write(key));
-    // The end of the lease deletes this key together with its other keys, so the user must be permitted to revoke the
-    // lease.
+    // Revoking a lease deletes all its keys together, so attaching a key requires the same permission as revoking the
+    // lease: WRITE on every attached key.
     needs.extend(LeaseId::from_wire(put.lease).map(Need::WriteAttached));
 }
 
@@ -141,7 +141,7 @@ fn needs_of_deletion(delete: &DeleteRangeRequest, needs: &mut Vec<Need<'_>>) {
     needs.push(Need::Write(keys));
 }
 
-/// Adds the needs of both branches, whichever of them runs.
+/// Adds the permissions that both branches need, regardless of which branch runs.
 fn needs_of_txn(txn: &TxnRequest, needs: &mut Vec<Need<'_>>) {
     needs.extend(txn.compare.iter().map(|compare| Need::Read(keys(&compare.key, &compare.range_end))));
     for op in txn.success.iter().chain(&txn.failure) {
@@ -162,8 +162,8 @@ impl Auth {
     /// disabled.
     ///
     /// # Errors
-    /// `UserEmpty` without credentials; `AuthOldRevision` if the login is no longer valid; `UserNotFound` if the user of
-    /// an administrative call does not exist; otherwise `PermissionDenied`.
+    /// `UserEmpty` without credentials; `AuthOldRevision` if the login is no longer valid; `UserNotFound` if the caller
+    /// of an administrative call does not exist; otherwise `PermissionDenied`.
     pub fn check(&self, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
         // Pretend that every lease has the empty key attached. No permission covers that key, so a call that concerns a
         // lease needs the role `root` here.
@@ -348,7 +348,7 @@ mod tests {
     fn options_of_a_put_and_a_deletion_need_their_own_permissions() {
         let auth = auth();
         let ann = by(&auth, "ann");
-        // The lease has the key `a`, which the user may read only.
+        // The lease has the key `a`, which the user may read but not write.
         let attached = |_: LeaseId, from: &[u8]| (from <= b"a".as_slice()).then(|| key("a"));
         let check = |call: Call<'_>| auth.check_with_leases(&ann, &call, &attached);
         let denied = Err(Error::PermissionDenied);
@@ -358,7 +358,7 @@ mod tests {
         let delete = DeleteRangeRequest { key: key("b"), range_end: key("d"), prev_kv: false };
         assert_eq!(check(Call::DeleteRange(&delete)), Ok(()));
         assert_eq!(check(Call::DeleteRange(&DeleteRangeRequest { prev_kv: true, ..delete })), denied);
-        // Without the attached keys, a call that concerns a lease is denied.
+        // `check` has no access to a lease's keys, so it denies a call that involves a lease.
         assert_eq!(auth.check(&ann, &Call::Put(&PutRequest { lease: 7, ..put("c") })), denied);
         assert_eq!(auth.check(&ann, &Call::Put(&put("c"))), Ok(()));
     }

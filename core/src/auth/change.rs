@@ -1,4 +1,4 @@
-//! Changes of users, roles and permissions. Their checks and the order of their errors are etcd's.
+//! Changes to users, roles and permissions. They are validated with the same checks as in etcd, in the same order.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Auth {
     /// second time.
     ///
     /// # Errors
-    /// The error that the client gets; the methods below list those of each change.
+    /// Returns the error to send to the client. The methods below list the possible errors for each kind of change.
     pub fn after(&self, change: &Change) -> Result<Self, Error> {
         let mut next = self.clone();
         let counts = match change {
@@ -108,7 +108,7 @@ impl Auth {
         Ok(next)
     }
 
-    // The following methods return whether the auth revision rises. After an error, the state may be incomplete.
+    // The following methods return whether to increment the auth revision. An error may leave `self` partly modified.
 
     /// Errors: `RootUserNotExist`, `RootRoleNotExist`.
     fn enable(&mut self) -> Result<bool, Error> {
@@ -166,7 +166,7 @@ impl Auth {
     fn change_password(&mut self, name: &str, password: Option<&PasswordHash>) -> Result<bool, Error> {
         let since = self.revision + 1;
         let user = self.user_mut(name)?;
-        // As in etcd, the request has no other effect for a user without a password.
+        // As in etcd, a passwordless user stays passwordless. The request only invalidates the user's logins.
         if !user.no_password {
             user.password = password.cloned().ok_or(Error::NoPasswordUser)?;
         }

@@ -1,4 +1,4 @@
-//! Tests of changes: their errors in etcd's order, the auth revision, and the rows.
+//! Tests changes to users and roles: error precedence (as in etcd), the auth revision and the stored rows.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ fn after(auth: &Auth, changes: &[Change]) -> Auth {
     changes.iter().fold(auth.clone(), |auth, change| auth.after(change).unwrap())
 }
 
-/// Returns the state with an enabled authentication, the users `root` and `ann`, and the role `r` of `ann`.
+/// Returns a state with authentication enabled and two users: `root`, and `ann`, who has the role `r`.
 fn enabled() -> Auth {
     let changes = [
         add_user("root"),
@@ -215,7 +215,7 @@ proptest! {
             prop_assert_eq!(rows.is_empty(), next == auth, "{:?}", change);
             engine.write(&rows).unwrap();
             auth = next;
-            // Loading derives the ranges of all users anew.
+            // Loading recomputes every user's permitted key ranges from scratch.
             prop_assert_eq!(&rows::load(&engine).unwrap(), &auth, "{:?}", change);
         }
         let mut rows = WriteBatch::new();

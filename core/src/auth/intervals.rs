@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::types::KeyRange;
 
-/// Keys from `start` on, up to but excluding `end`; without an upper end if `end` is `None`.
+/// The keys in `[start, end)`. There is no upper bound if `end` is `None`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Interval {
     start: Bytes,
@@ -57,8 +57,8 @@ impl Intervals {
         interval.end.as_ref().is_none_or(|end| key < end.as_ref()).then_some(interval)
     }
 
-    /// Returns whether the set contains the whole range. As in etcd, a range that can contain no key is covered if its
-    /// start is.
+    /// Returns whether the set contains the whole range. As in etcd, an empty range counts as covered if the set
+    /// contains its start key.
     pub fn cover(&self, range: &KeyRange) -> bool {
         match (self.around(range.start()), range) {
             (None, _) => false,
@@ -122,7 +122,7 @@ mod tests {
         ) {
             let union = Intervals::union(permitted.iter().cloned());
             let is_permitted = |key: &[u8]| permitted.iter().any(|range| range.contains(key));
-            // The second key represents the longer keys between this key and the next one of the sample.
+            // Also try each key with 0xff bytes appended, to stand in for the longer keys that the sample omits.
             let tried = keys().into_iter().flat_map(|key| [key.to_vec(), [key.as_ref(), &[0xff; 4]].concat()]);
             let expected = is_permitted(wanted.start())
                 && tried.filter(|key| wanted.contains(key)).all(|key| is_permitted(&key));

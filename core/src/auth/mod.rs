@@ -4,21 +4,21 @@
 //! publishes to other threads. [`Call`] lists the methods of the API, and one function decides which permissions each
 //! of them needs, for log entries and reads alike.
 //!
-//! This module does not check passwords and issues no tokens: it stores the hashes of passwords, and for each user the
-//! auth revision from which logins are valid.
+//! This module neither verifies passwords nor issues tokens. For each user, it stores the password hash and the lowest
+//! auth revision at which a login is still valid.
 //!
 //! Invariants:
-//! - The decision about a command depends only on the replicated state, the command and its [`Caller`].
+//! - Whether a command is permitted depends only on the replicated state, the command and its [`Caller`].
 //! - A rejected change changes nothing.
-//! - The merged ranges of a user are derived from the roles, never stored.
+//! - A user's permitted key ranges are computed from the user's roles, and never stored.
 //!
 //! # Differences from etcd
 //! - A login stays valid while unrelated users, roles and permissions change. In etcd, any change invalidates all JSON
 //!   Web Tokens and fails reads in progress. Here the newest permissions always apply, so no call has to fail.
 //! - A login is rejected if the user's password has changed since, or if the user was deleted and created again. This
 //!   applies to every call, including those that need the role `root`.
-//! - Calls that any user may make are rejected if the user does not exist, for example because a client certificate
-//!   names an unknown one.
+//! - Even calls that are open to every user are rejected if the calling user does not exist, for example when a client
+//!   certificate names an unknown user.
 
 mod access;
 mod change;
@@ -39,7 +39,7 @@ pub use state::{Auth, PasswordHash, Permission, Role, User, permission_type};
 /// Name of the user, and of the role, that may do everything.
 pub const ROOT: &str = "root";
 
-/// Origin of a request, whose permissions apply.
+/// The sender of a request. Permissions are checked against it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Caller {
     /// A client without credentials.
@@ -56,6 +56,6 @@ pub enum Caller {
 pub struct Identity {
     /// Name of the user.
     pub name: Arc<str>,
-    /// Auth revision at the login; for a client certificate, the current one. Never 0.
+    /// Auth revision at the time of the login. With a client certificate, this is the current auth revision. Never 0.
     pub revision: u64,
 }

@@ -10,8 +10,9 @@ use crate::error::Error;
 
 /// Handle for the current users, roles and permissions. Clones are cheap and see the same state.
 ///
-/// A change is published before any later log entry can be read. A read that calls [`Self::check`] before it starts and
-/// again when it has ended therefore returns nothing that was written after the permission was revoked.
+/// A permission change is published before the writes of any later log entry become readable. If a read calls
+/// [`Self::check`] both before and after it runs, it therefore never returns data written after its permission was
+/// revoked.
 #[derive(Clone, Debug)]
 pub struct AuthReader {
     shared: Arc<Shared>,
@@ -60,7 +61,7 @@ impl AuthReader {
         self.version() & 1 == 1
     }
 
-    /// Returns a number, never 0, that differs after each change of users, roles or permissions. Costs one atomic load.
+    /// Returns a nonzero number that changes whenever users, roles or permissions change. Costs one atomic load.
     pub fn version(&self) -> u64 {
         self.shared.version.load(Ordering::Acquire)
     }

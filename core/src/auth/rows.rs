@@ -1,4 +1,4 @@
-//! Rows of the `Sys` family: `user/` name, `role/` name, `auth`.
+//! Stores the auth state in the engine's `Sys` column family, under the keys `user/<name>`, `role/<name>` and `auth`.
 //!
 //! ```text
 //! user/…   since uv | no password u8 | password hash | count uv | role names…
@@ -6,8 +6,8 @@
 //! auth     enabled u8 | auth revision uv | auth revision from which on logins are valid uv
 //! ```
 //!
-//! Names, keys and hashes are byte strings with their length. New fields are added at the end, and a row may end
-//! before them. Decoding never panics, whatever the bytes are.
+//! `uv` is an unsigned varint. Names, keys and hashes are length-prefixed byte strings. New fields are appended at the
+//! end, so older rows may lack them. Decoding never panics, whatever the bytes are.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -53,8 +53,8 @@ pub fn put_changes(before: &Auth, after: &Auth, rows: &mut WriteBatch) {
     }
 }
 
-/// Deletes all users and roles of `engine` and disables authentication, by changes in `rows`. The auth revision rises,
-/// so that earlier logins stay invalid for new users with the same names.
+/// Adds writes to `rows` that delete all users and roles in `engine` and disable authentication. Also increments the
+/// auth revision, so that an old login is not valid for a new user with the same name.
 ///
 /// # Errors
 /// The engine fails, or a row is damaged.
@@ -65,7 +65,7 @@ pub fn remove_all(engine: &dyn Engine, rows: &mut WriteBatch) -> Result<(), Fata
     Ok(())
 }
 
-/// Reads all users and roles, and derives the ranges of each user.
+/// Reads all users and roles, and computes each user's permitted key ranges.
 ///
 /// # Errors
 /// The engine fails, or a row is damaged.
@@ -142,7 +142,7 @@ fn encode_role(role: &Role) -> Vec<u8> {
     let mut value = Vec::new();
     put_uv(&mut value, role.permissions.len() as u64);
     for Permission { kind, key, range_end } in &role.permissions {
-        // The kind is a wire number, which may be negative.
+        // The kind is a raw protobuf enum value, which may be negative.
         put_uv(&mut value, u64::from(kind.cast_unsigned()));
         put_bytes(&mut value, key);
         put_bytes(&mut value, range_end);

@@ -33,7 +33,7 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// Returns the keys that the permission is about.
+    /// Returns the keys that the permission covers.
     pub fn keys(&self) -> KeyRange {
         KeyRange::from_wire(self.key.clone(), self.range_end.clone())
     }
@@ -59,7 +59,7 @@ impl fmt::Debug for PasswordHash {
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct User {
-    /// Hash of the password. No password matches an empty hash.
+    /// Hash of the password. If it is empty, every password is rejected.
     pub password: PasswordHash,
     /// Whether the user has no password and can use only a client certificate.
     pub no_password: bool,
@@ -139,8 +139,8 @@ impl Auth {
         self.enabled
     }
 
-    /// Returns the auth revision. It starts at 1, and rises with each change of users, roles and permissions, and when
-    /// authentication is disabled.
+    /// Returns the auth revision. It starts at 1, and increases each time a user, role or permission changes or
+    /// authentication is turned off.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -163,7 +163,7 @@ impl Auth {
     /// Returns the permissions of a role. As in etcd, `root` has a single permission that covers all keys.
     ///
     /// # Errors
-    /// `RoleNotFound`, also for `root` if it was not added.
+    /// `RoleNotFound` if the role was never added, even if it is `root`.
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
         let found = self.roles.get(role).ok_or(Error::RoleNotFound)?;
         if role == ROOT {
@@ -173,7 +173,7 @@ impl Auth {
         Ok(found.permissions.clone())
     }
 
-    /// Returns the hash with which a login as this user must be checked.
+    /// Returns the password hash to check this user's login against.
     ///
     /// # Errors
     /// `AuthNotEnabled`, `AuthFailed` if there is no such user, `NoPasswordUser`.
@@ -185,7 +185,8 @@ impl Auth {
         if user.no_password { Err(Error::NoPasswordUser) } else { Ok(&user.password) }
     }
 
-    /// Returns whether a login of this user that was checked at auth revision `checked_at` is still valid.
+    /// Returns whether this user's login is still valid, given that the password was verified at auth revision
+    /// `checked_at`.
     pub fn is_valid_login(&self, user: &str, checked_at: u64) -> bool {
         self.enabled && self.user(user).is_some_and(|user| checked_at >= self.logins_valid_since(user))
     }
@@ -195,14 +196,14 @@ impl Auth {
         user.since.max(self.logins_since)
     }
 
-    /// Derives the merged ranges of one user.
+    /// Recomputes one user's permitted key ranges from the user's roles.
     pub(super) fn merge_ranges_of(&mut self, user: &str) {
         if let Some(account) = self.accounts.get_mut(user) {
             account.access = Arc::new(Access::of(&account.user, &self.roles));
         }
     }
 
-    /// Derives the merged ranges of all users for which `is_affected` returns true.
+    /// Recomputes the permitted key ranges of all users for which `is_affected` returns true.
     pub(super) fn merge_ranges(&mut self, is_affected: impl Fn(&User) -> bool) {
         for account in self.accounts.values_mut().filter(|account| is_affected(&account.user)) {
             account.access = Arc::new(Access::of(&account.user, &self.roles));

@@ -1,4 +1,4 @@
-//! Alarms: replicated, cluster-wide, raised for one member, and active until they are explicitly deactivated.
+//! Replicated alarms. An alarm names one member but affects the whole cluster until it is explicitly deactivated.
 
 use std::collections::BTreeSet;
 

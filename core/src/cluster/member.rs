@@ -11,7 +11,7 @@ pub struct Member {
     pub id: MemberId,
     /// Name of the member; empty until it has started and published its name.
     pub name: String,
-    /// URLs for other members.
+    /// URLs at which other members reach this one.
     pub peer_urls: Vec<String>,
     /// URLs for clients; empty until the member has published them.
     pub client_urls: Vec<String>,
@@ -68,8 +68,8 @@ impl Members {
 }
 
 /// Derives the id of a founding member of a new cluster, as etcd does: the first eight bytes of SHA-1 over the sorted
-/// peer URLs and the cluster token. The caller passes the hash function `sha1`, so that this crate does not depend on
-/// one.
+/// peer URLs and the cluster token. The caller passes the hash function `sha1`, so that this crate does not need a
+/// SHA-1 dependency.
 pub fn member_id(sha1: impl Fn(&[u8]) -> [u8; 20], peer_urls: &[String], token: &str) -> MemberId {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     sorted.sort_unstable();

@@ -1,8 +1,8 @@
 //! etcd's strict reconfiguration check (`--strict-reconfig-check`): decides whether a membership change is safe,
 //! given which members have started and which are connected.
 //!
-//! A member has started once it has published its name. `in_touch` and `steady` differ for a member that reconnected
-//! a moment ago: it counts for the quorum and must not be removed as if it were down, but it is not relied on yet.
+//! A member has started once it has published its name. A member that has only just reconnected is `in_touch` but not
+//! yet `steady`: the check no longer treats it as down, but does not yet rely on it to stay up.
 
 use crate::error::Error;
 use crate::mutant::mutant;
@@ -53,8 +53,8 @@ pub fn check_add(voters: &[Voter], learner: bool) -> Result<(), Error> {
 
 /// Checks whether a voter may be removed: the remaining voters must form a quorum on their own.
 ///
-/// If the removed voter is down, a quorum of the others must be in touch. If it is in touch, a quorum of the others
-/// must be steady.
+/// If the voter being removed is down, a quorum of the others must be in touch. If it is in touch, a quorum of the
+/// others must be steady.
 ///
 /// # Errors
 /// `MemberNotEnoughStarted`, `Unhealthy`.
@@ -89,8 +89,8 @@ pub fn check_promote(voters: &[Voter]) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// Returns `count` voters with ids from 1. `started`, `in_touch` and `steady` each give the number of voters,
-    /// counted from the first, that have the property.
+    /// Returns `count` voters with ids starting at 1. The first `started` of them have started, the first `in_touch`
+    /// are in touch, and the first `steady` are steady.
     fn voters(count: u64, started: u64, in_touch: u64, steady: u64) -> Vec<Voter> {
         let voter = |id| Voter {
             id: MemberId(id),

@@ -1,5 +1,6 @@
-//! Rows of the `Sys` family: `member/` be64(id), `removed/` be64(id), `alarm/` be64(id) kind u8, `cver`, `token`,
-//! `format`.
+//! Stores the cluster state in the engine's `Sys` column family. The row keys are `member/<id>`, `removed/<id>`,
+//! `alarm/<id><kind>`, `cver` (the cluster version), `token` and `format`. An id is a big-endian u64, and a kind is one
+//! byte.
 //!
 //! Decoding never panics, whatever the bytes are.
 
@@ -137,7 +138,7 @@ fn read_member(id: MemberId, value: &[u8]) -> Option<Member> {
     let name = get_text(&mut rest)?;
     let peer_urls = get_list(&mut rest)?;
     let client_urls = get_list(&mut rest)?;
-    // Rows of an earlier version end before this field.
+    // Rows written by an older release do not have this field.
     let disk_id = if rest.has_remaining() { rest.try_get_u64_le().ok()? } else { 0 };
     Some(Member { id, name, peer_urls, client_urls, learner, disk_id })
 }

@@ -1,4 +1,4 @@
-//! Changes of users, roles and permissions, and logins, as commands in the log.
+//! Encodes and decodes the auth commands in the log: logins, and changes to users, roles and permissions.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
@@ -11,7 +11,7 @@ use crate::auth::{Change, PasswordHash, Permission};
 use crate::command::{Command, Kind};
 use crate::error::Fatal;
 
-/// Accepts non-zero trailing bits, like the base64 decoder of Go that etcd uses.
+/// Accepts non-zero trailing bits, like the Go base64 decoder that etcd uses.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
@@ -20,19 +20,19 @@ const BASE64: GeneralPurpose =
 pub struct Login {
     /// Name of the user.
     pub user: String,
-    /// Auth revision of the state with which the password was checked.
+    /// Auth revision at the time the password was checked.
     pub checked_at: u64,
     /// SHA-256 of the new token.
     pub token_hash: [u8; 32],
 }
 
-/// Encodes the addition of a user. `hashed_password` must be set unless the user has no password; the plain password is
+/// Encodes a `UserAdd` request. `hashed_password` must be set unless the user has no password; the plain password is
 /// removed, so that it never enters the log.
 pub fn user_add(request: pb::AuthUserAddRequest) -> Command {
     encode(Kind::UserAdd, &pb::AuthUserAddRequest { password: String::new(), ..request })
 }
 
-/// Encodes a change of a password. The plain password is removed, as in [`user_add`].
+/// Encodes a password change. The plain password is removed, as in [`user_add`].
 pub fn user_change_password(request: pb::AuthUserChangePasswordRequest) -> Command {
     encode(
         Kind::UserChangePassword,

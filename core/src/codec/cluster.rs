@@ -1,4 +1,4 @@
-//! Alarms and members as commands in the log, and to and from the wire.
+//! Encodes and decodes the alarm and membership commands in the log, and converts alarms and members to protobuf.
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
@@ -84,7 +84,7 @@ pub fn member_update(id: MemberId, peer_urls: Vec<String>) -> Command {
     Command::new(Kind::MemberUpdate, body.encode_to_vec())
 }
 
-/// Returns the command that records the disk id of a member at its first start.
+/// Returns the command that records a member's disk id, the random number that identifies its data directory.
 pub fn member_disk(id: MemberId, disk_id: u64) -> Command {
     let body = [id.0.to_le_bytes(), disk_id.to_le_bytes()].concat();
     Command::new(Kind::MemberDisk, body)
@@ -103,7 +103,7 @@ pub fn decode_member_disk(mut body: Bytes) -> Result<(MemberId, u64), Fatal> {
     }
 }
 
-/// Returns the command with which the cluster agrees on an entry format.
+/// Returns the command that sets the cluster-wide log entry format.
 pub fn entry_format(format: u64) -> Command {
     let mut body = Vec::new();
     put_uv(&mut body, format);

@@ -1,4 +1,4 @@
-//! Key-value records and events, to and from the wire.
+//! Converts key-value records and events to and from their wire (protobuf) messages.
 
 use folkmoot_proto::mvccpb;
 

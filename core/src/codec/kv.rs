@@ -1,4 +1,5 @@
-//! Requests and responses of the key store, to and from the wire, and as commands in the log.
+//! Converts KV requests and responses to and from their wire (protobuf) messages, and encodes and decodes the KV
+//! commands in the log.
 //!
 //! Decoding copies no keys or values: they are slices of the command's bytes. The decoder rejects messages nested
 //! about a hundred levels deep, which bounds the recursion of the conversions.
@@ -145,13 +146,13 @@ pub fn range_to_wire(response: RangeResponse, header: pb::ResponseHeader) -> pb:
     }
 }
 
-/// Converts records to a range response that contains nothing else, as one part of a longer response.
+/// Wraps records in a range response with no other fields set, to be sent as one chunk of a larger response.
 pub fn records_to_wire(kvs: Vec<KeyValue>) -> pb::RangeResponse {
     pb::RangeResponse { kvs: kvs.into_iter().map(key_value_to_wire).collect(), ..Default::default() }
 }
 
-/// Returns the encoded size in bytes of a record within a range response. `kv` has an empty key and value; `key_bytes`
-/// and `value_bytes` are their real sizes.
+/// Returns the encoded size in bytes of a record within a range response. Pass `kv` with its key and value left empty,
+/// and give their real sizes in `key_bytes` and `value_bytes`.
 pub fn record_wire_bytes(kv: KeyValue, [key_bytes, value_bytes]: [usize; 2]) -> usize {
     const KVS: u32 = 2;
     const KEY: u32 = 1;
@@ -182,8 +183,8 @@ pub fn delete_range_to_wire(
     }
 }
 
-/// Converts a transaction response to the wire; the header gets the response's revision. Headers of the responses
-/// inside contain only their revision, which is 0 for nested transactions.
+/// Converts a transaction response to the wire; the header gets the response's revision. The header of each inner
+/// response contains only a revision, which is 0 for a nested transaction.
 pub fn txn_to_wire(response: TxnResponse, header: pb::ResponseHeader) -> pb::TxnResponse {
     pb::TxnResponse {
         header: Some(pb::ResponseHeader { revision: response.revision, ..header }),

@@ -47,7 +47,7 @@ pub fn expire(term: Term, leases: &[(LeaseId, LogIndex)]) -> Command {
     Command::new(Kind::LeaseExpire, body.freeze())
 }
 
-/// Decodes the proposing term and the expired leases.
+/// Decodes the proposing leader's term and the expired leases.
 pub fn decode_expire(mut body: Bytes) -> Result<(Term, Vec<(LeaseId, LogIndex)>), Fatal> {
     if body.len() % 16 != 8 {
         return Err(unreadable("lease expiry"));

@@ -1,18 +1,20 @@
-//! Deadlines of leases. Only the leader has them, only in memory and only for its term.
+//! Tracks lease deadlines on a timer wheel. Only the leader keeps deadlines, in memory, and it discards them when its
+//! term ends.
 //!
-//! A new leader does not have to compute a deadline for every lease at once. A lease that was neither granted nor
-//! renewed since the leader's promotion expires at *promotion + full time to live*: every renewal that an earlier
-//! leader acknowledged was before the promotion. A lease with a checkpointed remainder, which may be short, gets one
-//! more election timeout, so that its client can find the new leader. These deadlines are computed on demand, and the
-//! leases are inserted into the wheel in slices, in id order. A renewal changes only the lease's deadline; the lease
-//! moves to a new slot when the old one elapses.
+//! A new leader does not have to compute a deadline for every lease at once. A lease that has not been granted or
+//! renewed since this member became leader (its promotion) expires at *promotion + full TTL*. This is never too early,
+//! because any renewal that an earlier leader acknowledged came before the promotion. A checkpointed lease gets its
+//! checkpointed remaining TTL instead, plus one election timeout so that its client has time to find the new leader.
+//! These deadlines are computed on demand, and the leases are added to the wheel in batches, in id order. A renewal
+//! only updates the deadline; the lease moves to a new wheel slot when its old slot comes due.
 //!
-//! An expired lease cannot be renewed: from its deadline on, renewals wait until its revocation is applied or the
-//! leadership ends. Otherwise a keepalive could succeed for a lease that is already being revoked (etcd issue 20615).
+//! An expired lease cannot be renewed. A renewal that arrives after the deadline waits until the revocation is applied
+//! or this member loses leadership. Otherwise a keepalive could succeed for a lease that is already being revoked (etcd
+//! issue 20615).
 //!
-//! Invariants: [`Deadlines::due`] never returns a lease before its deadline, and returns it at most one
-//! [`SLOT_TIME`](super::SLOT_TIME) after it if called at each [`Deadlines::next_wakeup`]. It returns a lease again
-//! only after [`Deadlines::unmark`]. Every lease on the wheel has its deadline here.
+//! Invariants: [`Deadlines::due`] never returns a lease before its deadline. If it is called at every
+//! [`Deadlines::next_wakeup`], it returns each lease at most one [`SLOT_TIME`](super::SLOT_TIME) late. It returns a
+//! lease again only after [`Deadlines::unmark`]. Every lease on the wheel also has a stored deadline.
 //!
 //! This module does not verify that the member still leads. The caller must confirm the member's leadership before it
 //! proposes to revoke expired leases, and the proposal must contain [`Deadlines::term`]; otherwise a leader that was
@@ -31,10 +33,10 @@ use super::wheel::Wheel;
 /// Number of leases processed per call when the wheel is filled after a promotion, when checkpoints are created, and
 /// when leases are listed.
 const SLICE_LEASES: usize = 10_000;
-/// Ids taken from the wheel per call, whether expired or not.
+/// Maximum number of lease ids that one call to `due` takes off the wheel, whether or not they have expired.
 const MOVES_PER_CALL: usize = 20_000;
-/// A lease is checkpointed if it has more than this time left, and was neither renewed nor checkpointed for this
-/// long.
+/// A lease is checkpointed once this interval has passed since its last renewal or checkpoint, provided that its
+/// remaining TTL is longer than the interval.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Pause between two passes that look for leases to checkpoint.
 const SWEEP_PAUSE: Duration = Duration::from_secs(60);
@@ -48,14 +50,14 @@ pub enum RenewOutcome {
     Renewed {
         /// Full time to live in seconds.
         ttl: i64,
-        /// The checkpoint of the lease must be cleared (by a checkpoint entry with remainder 0) before the renewal is
-        /// acknowledged; otherwise the next leader starts from the checkpoint.
+        /// Whether the lease's checkpoint must be cleared, by checkpointing a remaining TTL of 0, before the renewal is
+        /// acknowledged. Otherwise the next leader would use the stale checkpoint and expire the lease early.
         clear_checkpoint: bool,
     },
     /// The lease does not exist; the client receives a time to live of 0.
     NotFound,
     /// The lease has expired, but its revocation is not applied yet. The request must wait until the revocation is
-    /// applied, and then gets `NotFound`, or until this member loses leadership.
+    /// applied (it then gets `NotFound`) or this member loses leadership.
     Expiring,
     /// This member is not the leader and has no deadlines.
     NotLeader,
@@ -69,10 +71,11 @@ pub struct Deadlines {
 
 struct Primary {
     term: Term,
-    /// Time of the promotion; start of the time to live of leases without an entry in `by_id`.
+    /// When this member became leader. Leases with no entry in `by_id` count their TTL from this time.
     promoted: Instant64,
     election_timeout: Duration,
-    /// Minimum time to live in seconds. Leases granted before the election timeout was raised may have less.
+    /// Minimum time to live in seconds. Leases granted before the election timeout was raised may have been granted a
+    /// shorter one.
     min_ttl: i64,
     by_id: BTreeMap<LeaseId, Deadline>,
     wheel: Wheel,
@@ -80,7 +83,7 @@ struct Primary {
     sweep: Sweep,
 }
 
-/// Progress of inserting the leases that existed at the promotion into the wheel.
+/// Tracks how far a new leader has got in adding the existing leases to the wheel.
 enum Fill {
     After(Option<LeaseId>),
     Done,
@@ -159,7 +162,7 @@ impl Primary {
 }
 
 impl Deadlines {
-    /// Creates the deadlines of a member that does not lead: none.
+    /// Creates an empty set of deadlines, as on a follower.
     pub fn new() -> Self {
         Self::default()
     }
@@ -264,8 +267,8 @@ impl Deadlines {
         due
     }
 
-    /// Makes expired leases due again because their revocation did not enter the log. They become due after one slot,
-    /// so that a member that cannot propose does not retry in a busy loop.
+    /// Lets [`Deadlines::due`] return these expired leases again, after their revocation failed to enter the log. They
+    /// are delayed by one wheel slot, to avoid a busy loop while the member cannot propose.
     ///
     /// Call this only if it is certain that the revocation will never be applied.
     pub fn unmark(&mut self, now: Instant64, ids: &[LeaseId]) {
@@ -289,8 +292,8 @@ impl Deadlines {
         primary.wheel.next_due()
     }
 
-    /// Returns leases to checkpoint with their remaining seconds, at most `ids_max`: those with more than
-    /// [`CHECKPOINT_INTERVAL`] left that were neither renewed nor checkpointed for that long.
+    /// Returns up to `ids_max` leases to checkpoint, each with its remaining seconds. A lease qualifies if it has more
+    /// than [`CHECKPOINT_INTERVAL`] left and was not renewed or checkpointed within the last such interval.
     ///
     /// Each call examines a slice of the leases. Call it about once a second while checkpoints are enabled (off by
     /// default, as in etcd).
@@ -323,8 +326,8 @@ impl Deadlines {
         out
     }
 
-    /// Appends to `list` a slice of the leases with ids above `after`, ascending, each with its deadline (time 0 if
-    /// this member does not lead). Returns the id after which the next slice starts, or `None` at the end.
+    /// Appends the next batch of leases after the id `after` to `list`, in id order. Each comes with its deadline, or
+    /// with time 0 if this member is not the leader. Returns the `after` for the next call, or `None` at the end.
     pub fn list(
         &self,
         leases: &Leases,

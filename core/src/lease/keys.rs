@@ -1,7 +1,7 @@
 //! The set of keys attached to a lease, in byte order.
 //!
-//! Most leases have one key, some have a hundred thousand. Up to 16 keys are stored in a sorted list, more in a tree,
-//! because a tree takes hundreds of bytes for its first key.
+//! Most leases have one key, some have a hundred thousand. Sets of up to 16 keys use a sorted list, because a tree
+//! costs hundreds of bytes even for one key. Larger sets use a tree.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -1,8 +1,8 @@
 //! The replicated leases and the keys attached to them.
 //!
-//! Invariants: a lease id is never 0; `granted_ttl` is positive; `remaining_ttl` is not negative; a key is attached
-//! to at most one lease ([`crate::apply`] detaches it before it attaches it elsewhere). The state depends neither on
-//! time nor on the member.
+//! Invariants: a lease id is never 0; `granted_ttl` is positive; `remaining_ttl` is not negative; a key is attached to
+//! at most one lease ([`crate::apply`] detaches it before it attaches it elsewhere). The state is the same on every
+//! member and does not depend on the clock.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -39,14 +39,14 @@ impl Lease {
         &self.keys
     }
 
-    /// Returns the seconds that the lease lives after a new leader is elected: the remainder at the last checkpoint,
-    /// or the full time to live.
+    /// Returns the TTL in seconds that a new leader gives the lease: the time left at the last checkpoint, or the full
+    /// TTL if there is no checkpoint.
     pub fn ttl_after_promotion(&self) -> i64 {
         if self.remaining_ttl > 0 { self.remaining_ttl } else { self.granted_ttl }
     }
 }
 
-/// All leases; see the module.
+/// All leases. See the module documentation for the invariants.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
@@ -120,15 +120,15 @@ impl Leases {
         Ok(())
     }
 
-    /// Detaches a key from a lease. Has no effect if either does not exist, because a revocation removes the lease
-    /// before its keys.
+    /// Detaches a key from a lease. Does nothing if the lease or the key is missing. A missing lease is normal, because
+    /// revocation removes the lease before it deletes the keys.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.keys.remove(key);
         }
     }
 
-    /// Sets the remaining seconds from which a new leader starts; 0 clears them.
+    /// Checkpoints the lease's remaining TTL, from which a new leader resumes the countdown. 0 clears the checkpoint.
     ///
     /// # Errors
     /// `LeaseNotFound`

@@ -1,9 +1,9 @@
 //! Leases: their replicated state ([`Leases`]), and the deadlines that only the leader keeps ([`Deadlines`]).
 //!
 //! [`Leases`] are equal on every member and changed only by applying log entries. They do not depend on time, so a
-//! member can replay the log at any speed. [`Deadlines`] exist only in the leader's memory. With every new term they
-//! start again from the full time to live, or from the checkpointed remainder, so a lease may live longer than its time
-//! to live, but never shorter.
+//! member can replay the log at any speed. [`Deadlines`] exist only in the leader's memory. Each new leader restarts
+//! the countdown from the full TTL, or from the time left at the last checkpoint, so a lease may expire late but never
+//! early.
 //!
 //! This module does not delete keys (it returns the keys of a lease, and [`crate::apply`] deletes them), does not
 //! propose log entries, and does not read a clock.

@@ -1,8 +1,8 @@
 //! Format of a lease in [`crate::env::Family::Lease`].
 //!
-//! Key: the id as u64 big-endian (two's complement of a negative id). Value: time to live in seconds uv, remaining
-//! seconds at the last checkpoint uv (0 for none), log index of the grant uv. The keys of a lease are not stored
-//! here: the record of each key contains its lease id.
+//! The row key is the lease id as a big-endian i64. The value is three unsigned varints: the TTL in seconds, the
+//! seconds left at the last checkpoint (0 if there is none), and the log index of the grant. The keys of a lease are
+//! not stored here: the record of each key contains its lease id.
 
 use bytes::Buf;
 

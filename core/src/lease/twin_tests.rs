@@ -1,4 +1,4 @@
-//! Tests [`Deadlines`] against a simple model that scans a map, and in single cases.
+//! Tests [`Deadlines`] with hand-written cases, and by comparing it with a simple model that scans a map.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn secs(seconds: i64) -> Duration {
     Duration::from_secs(seconds as u64)
 }
 
-/// Model of [`Deadlines`] without a wheel.
+/// Model of [`Deadlines`] without the timer wheel.
 #[derive(Default)]
 struct Twin {
     /// Deadline, whether the lease was returned as expired, and the time of the last `unmark`.
@@ -148,7 +148,7 @@ fn run(seed: u64) {
             });
             assert_eq!(deadlines.remaining(now, &leases, lease), expected);
         }
-        // Skips some calls; the guarantees then hold from the next call on.
+        // Sometimes skip calling `due`. Its guarantees must hold again at the next call.
         if rng.random_bool(0.7) {
             let ids_max = rng.random_range(1..5);
             for id in drain(&mut deadlines, now, &leases, ids_max) {
@@ -262,7 +262,7 @@ fn a_stored_lease_shorter_than_the_minimum_of_this_member_lives_for_the_minimum(
     );
 }
 
-/// Returns all lease ids as a client sees them: the one that expires first comes first.
+/// Returns all lease ids in the order that clients see: earliest expiry first.
 fn by_expiry(deadlines: &Deadlines, leases: &Leases) -> Vec<LeaseId> {
     let mut list = Vec::new();
     assert_eq!(deadlines.list(leases, None, &mut list), None);

@@ -1,8 +1,7 @@
 //! A hashed timing wheel: lease ids in slots of 100 ms.
 //!
-//! The wheel reaches one minute ahead and stores no exact deadlines. Its owner keeps those, and reinserts an id whose
-//! slot has elapsed before its deadline. After a renewal an id may be in several slots; the owner ignores the
-//! outdated ones.
+//! The wheel covers the next minute and stores no exact deadlines. Its owner stores the deadlines, and reinserts any id
+//! that the wheel returns too early. After a renewal an id may be in several slots; the owner ignores the stale copies.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,7 +20,7 @@ pub(super) struct Wheel {
     slots: Vec<Vec<LeaseId>>,
     /// Oldest slot that has not fully elapsed, counted from time 0.
     current: u64,
-    /// Ids whose slot has elapsed, with that slot, oldest first.
+    /// Ids from elapsed slots, oldest first, each paired with its slot number.
     passed: VecDeque<(LeaseId, u64)>,
 }
 

@@ -1,8 +1,9 @@
-//! Answers of commands that write.
+//! Builds the answers (client responses) to write commands.
 //!
-//! Applying a command reads no values for its answer. The member where the client waits only picks the records that the
-//! answer contains, and completes the answer on another thread. The other members, and replays of the log, pick
-//! nothing. So the cost of applying depends only on what the command changes, and a large answer delays no other write.
+//! Applying a command does not read the values that its answer needs. The member serving the client just picks out the
+//! index records that belong in the answer, and reads their values later, on another thread. Other members skip even
+//! the picking, as does log replay. The cost of applying therefore depends only on what the command changes, and a
+//! large answer does not delay other writes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use crate::limits::{ANSWER_BYTES_LIGHT, ANSWER_BYTES_MAX, ANSWER_KEY_BYTES};
 /// A read inside a command that writes.
 #[derive(Clone)]
 pub(super) enum Read {
-    /// Few keys: their records.
+    /// A read of a few keys. Holds their index records.
     Records(RangeRequest, Selected),
-    /// Many keys, or a past revision: the state at this point of the command, and whether the
-    /// command had changed something by then.
+    /// A read of many keys, or at a past revision. Holds a snapshot taken at this point in the command, and whether the
+    /// command had already written anything.
     State(RangeRequest, Arc<Snapshot>, bool),
-    /// Not available: no client waits on this member, or the answer exceeds its size limit.
+    /// Not available: this member is not serving the client, or the answer exceeds its size limit.
     Dropped,
 }
 
@@ -66,14 +67,14 @@ pub(super) struct Picker {
     /// Number of records picked one by one. Each may need a read from the engine.
     records: usize,
     light: bool,
-    /// Snapshot for all reads of the past.
+    /// Snapshot shared by all reads at past revisions.
     past: Option<Arc<Snapshot>>,
-    /// Snapshot for all reads between two changes, with the number of changes before them.
+    /// Snapshot shared by current-revision reads until the command's next write, with the number of writes it includes.
     current: Option<(usize, Arc<Snapshot>)>,
 }
 
 impl Picker {
-    /// Creates a picker. It picks nothing unless `asked` is true, which means that the client waits on this member.
+    /// Creates a picker. It picks nothing unless `asked` is true, which means that this member is serving the client.
     pub fn new(asked: bool) -> Self {
         let left = if asked { ANSWER_BYTES_MAX } else { 0 };
         Self { left, records: 0, light: true, past: None, current: None }
@@ -95,7 +96,7 @@ impl Picker {
                 false => Read::Dropped,
             };
         }
-        // A read of the past is charged when the answer is completed, by the size of its records.
+        // A read at a past revision counts against the size limit later, when the answer is completed.
         let cost = if at < view.current() { 0 } else { examined.saturating_mul(ANSWER_KEY_BYTES) };
         if !spend(&mut self.left, cost) {
             return Read::Dropped;
@@ -163,7 +164,7 @@ impl<P> Answer<P> {
     fn read<R>(self, read: impl FnOnce(P, &Shared, &mut usize) -> Result<R, Miss>) -> Result<R, Failure> {
         let mut left = ANSWER_BYTES_MAX;
         match read(self.picked, &self.shared, &mut left) {
-            // The engine's rows were replaced during the read.
+            // Installing a Raft snapshot replaced the engine's rows during the read.
             Ok(_) if left < ANSWER_BYTES_MAX && self.shared.state.read().epoch != self.epoch => {
                 Err(Error::AppliedWithoutAnswer.into())
             }
@@ -181,8 +182,8 @@ impl DeleteRangeAnswer {
     /// Reads the records of the answer.
     ///
     /// # Errors
-    /// `AppliedWithoutAnswer` if the command was applied without `asked`, if the answer is too
-    /// large, or if its records are gone.
+    /// `AppliedWithoutAnswer` if no client was waiting when the command was applied, if the answer is too
+    /// large, or if a compaction or snapshot install has since removed its records.
     pub fn complete(self) -> Result<DeleteRangeResponse, Failure> {
         self.read(PickedDeletion::complete)
     }
@@ -195,8 +196,8 @@ impl TxnAnswer {
     /// Reads the records of the answer.
     ///
     /// # Errors
-    /// `AppliedWithoutAnswer` if the command was applied without `asked`, if the answer is too
-    /// large, or if its records are gone.
+    /// `AppliedWithoutAnswer` if no client was waiting when the command was applied, if the answer is too
+    /// large, or if a compaction or snapshot install has since removed its records.
     pub fn complete(self) -> Result<TxnResponse, Failure> {
         self.read(PickedTxn::complete)
     }

@@ -12,12 +12,12 @@ use crate::error::Error;
 use crate::limits::TXN_DEPTH_MAX;
 use crate::types::KeyRange;
 
-/// The branches that a transaction takes: true for `success`. Has one item for the transaction and one for each inner
-/// transaction that will run, in the order in which they are visited.
+/// Records which branches a transaction takes (`true` means `success`). There is one item for the outer transaction and
+/// one for each inner transaction that will run, in the order in which they are visited.
 pub(super) type Path = Vec<bool>;
 
-/// Evaluates the conditions of a transaction and of all inner transactions that will run, on the state before it.
-/// Inner conditions do not see the changes of outer operations.
+/// Evaluates the conditions of a transaction and of all inner transactions that will run, against the state before the
+/// outer transaction starts. Inner conditions do not see the changes of outer operations.
 pub(super) fn choose(view: &View<'_>, request: &TxnRequest) -> Result<Path, Miss> {
     let mut path = Vec::new();
     choose_at(view, request, 1, &mut path)?;
@@ -38,7 +38,7 @@ fn choose_at(view: &View<'_>, request: &TxnRequest, depth: usize, path: &mut Pat
     Ok(())
 }
 
-/// Returns whether all conditions of the transaction hold, without those of inner transactions.
+/// Returns whether all of the transaction's own conditions hold. Nested transactions are not evaluated.
 pub(super) fn succeeds(view: &View<'_>, request: &TxnRequest) -> Result<bool, Miss> {
     for compare in &request.compare {
         if !holds(view, compare)? {

@@ -1,7 +1,7 @@
 //! Estimates how many bytes a transaction will read, before it enters the log.
 //!
-//! Every member reads the values for conditions and for puts that keep the value. The member where the client waits
-//! also reads the values for the answer.
+//! Every member reads the values needed by compares and by puts with `ignore_value`. The member serving the client also
+//! reads the values for the response.
 
 use super::answer::spend;
 use super::compare::{self, branch};
@@ -12,8 +12,8 @@ use super::store::Miss;
 use crate::error::{Error, Failure};
 use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, TXN_DEPTH_MAX};
 
-/// Returns whether a transaction reads only single keys, and so few that it stays within `bytes_max` if each value is
-/// `value_bytes_max` long. Nearly all transactions pass this check, which does not read the state.
+/// Returns whether a transaction reads only single keys, and would stay within `bytes_max` even if every value were
+/// `value_bytes_max` bytes long. Nearly all transactions pass this check, which does not read the state.
 pub fn reads_little(request: &TxnRequest, value_bytes_max: usize, bytes_max: usize) -> bool {
     single_reads(request).is_some_and(|count| count.saturating_mul(value_bytes_max) <= bytes_max)
 }
@@ -41,8 +41,8 @@ fn single_reads(request: &TxnRequest) -> Option<usize> {
 }
 
 impl Reader {
-    /// Refuses a transaction that would read more than `bytes_max` on the newest state of this member. Reads of past
-    /// revisions are estimated at the current one.
+    /// Rejects a transaction that would read more than `bytes_max` from this member's latest state. A read at a past
+    /// revision is estimated as if it read the current revision.
     ///
     /// # Errors
     /// `AnswerTooLarge`; `TooManyOps` if it nests too deep.
@@ -69,7 +69,7 @@ fn check(view: &View<'_>, request: &TxnRequest, depth: usize, left: &mut usize) 
         let keys_only = compare.target != compare_target::VALUE;
         let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
         let request = RangeRequest { key, range_end, keys_only, ..RangeRequest::default() };
-        // Applying the transaction waits for each value that a condition reads from the engine.
+        // Charge extra for each value that a compare reads, because the engine lookup blocks the apply loop.
         let lookups = if keys_only { 0 } else { view.records_examined(&request) };
         if !spend(left, lookups.saturating_mul(CONDITION_VALUE_BYTES)) {
             return Err(Error::AnswerTooLarge.into());

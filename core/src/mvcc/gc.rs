@@ -1,17 +1,17 @@
 //! Physical compaction: deletes the rows that no readable revision can see.
 //!
-//! For readers, a compaction to revision C takes effect at once. The rows are deleted later, by one
-//! scan over the `rev` rows from the previous compact revision to C. Each of these rows names the
-//! version that it superseded, which is deleted. A tombstone below C is deleted, too. A tombstone
-//! *at* C stays until the next compaction (as in etcd since 3.5.15), so that watchers that start at
-//! C receive the deletion. For this reason the scan starts at, not after, the previous C.
+//! For readers, a compaction to revision C takes effect at once. The rows are deleted later, by one scan over the
+//! history (the `rev` column family) from the previous compact revision to C. Each row points to the version it
+//! superseded, and the scan deletes that older version. A tombstone below C is deleted, too. A tombstone *at* C stays
+//! until the next compaction (as in etcd since 3.5.15), so that watchers that start at C receive the deletion. For this
+//! reason the scan starts at, not after, the previous C.
 //!
-//! Every version is superseded at most once, so every row is deleted once: in the same batch as the row that names
-//! it, or in an earlier one. The batch of a step also stores the position after the step. So the scan can stop after
-//! any batch and continue later, and repeating a step does no harm.
+//! Every version is superseded at most once, so every row is deleted only once, at the latest when the scan reaches the
+//! row that superseded it. The scan runs in steps, and each step writes its deletions and the new scan position in one
+//! batch. So the scan can stop after any batch and continue later, and repeating a step does no harm.
 //!
-//! The checksum at C covers all rows that are newer than the previous compact revision ([`super::hash`]). The scan
-//! reads these rows anyway, so it adds them to a checksum before some of them are deleted.
+//! The `HashKV` checksum at C covers all rows that are newer than the previous compact revision ([`super::hash`]). The
+//! scan reads these rows anyway, so it adds them to a checksum before some of them are deleted.
 
 use bytes::{Buf, BufMut};
 
@@ -31,14 +31,14 @@ const COMPACTIONS: &[u8] = b"compactions";
 /// Progress of the scan, stored as a row of the family `meta`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcState {
-    /// Compact revision up to which the previous scan went.
+    /// Compact revision at which the previous scan ended.
     pub from: i64,
-    /// Compact revision up to which this scan goes.
+    /// Compact revision at which this scan ends.
     pub to: i64,
     /// The next row to examine; above `to` when the scan is finished.
     pub cursor: Revision,
-    /// Checksum of the rows examined so far: those between the compaction that preceded `to` and `cursor`. Unused after
-    /// a later compaction.
+    /// Checksum of the rows scanned so far, from the previous compaction's revision up to `cursor`. It is no longer
+    /// used once the store is compacted beyond `to`.
     pub(super) examined: Checksum,
 }
 
@@ -60,11 +60,11 @@ pub struct GcStep {
     pub removed: u64,
 }
 
-/// Returns the scan that is due: the rest of an interrupted one, or a new one. `None` if there is nothing to delete.
+/// Returns the scan to run next: the rest of an interrupted one, or a new one. `None` if there is nothing to delete.
 ///
-/// `state` is the result of [`load`]. The engine must already hold the record of `compact_revision`. Otherwise the
-/// store could still offer, after a crash, revisions whose rows are deleted. A new scan waits until the engine holds
-/// all rows up to `compact_revision`, because it would miss rows that are written later.
+/// `state` is the result of [`load`]. `compact_revision` must already be recorded in the engine. Otherwise, after a
+/// crash, the store could accept reads at revisions whose rows are gone. A new scan waits until the engine holds all
+/// rows up to `compact_revision`, because it would miss rows that are written later.
 pub fn plan(state: Option<GcState>, compact_revision: i64, stored_revision: i64) -> Option<GcState> {
     let from = match state {
         Some(state) if !state.is_done() => return Some(state),
@@ -92,7 +92,7 @@ pub(super) fn put_compactions(rows: &mut WriteBatch, compact_revision: i64, prev
 }
 
 /// Returns the compact revision that preceded `compact_revision`. If none is recorded, returns `compact_revision`
-/// itself. There is no record before the first compaction, or if an older release made the last one.
+/// itself. There is no record before the first compaction, or if the last compaction was done by an older release.
 pub(super) fn load_previous(engine: &dyn Engine, compact_revision: i64) -> Result<i64, Fatal> {
     let Some(mut row) = engine.get(Family::Meta, COMPACTIONS)? else { return Ok(compact_revision) };
     if row.len() != 16 {
@@ -154,7 +154,7 @@ pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcSt
         if version.revision.main > previous {
             next.examined.add(&version, &mut hashed_row);
         }
-        // The previous scan deleted the versions that rows of revision `from` superseded.
+        // For rows at revision `from`, the previous scan already deleted the versions they superseded.
         if let Some(prev) = version.prev.filter(|_| version.revision.main > state.from) {
             rows::delete_version(&mut batch, &mut scratch, version.key, prev);
             removed += 1;

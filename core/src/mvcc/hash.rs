@@ -1,16 +1,17 @@
 //! Checksums of the history, byte for byte the same as etcd's, so that members can be compared with
 //! each other and with a real etcd.
 //!
-//! `HashKV(R)` is the CRC-32C of the bytes `key` and then, for each stored revision up to R in order, of etcd's row:
-//! `be64 main '_' be64 sub ['t']` and the `mvccpb.KeyValue` message, which contains only the key for a tombstone.
+//! `HashKV(R)` is a CRC-32C over the literal string `key`, followed by every stored revision up to R, in order and in
+//! etcd's row format. A row is `be64 main '_' be64 sub ['t']` followed by the `mvccpb.KeyValue` message. For a
+//! tombstone, that message contains only the key.
 //!
-//! Of the revisions up to the compact revision C, etcd hashes only the puts that are still live at R, although it
-//! stores all that are live at C. If no key is live at R, it instead hashes the puts that are live at C. Tombstones at
-//! C are left out. The checksum does not depend on which rows physical compaction has already deleted.
+//! Let C be the compact revision. etcd keeps every put that is live at C, but hashes such a put only if it is still
+//! live at R. If no key is live at R, it instead hashes the puts that are live at C. Tombstones at C are left out. The
+//! checksum does not depend on which rows physical compaction has already deleted.
 //!
-//! At C itself, the checksum stays as it was before the compaction. It covers everything since the previous compact
-//! revision, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a [`Checksum`]
-//! during its scan, and stores the checksum with the scan's position.
+//! `HashKV(C)` returns the same checksum as it did before the compaction to C. It covers everything since the previous
+//! compact revision, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a
+//! [`Checksum`] during its scan, and stores the checksum with the scan's position.
 
 use bytes::{BufMut, Bytes};
 use hashbrown::HashMap;
@@ -34,7 +35,7 @@ pub struct HashKv {
     /// revision itself, this is the previous compacted revision. The checksums of two members can be compared if both
     /// this field and `hash_revision` are equal.
     pub compact_revision: i64,
-    /// The current revision at the time.
+    /// The store's current revision when the checksum was computed.
     pub revision: i64,
 }
 
@@ -67,9 +68,9 @@ struct Span {
 }
 
 impl Span {
-    /// Visits all versions in order: those in the engine from `from` on, then the unstored ones. A version counts as
-    /// unstored until the storage thread reports its write, so it may already be in the engine, and physical compaction
-    /// may already have scanned it.
+    /// Visits versions in order: first those in the engine, starting at `from`, then those in `self.unstored`. A
+    /// version counts as unstored until the storage thread reports its write, so it may already be in the engine, and
+    /// physical compaction may already have scanned it.
     fn each(
         &self,
         engine: &dyn Engine,
@@ -131,7 +132,7 @@ impl Reader {
                 if revision > state.revision {
                     return Err(Error::FutureRev.into());
                 }
-                // As in etcd, revision 0 hashes only the history that the last compaction left, even if the current
+                // As in etcd, revision 0 hashes only the history that survived the last compaction, even if the current
                 // revision is the compacted one.
                 let hashed_from = match revision > 0 && revision == state.compact_revision {
                     true => state.previous_compact_revision,
@@ -157,8 +158,8 @@ impl Reader {
         }
     }
 
-    /// Returns a checksum of all rows except those of the family `meta`, which record progress. Not
-    /// comparable with etcd's.
+    /// Returns a checksum of all rows except those of the `meta` column family, which tracks apply and compaction
+    /// progress. Not comparable with etcd's.
     pub fn hash_all(&self) -> Result<u32, Failure> {
         let mut hash = 0;
         for family in Family::ALL.into_iter().filter(|family| *family != Family::Meta) {
@@ -209,8 +210,8 @@ fn hash_compacted(engine: &dyn Engine, span: &Span, previous: i64) -> Result<u32
     Ok(crc32c::crc32c_combine(old.crc, recent.crc, usize::try_from(recent.bytes).unwrap_or(usize::MAX)))
 }
 
-/// Returns the checksum of all rows after `previous` up to the compacted revision, although physical compaction may
-/// have deleted some of them.
+/// Returns the checksum of all rows after `previous` up to the compacted revision, including those that physical
+/// compaction has already deleted.
 fn checksum_after(engine: &dyn Engine, span: &Span, previous: i64) -> Result<Checksum, Fatal> {
     let load = || Ok::<_, Fatal>(gc::load(engine)?.filter(|state| state.to == span.revision));
     let mut scratch = Vec::new();
@@ -224,8 +225,8 @@ fn checksum_after(engine: &dyn Engine, span: &Span, previous: i64) -> Result<Che
                 checksum.add(version, &mut scratch);
             }
         })?;
-        // A step of physical compaction may have deleted rows before the scan reached them. Fewer rows are left for
-        // the next attempt.
+        // Retry if physical compaction advanced meanwhile, because it may have deleted rows before this scan reached
+        // them. The loop terminates because each retry has fewer rows left to scan.
         match load()? {
             now if now == progress => return Ok(checksum),
             now => progress = now,
@@ -238,8 +239,8 @@ fn hash_span(engine: &dyn Engine, span: &Span, compact_revision: i64) -> Result<
     let mut buf = Vec::new();
     let mut live_count = 0i64;
     let mut hash = crc32c::crc32c(b"key");
-    // The checksum if no key is live at R. It includes all puts that are live at the compact
-    // revision; `None` while both checksums are equal.
+    // Alternative checksum, used if no key turns out to be live at R. It includes all puts that are live at the compact
+    // revision, and stays `None` until it differs from `hash`.
     let mut hash_if_empty: Option<u32> = None;
     span.each(engine, Revision::default(), &mut |version| {
         let old = version.revision.main <= compact_revision;
@@ -255,8 +256,8 @@ fn hash_span(engine: &dyn Engine, span: &Span, compact_revision: i64) -> Result<
         }
         hash = crc32c::crc32c_append(hash, &buf);
         hash_if_empty = hash_if_empty.map(|hash| crc32c::crc32c_append(hash, &buf));
-        // A put is live until a later version supersedes it. Old puts that were superseded up to R were skipped
-        // above, so only newer ones are subtracted.
+        // A put is live until a later version supersedes it. Superseded puts at or below the compact revision were
+        // skipped above and never counted, so decrement the count only for newer puts.
         live_count += i64::from(!version.tombstone);
         if !old && version.prev.is_some_and(|prev| prev.main > compact_revision) {
             live_count -= 1;

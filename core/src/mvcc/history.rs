@@ -1,4 +1,5 @@
-//! Reads the stored history as batches of events, for watchers that lag behind the events in memory.
+//! Reads the stored history as batches of events, for watchers so far behind that the events they need are no longer in
+//! memory.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ struct Batches {
 }
 
 impl Batches {
-    /// Adds a version. Returns false if it would start a new batch although a limit is reached.
+    /// Adds a version. Returns false instead if the version needs a new batch and a limit has been reached.
     fn push<B: AsRef<[u8]>>(&mut self, version: &Version<B>) -> bool {
         let main = version.revision.main;
         if self.open.as_ref().is_none_or(|open| open.revision != main) {
@@ -48,7 +49,8 @@ impl Batches {
     }
 }
 
-/// Converts a version to its event. `prev` has no value and, for puts, no lease: [`History::prev_kv`] reads those.
+/// Converts a version to its event. The event's `prev` omits the value, and for a put also the lease.
+/// [`History::prev_kv`] loads them on demand.
 fn event<B: AsRef<[u8]>>(version: &Version<B>) -> Event {
     let Revision { main, sub } = version.revision;
     let key = Bytes::copy_from_slice(version.key.as_ref());

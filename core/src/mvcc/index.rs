@@ -1,13 +1,12 @@
-//! The live keys in memory: a counted copy-on-write B+tree.
+//! In-memory index of the live keys: a copy-on-write B+tree that tracks the number of keys in each subtree.
 //!
-//! A [`Tree`] is a handle on a root node. Cloning it costs one reference count and gives a
-//! snapshot that never changes: a change through another handle copies just the nodes on its
-//! path that a snapshot still holds, and changes all others in place.
+//! A [`Tree`] is a handle on a root node. Cloning it costs one reference count and gives a snapshot that never changes.
+//! A write copies only those nodes on its path that are shared with a snapshot, and updates the rest in place.
 //!
-//! Invariants: keys ascend; all leaves have the same depth; a node other than the root is never
-//! empty; every child's `low` is at most its keys and above the keys of the child before it;
-//! `count` is the number of keys below a child. A node that shrinks below a quarter is merged
-//! with a neighbour if both fit into one, which keeps the depth logarithmic.
+//! Invariants: keys ascend; all leaves have the same depth; a node other than the root is never empty; a child's `low`
+//! is a lower bound on its keys, and is greater than every key of its left sibling; `count` is the number of keys in a
+//! child's subtree. A node that becomes less than a quarter full is merged with a neighbour if both fit into one, which
+//! keeps the depth logarithmic.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ const NODE_MIN: usize = NODE_MAX / 4;
 const NODE_BUILT: usize = 28;
 
 /// A live key. A store may hold millions of these, so the fields are packed: the revision is split into two numbers,
-/// and the lease is its wire number.
+/// and the lease is a raw `i64` id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Live {
     pub key: Bytes,
@@ -33,11 +32,11 @@ pub(super) struct Live {
     pub mod_main: i64,
     /// Puts since creation.
     pub version: i64,
-    /// Wire number of the lease, 0 for none.
+    /// Lease id, or 0 for none.
     pub lease: i64,
     /// Sub revision of the last put.
     pub mod_sub: u32,
-    /// Length of the value, also while it is not in memory.
+    /// Length of the value in bytes, even when the value is not in memory.
     pub value_bytes: u32,
 }
 
@@ -150,7 +149,7 @@ impl Tree {
         }
     }
 
-    /// Returns the record of a key for changes in place. Its key must not change.
+    /// Returns a mutable reference to a key's record. The caller must not change the record's key.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut Live> {
         let mut node = &mut self.root;
         loop {
@@ -164,7 +163,7 @@ impl Tree {
         }
     }
 
-    /// Passes the record of `key` to `change`, for changes in place. If there is none, `change` gets `None` and may
+    /// Calls `change` with a mutable reference to the record for `key`. If there is none, `change` gets `None` and may
     /// return a record to insert, which must have that key.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&mut Live>) -> Option<Live>) {
         let grown = upsert_in(&mut self.root, key, change);
@@ -324,8 +323,8 @@ fn remove_in(node: &mut Arc<Node>, key: &[u8]) -> Option<Live> {
     }
 }
 
-/// Merges the small child `at` with a neighbour if both fit into one node; drops it if it is
-/// empty and alone.
+/// Merges the underfull child at index `at` with a neighbour if both fit into one node. An empty child with no siblings
+/// is removed.
 fn merge(children: &mut Sorted<Child>, at: usize) {
     if children.len() == 1 {
         if children[0].node.len() == 0 {

@@ -1,8 +1,9 @@
 //! Long ranges, read piece by piece.
 //!
-//! A listing holds the index records of its keys and reads the values with each piece. Its memory therefore grows only
-//! with the keys that are overwritten meanwhile. The drawback is that a value may be gone when its piece is read, if
-//! its key was overwritten and compacted since.
+//! A listing holds on to the index records of its keys, and loads values only as each piece is read. The records are
+//! shared with the live index, so the listing uses extra memory only for keys that are overwritten while it is open.
+//! The drawback is that if a key is overwritten and compacted in that time, its value may be gone when the listing
+//! needs it.
 
 use std::ops::ControlFlow;
 use std::vec;
@@ -27,7 +28,7 @@ pub struct Listing {
     pub revision: i64,
     /// Number of keys in the range, regardless of the limit.
     pub count: i64,
-    /// Whether the limit cuts keys off.
+    /// Whether the limit truncated the result.
     pub more: bool,
 }
 
@@ -35,13 +36,14 @@ pub struct Listing {
 enum Source {
     /// A snapshot, the rest of the range, and the number of keys to read from it.
     Interval(Snapshot, KeyRange, usize),
-    /// Selected records, for reads of the past and for ranges that are filtered or not in key order.
+    /// Selected records, for reads at a past revision and for ranges that are filtered or not in key order.
     Records(vec::IntoIter<Live>),
 }
 
 impl Reader {
-    /// Starts the listing of a range. Returns `None` if the caller must use [`Reader::range`] instead: for a range
-    /// that is sorted by value or returns no keys, and if rows were deleted or replaced during the call.
+    /// Starts the listing of a range. Returns `None` if the caller must use [`Reader::range`] instead. That happens if
+    /// the request is count-only or sorted by value, or if a compaction or a snapshot install removed rows during the
+    /// call.
     ///
     /// # Errors
     /// `FutureRev`, `Compacted`.
@@ -95,7 +97,8 @@ impl Listing {
         }
     }
 
-    /// Calls `visit` for each remaining record, with an empty key and value, and with their real sizes in bytes.
+    /// Calls `visit` for each remaining record. The record's key and value are left empty, and the second argument
+    /// gives their real sizes in bytes.
     pub fn each_record(&self, visit: &mut dyn FnMut(KeyValue, [usize; 2])) {
         let mut visit = |live: &Live| {
             let value_bytes = if self.keys_only { 0 } else { live.value_bytes as usize };
@@ -115,14 +118,14 @@ impl Listing {
         }
     }
 
-    /// Returns the next records: at least one, and no more once their keys and values reach
-    /// `bytes_max`. Empty at the end.
+    /// Returns the next piece of the listing, stopping once its keys and values reach `bytes_max` bytes. A piece has at
+    /// least one record unless the listing is finished.
     ///
     /// # Errors
-    /// `Compacted` if a value is gone or the rows were replaced.
+    /// `Compacted` if compaction has deleted a value, or a snapshot install has replaced the rows.
     pub fn next(&mut self, reader: &Reader, bytes_max: usize) -> Result<Vec<KeyValue>, Failure> {
         let piece = self.read_piece(reader, bytes_max);
-        // If the rows were replaced meanwhile, the result is invalid, even if it is an error.
+        // If a snapshot install replaced the rows meanwhile, discard the result, whether it is a success or an error.
         if reader.state()?.epoch != self.epoch {
             return Err(Error::Compacted.into());
         }
@@ -162,7 +165,7 @@ impl Listing {
     /// Returns all remaining records at once.
     ///
     /// # Errors
-    /// `Compacted` if a value is gone or the rows were replaced.
+    /// `Compacted` if compaction has deleted a value, or a snapshot install has replaced the rows.
     pub fn rest(mut self, reader: &Reader) -> Result<RangeResponse, Failure> {
         let kvs = self.next(reader, usize::MAX)?;
         Ok(RangeResponse { revision: self.revision, kvs, more: self.more, count: self.count })
@@ -198,7 +201,7 @@ fn record(live: &Live, value: Bytes, keys_only: bool) -> KeyValue {
     KeyValue { lease, ..range::key_value(live.clone(), value) }
 }
 
-/// Returns the part of a range after one of its keys.
+/// Returns the part of the range that comes after `key`.
 fn after(keys: &KeyRange, key: &[u8]) -> KeyRange {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);

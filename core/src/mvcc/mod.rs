@@ -1,8 +1,8 @@
 //! Keys and their history.
 //!
-//! The index (`index`) keeps every live key in memory, in a counted copy-on-write B+tree. The engine stores every
-//! version of every key as rows (`rows`). One [`Store`] applies commands on the thread that owns it; any number of
-//! [`Reader`]s serve reads on other threads.
+//! The index (`index`) keeps every live key in memory, in a copy-on-write B+tree with per-subtree key counts. The
+//! engine stores every version of every key as rows (`rows`). One [`Store`] applies commands on the thread that owns
+//! it; any number of [`Reader`]s serve reads on other threads.
 //!
 //! Not in this module: leases (a key only stores the id of its lease), watchers (the store returns
 //! [`crate::event::EventBatch`]es), permissions, files, clocks.
@@ -13,8 +13,8 @@
 //!   engine.
 //! - The result of a command depends only on the state and the command. A refused command changes nothing. Only an
 //!   engine failure can interrupt a command; the store then refuses all further reads and commands.
-//! - A reader sees whole commands only.
-//! - Except for cached values, the index equals the one that [`Store::open`] builds once all rows are written.
+//! - A reader never sees a partly applied command.
+//! - Once all rows are written, [`Store::open`] would rebuild exactly the current index, apart from cached values.
 //! - A value is evicted from memory only after its row is in the engine.
 //! - Only [`gc`] deletes rows, and only rows that no revision at or above the compact revision can see.
 

@@ -1,4 +1,4 @@
-//! The sorted items of one node of the index, with a search that reads few keys.
+//! The sorted items of one B+tree node, laid out so that a search dereferences as few keys as possible.
 //!
 //! Keys are scattered in memory, so reading one costs a cache miss. A binary search in a tree of a million keys reads
 //! twenty of them. But the keys of one node usually share a prefix. A node therefore stores the *head* of each key, the
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 /// Maximum number of items in a node.
 pub(super) const NODE_MAX: usize = 32;
-/// Capacity added when the list of items is full. Doubling it would leave half of the memory unused.
+/// Number of slots by which a full item list grows. Doubling the capacity would leave half of it unused.
 const NODE_ROOM: usize = 8;
 /// Maximum number of prefix bytes stored in a node.
 const PREFIX_BYTES_MAX: usize = 24;
@@ -103,7 +103,7 @@ impl<T: Keyed> Sorted<T> {
         key[at_hand..key.len().min(self.shared)].cmp(&first.key()[at_hand..self.shared])
     }
 
-    /// Returns the position of `key`, or as an error the position where it belongs.
+    /// Returns `Ok` with the position of `key`, or `Err` with the position at which it would be inserted.
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
         match self.compare_shared(key) {
             Ordering::Less => return Err(0),
@@ -121,9 +121,9 @@ impl<T: Keyed> Sorted<T> {
         }
     }
 
-    /// Inserts an item at the position that [`Self::search`] returned. If the node is too full then, splits it and
-    /// returns the upper part. The split is in the middle, or before the new item if that is the last one, so that
-    /// keys inserted in ascending order fill their nodes.
+    /// Inserts an item at the position that [`Self::search`] returned. If the node overflows, splits it and returns the
+    /// upper part. The split is normally in the middle. If the new item is last, the split is just before it, so that
+    /// ascending inserts leave full nodes behind.
     pub fn insert(&mut self, at: usize, item: T) -> Option<Self> {
         let fits = !self.items.is_empty() && self.compare_shared(item.key()).is_eq();
         let item_head = head(item.key(), self.shared);

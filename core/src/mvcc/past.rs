@@ -1,5 +1,5 @@
-//! Reads at earlier revisions. They merge the versions in the engine with those that are not stored yet, so the
-//! result does not depend on how much is stored.
+//! Serves reads at past revisions. A read merges the versions in the engine with those still waiting in memory to be
+//! written, so its result does not depend on how far the storage thread has got.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -30,8 +30,8 @@ impl Past {
 }
 
 impl View<'_> {
-    /// Reads the keys of a range at main revision `at`, with records for the first `wanted` keys. The caller must check
-    /// afterwards that `at` was not compacted meanwhile.
+    /// Counts the keys in a range at main revision `at`, and returns the records of the first `wanted` of them. The
+    /// caller must check afterwards that `at` was not compacted meanwhile.
     pub fn past(&self, keys: &KeyRange, at: i64, wanted: usize) -> Result<Past, Fatal> {
         let mut newer = self.unstored_versions(keys, at).into_iter().peekable();
         let mut past = Past { count: 0, records: Vec::new() };

@@ -1,7 +1,7 @@
 //! Range reads, with the same results as etcd in the edge cases.
 //!
 //! A read has two steps. [`View::select`] picks records and can run under the store's lock. [`fill`] adds the values,
-//! which may take reads from the engine, and runs without the lock.
+//! which may require reading from the engine, and runs without the lock.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use crate::types::{KeyRange, KeyValue};
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub engine: &'a dyn Engine,
-    /// The live keys, with the changes of the running command if `written`.
+    /// The live keys, including any changes that the running command has made so far.
     pub tree: &'a Tree,
     /// The changes after `stored_revision`, including those of the running command.
     pub unstored: &'a VecDeque<Version<Bytes>>,
@@ -33,7 +33,7 @@ pub(super) struct View<'a> {
     pub written: bool,
 }
 
-/// Selected records, in the order of the response unless it is sorted by value.
+/// The records selected for a response. They are already in response order, unless the request sorts by value.
 #[derive(Clone)]
 pub(super) struct Selected {
     records: Vec<Live>,
@@ -48,7 +48,7 @@ impl Selected {
         self.records.iter().map(|live| record_bytes(request, live)).sum()
     }
 
-    /// Returns the records, the number of keys in the range, and whether the limit cuts some off.
+    /// Returns the records, the number of keys in the range, and whether the limit truncated the result.
     pub fn into_parts(self) -> (Vec<Live>, usize, bool) {
         (self.records, self.count, self.more)
     }
@@ -66,7 +66,7 @@ impl View<'_> {
         self.revision + i64::from(self.written)
     }
 
-    /// Returns the revision that a range reads at: the current one for 0 and below.
+    /// Returns the revision to read at. A `revision` of 0 or less means the current one.
     pub fn resolve(&self, revision: i64) -> Result<i64, Error> {
         let at = if revision <= 0 { self.current() } else { revision };
         if at > self.current() {
@@ -111,7 +111,7 @@ impl View<'_> {
             return 1;
         }
         let count = self.tree.count(&KeyRange::from_wire(request.key.clone(), request.range_end.clone()));
-        // A read of the past scans the whole range to count its keys, whatever the limit.
+        // A read at a past revision scans the whole range to count its keys, whatever the limit.
         let past = request.revision > 0 && request.revision < self.current();
         if past { count } else { count.min(keys_wanted(request)) }
     }
@@ -176,8 +176,8 @@ pub(super) fn value(engine: &dyn Engine, live: &Live) -> Result<Bytes, Miss> {
 }
 
 /// Returns how many records from the start of the range are needed. etcd reads one more than the limit, to learn
-/// whether there are more. It reads all records if it will sort or filter them. With order NONE it applies the limit
-/// first, even if it then sorts by another target than the key.
+/// whether there are more. It reads all records if it will sort or filter them. With sort order NONE, it applies the
+/// limit before sorting, even if the sort target is not the key.
 pub(super) fn keys_wanted(request: &RangeRequest) -> usize {
     if request.count_only {
         return 0;
@@ -201,7 +201,7 @@ fn sorts_by_value(request: &RangeRequest) -> bool {
 /// Filters and sorts records and applies the limit. Returns whether the limit cut any off. Records
 /// to be sorted by value are only filtered here.
 fn arrange<'a>(request: &RangeRequest, mut records: Vec<&'a Live>) -> (Vec<&'a Live>, bool) {
-    // 0 means no bound; negative numbers are bounds.
+    // Only 0 means unbounded. A negative number is treated as a real bound.
     let at_most = |bound: i64, revision: i64| bound == 0 || revision <= bound;
     let at_least = |bound: i64, revision: i64| bound == 0 || revision >= bound;
     records.retain(|live| {
@@ -223,7 +223,8 @@ fn arrange<'a>(request: &RangeRequest, mut records: Vec<&'a Live>) -> (Vec<&'a L
     (records, more)
 }
 
-/// Sorts records that are in key order. Equal records stay in key order; etcd does not define their order.
+/// Sorts records as the request specifies. The input must be in key order, and ties keep that order (etcd leaves the
+/// order of ties undefined).
 fn sort<T>(request: &RangeRequest, records: &mut [T], compare: impl Fn(i32, &T, &T) -> Ordering) {
     let target = request.sort_target;
     match request.sort_order {

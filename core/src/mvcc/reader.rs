@@ -1,9 +1,9 @@
-//! Reads on other threads than the writer's.
+//! Serves reads on threads other than the writer's.
 //!
 //! A read holds the store's lock only to copy the matching records or, for larger reads, to take a snapshot of the
-//! index. It then reads the values from the engine without the lock. A value that is not in memory is in the engine,
-//! except if its key was overwritten and compacted and its row deleted since. The read then starts again on the newer
-//! state. The last attempt holds the lock throughout, so that no row can be deleted meanwhile.
+//! index. It then reads the values from the engine without the lock. A value can be missing if its key was overwritten
+//! and compacted after the lock was released. In that case the read retries on the newer state. The last attempt holds
+//! the lock throughout, so that no row can be deleted meanwhile.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::types::KeyRange;
 
 /// Number of attempts to read without the lock. One last attempt follows, which holds the lock.
 const FREE_ATTEMPTS: usize = 3;
-/// Maximum number of records copied under the lock. For more, taking a snapshot of the index blocks
-/// the writer for less time.
+/// Maximum number of records copied under the lock. Larger reads take a snapshot of the index instead, which blocks the
+/// writer for less time.
 pub(super) const RECORDS_UNDER_LOCK: usize = 128;
 
 /// A handle for reads on any thread. Cheap to clone.
@@ -79,7 +79,7 @@ impl Reader {
         self.shared.state.read().tree.len()
     }
 
-    /// Returns the numbers for metrics.
+    /// Returns the store's counters, for metrics.
     pub fn counts(&self) -> StoreCounts {
         self.shared.state.read().counts()
     }
@@ -127,10 +127,11 @@ impl Reader {
                 snapshot.view(engine).range(request)
             };
             match answer {
-                // The rows were replaced during the read, so its result is invalid, even if it is an error.
+                // A snapshot install replaced the rows during the read, so discard the result, whether it is a success
+                // or an error.
                 _ if self.epoch() != epoch => {}
                 Ok(response) => {
-                    // Compaction may have deleted rows during a read of the past.
+                    // Compaction may have deleted rows during a read at a past revision.
                     if at < response.revision && at < self.compact_revision() {
                         return Err(Error::Compacted.into());
                     }
@@ -143,7 +144,7 @@ impl Reader {
         self.state()?.view(engine).range(request).map_err(Miss::or_damaged)
     }
 
-    /// Runs a transaction that only reads ([`super::validate::is_read_only`]) on one state.
+    /// Runs a read-only transaction ([`super::validate::is_read_only`]) against a single consistent state.
     ///
     /// # Errors
     /// `FutureRev`, `Compacted`; `KeyNotFound` for an operation other than a range.
@@ -189,7 +190,7 @@ fn run(view: &View<'_>, request: &TxnRequest) -> Result<TxnResponse, Miss> {
     Ok(TxnResponse { revision: view.current(), succeeded, responses })
 }
 
-/// Returns the smallest revision that a range of either branch requests.
+/// Returns the oldest revision requested by any range operation in either branch.
 fn oldest_revision(request: &TxnRequest) -> Option<i64> {
     let named = |op: &RequestOp| match op {
         RequestOp::Range(range) if range.revision > 0 => Some(range.revision),
@@ -210,8 +211,8 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Returns a snapshot for reads at the current revision and at revisions from `oldest` on.
     pub fn of(view: &View<'_>, oldest: i64) -> Self {
-        // Reads of the current revision use the index, and reads of stored revisions use the engine. Only reads
-        // between the two need the unstored changes.
+        // Reads of the current revision use the index, and reads of stored revisions use the engine. Only a read at a
+        // past revision that has not reached the engine yet needs `unstored`.
         let needs_unstored = oldest < view.current() && view.current() > view.stored_revision;
         Self {
             tree: view.tree.clone(),
@@ -233,7 +234,7 @@ impl Snapshot {
         &self.tree
     }
 
-    /// Returns the view for a read, as it is before the running command changes anything.
+    /// Returns a read view of this snapshot, with `written` set to false.
     pub fn view<'a>(&'a self, engine: &'a dyn Engine) -> View<'a> {
         View {
             engine,

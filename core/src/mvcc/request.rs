@@ -1,7 +1,7 @@
 //! Requests and responses of the key store: the fields of the etcd v3 API as plain types, without a wire format.
 //!
-//! Enumerations stay numbers, because clients may send undefined enum values. [`super::validate`] and the modules that
-//! use a number decide what happens then.
+//! Enum fields are kept as raw integers, because clients may send undefined values. Such values are handled by
+//! [`super::validate`] or by the code that reads the field.
 
 use bytes::Bytes;
 
@@ -89,7 +89,7 @@ pub struct RangeRequest {
 }
 
 impl RangeRequest {
-    /// Returns whether the response lists the keys in key order and omits none, except after the limit.
+    /// Returns whether the request lists keys in key order with no revision filters. It may still have a limit.
     pub fn is_in_key_order(&self) -> bool {
         let bounds = [
             self.min_mod_revision,
@@ -104,11 +104,11 @@ impl RangeRequest {
 /// Response to a [`RangeRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RangeResponse {
-    /// Revision of the store at the time of the read, also for reads of the past.
+    /// The store's current revision at the time of the read, even if the request named an older one.
     pub revision: i64,
     /// The keys in the requested order.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit cut keys off.
+    /// Whether the limit truncated the result.
     pub more: bool,
     /// Number of keys in the range, regardless of the limit and the revision bounds.
     pub count: i64,
@@ -198,7 +198,7 @@ pub struct Compare {
     pub key: Bytes,
     /// End of the range. Every key in it must satisfy the condition.
     pub range_end: Bytes,
-    /// The operand. It counts as zero, or as an empty value, if its kind is not that of the target.
+    /// The operand. It counts as zero, or as an empty value, if its kind does not match `target`.
     pub operand: CompareOperand,
 }
 
@@ -229,7 +229,7 @@ pub struct TxnRequest {
     pub failure: Vec<RequestOp>,
 }
 
-/// Response to one operation of a transaction, of the operation's kind.
+/// Response to one operation of a transaction. The variant matches that of the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ResponseOp {
     /// Response to a read.

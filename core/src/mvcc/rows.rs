@@ -1,4 +1,4 @@
-//! Encoding of versions as rows of the engine.
+//! Encodes key versions as storage engine rows.
 //!
 //! Every change writes two rows:
 //!
@@ -12,11 +12,11 @@
 //! uv          unsigned varint, as in protobuf
 //! ```
 //!
-//! The escaped key replaces each zero byte by `00 ff` and ends with `00 01`. So escaped keys sort as the keys do, and
-//! the rows of one key are contiguous.
+//! Escaping replaces each zero byte with `00 ff` and appends the terminator `00 01`. Escaped keys therefore sort like
+//! the original keys, and all rows of one key are contiguous.
 //!
-//! A put that creates a key has no previous version, even if the key existed before: the key's old version is already
-//! the previous version of its tombstone. So every version is the previous version of at most one other. A tombstone
+//! Each version links to the previous version that it superseded, and no two versions link to the same one. A put that
+//! recreates a deleted key therefore has no link, because the tombstone already links to the old version. A tombstone
 //! keeps the create revision, version and lease of the version that it deleted.
 //!
 //! Decoders never panic: any bytes give a row or [`Fatal::Damaged`].
@@ -36,7 +36,7 @@ const PREV: u8 = 4;
 
 /// Length of a `rev` key, and of the revision at the end of an `idx` key.
 const REVISION_BYTES: usize = 12;
-/// Upper bound for a head, a previous revision and a length, in bytes.
+/// Maximum combined size in bytes of a row's encoded head, previous revision and length field.
 const HEAD_BYTES_MAX: usize = 64;
 /// Number of rows that a scan skips one by one before it seeks.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -100,7 +100,7 @@ pub(super) fn decode_rev_key(key: &[u8]) -> Result<Revision, Fatal> {
     })
 }
 
-/// Appends the escaped key with its end mark.
+/// Appends the escaped key with its terminator.
 fn escape(buf: &mut Vec<u8>, key: &[u8]) {
     let mut rest = key;
     while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
@@ -112,7 +112,7 @@ fn escape(buf: &mut Vec<u8>, key: &[u8]) {
     buf.extend_from_slice(&[0, 1]);
 }
 
-/// Decodes an escaped key with its end mark into `key`.
+/// Decodes an escaped key, including its terminator, into `key`.
 fn unescape(escaped: &[u8], key: &mut Vec<u8>) -> Result<(), Fatal> {
     key.clear();
     let mut rest = escaped;
@@ -298,8 +298,8 @@ fn decode_idx_value(revision: Revision, row: &[u8]) -> Option<IdxRow> {
     })
 }
 
-/// Visits the newest version at or below main revision `at` of every key in `keys`, in key order, tombstones
-/// included. Stops when the visitor breaks.
+/// For each key in `keys`, in key order, visits its newest version at or below main revision `at`, even if that is a
+/// tombstone. Stops when the visitor breaks.
 pub(super) fn newest_versions(
     engine: &dyn Engine,
     keys: &KeyRange,

@@ -41,7 +41,7 @@ pub struct StoreCounts {
     pub puts: u64,
     /// Bytes of keys and values in these puts.
     pub put_bytes: u64,
-    /// Deletions of a range, and keys that were deleted with their lease.
+    /// Range deletions, plus one for each key deleted by a lease revocation.
     pub deletes: u64,
     /// Ranges read by transactions that may write.
     pub ranges: u64,
@@ -55,7 +55,7 @@ pub struct StoreCounts {
     pub value_bytes: usize,
 }
 
-/// Memory that a key takes in the index beside its record and its bytes: allocation, free space in the nodes.
+/// Per-key index overhead beyond the record and the key bytes: allocator overhead and unused node capacity.
 const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// State shared by the writer and the readers, behind one lock. The writer holds the lock for one command.
@@ -70,11 +70,11 @@ pub(super) struct State {
     /// The changes after `stored_revision`, oldest first.
     pub unstored: VecDeque<Version<Bytes>>,
     pub values: Values,
-    /// Whether an engine failure interrupted a command. The state is incomplete then.
+    /// Whether an engine failure interrupted a command and left the state partly updated.
     pub broken: bool,
-    /// Whether the engine's rows are being replaced. Reads return a timeout then.
+    /// Whether a snapshot install is replacing the engine's rows. Reads fail with `Timeout` until it finishes.
     pub closed: bool,
-    /// Number of times that the rows were replaced. A read is invalid if this changed while it ran.
+    /// Incremented each time a snapshot replaces the rows. A read is invalid if the epoch changed while it ran.
     pub epoch: u64,
     /// Bytes of all live keys.
     pub key_bytes: usize,
@@ -137,7 +137,7 @@ pub struct Store {
 impl Store {
     /// Builds the index from the rows of `engine`, which must hold all changes up to `revision`.
     ///
-    /// `revision` and `compact_revision` are the numbers recorded beside the rows; 1 and -1 for a new store.
+    /// Pass the `revision` and `compact_revision` that were persisted with the rows, or 1 and -1 for a new store.
     ///
     /// # Errors
     /// The engine fails, a row is damaged or newer than `revision`, or `compact_revision` is above `revision`.
@@ -241,7 +241,7 @@ impl Store {
     }
 
     /// Discards the history below `revision`. Reads below it fail at once; [`super::gc`] deletes the rows later. The
-    /// caller records the new compact revision beside the rows, together with [`Self::record_compaction`].
+    /// caller must persist the new compact revision, and call [`Self::record_compaction`] on the same batch.
     ///
     /// # Errors
     /// `Compacted` if `revision` is not above the compacted one, `FutureRev` if it is above the
@@ -260,7 +260,8 @@ impl Store {
         Ok(())
     }
 
-    /// Adds a row about the last compaction to `rows`, unless an earlier call did. Checksums depend on it.
+    /// If there was a compaction since the last call, adds the current and previous compact revisions to `rows`.
+    /// `HashKV` checksums need both.
     pub fn record_compaction(&mut self, rows: &mut WriteBatch) {
         if std::mem::take(&mut self.compaction_unrecorded) {
             let state = self.shared.state.read();
@@ -366,7 +367,8 @@ impl From<EngineError> for Miss {
 }
 
 impl Miss {
-    /// Converts to a [`Failure`], for reads during which no row can be deleted. A missing row is damage then.
+    /// Converts to a [`Failure`], treating a missing row as corruption. Use it only for reads that cannot race with
+    /// compaction.
     pub fn or_damaged(self) -> Failure {
         match self {
             Self::Failure(failure) => failure,

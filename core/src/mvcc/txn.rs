@@ -1,7 +1,7 @@
 //! Applies commands that change keys.
 //!
-//! A command is first checked completely on the state before it, and then executed. So a refused command changes
-//! nothing. Only an engine failure can interrupt the execution; the store then refuses all further reads and commands.
+//! A command is fully validated against the current state before any of it runs, so a rejected command changes nothing.
+//! Only an engine failure can interrupt the execution; the store then refuses all further reads and commands.
 
 use std::sync::Arc;
 
@@ -63,8 +63,9 @@ impl<'a> Txn<'a> {
         Revision { main: self.state.revision + 1, sub }
     }
 
-    /// Writes a key. An earlier operation of the same command may have deleted the key: `ignore_value` then gives an
-    /// empty value, and `ignore_lease` gives no lease. The check that the key exists ran before the command.
+    /// Writes a key. For `ignore_value` and `ignore_lease`, the key's existence is checked only before the command
+    /// starts. If an earlier operation in the command has since deleted the key, they yield an empty value and no
+    /// lease.
     pub fn put(&mut self, request: PutRequest) -> Result<PutResponse, Failure> {
         let prev_kv = self.put_ref(&request, request.prev_kv)?;
         Ok(PutResponse { revision: self.state.revision + 1, prev_kv })
@@ -93,7 +94,7 @@ impl<'a> Txn<'a> {
                 prev_kv = wants_prev.then_some(kv);
             }
         }
-        // Copied, because the request's bytes are slices of a whole log entry, which they would keep in memory.
+        // Copy the value: it is a slice of the log entry, and would otherwise keep the whole entry in memory.
         let value = value.unwrap_or_else(|| Bytes::copy_from_slice(&request.value));
         self.write(&request.key, value, lease);
         Ok(prev_kv)
@@ -235,13 +236,13 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Checks that the key exists if the put keeps its value or its lease.
+    /// Checks that the key exists if the put sets `ignore_value` or `ignore_lease`.
     fn check_kept(&self, request: &PutRequest) -> Result<(), Error> {
         let keeps = request.ignore_value || request.ignore_lease;
         if keeps && self.state.tree.get(&request.key).is_none() { Err(Error::KeyNotFound) } else { Ok(()) }
     }
 
-    /// Checks the operations that will run, in order, on the state before all of them.
+    /// Validates the operations of the chosen branches, in order, against the state before the transaction.
     fn check_ops(
         &self,
         request: &TxnRequest,
@@ -319,7 +320,7 @@ impl Store {
     /// Applies a put and adds its rows to `rows`. `lease_exists` returns whether a lease exists.
     ///
     /// # Errors
-    /// `EmptyKey`, `LeaseNotFound`, `KeyNotFound`; nothing has changed then.
+    /// `EmptyKey`, `LeaseNotFound`, `KeyNotFound`. The store is left unchanged.
     pub fn apply_put(
         &mut self,
         request: PutRequest,
@@ -337,11 +338,11 @@ impl Store {
         Ok((response, txn.commit()))
     }
 
-    /// Applies a deletion and adds its rows to `rows`. The answer can be completed only if `asked` is true, which means
-    /// that the client waits on this member.
+    /// Applies a deletion and adds its rows to `rows`. Set `asked` if this member is serving the client. Otherwise the
+    /// records that the response needs are not collected.
     ///
     /// # Errors
-    /// `EmptyKey`; nothing has changed then.
+    /// `EmptyKey`. The store is left unchanged.
     pub fn apply_delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -359,13 +360,13 @@ impl Store {
     }
 
     /// Applies a transaction and adds its rows to `rows`. First evaluates the conditions that decide which branches
-    /// run, then checks the operations of these branches, both on the state before the transaction. Then executes the
-    /// operations. The answer can be completed only if `asked` is true, which means that the client waits on this
-    /// member.
+    /// run, then checks the operations of these branches, both against the state before the transaction. Then executes
+    /// the operations. Set `asked` if this member is serving the client. Otherwise the records that the response needs
+    /// are not collected.
     ///
     /// # Errors
-    /// `TooManyOps` if it nests too deep, `LeaseNotFound`, `KeyNotFound`, `FutureRev`,
-    /// `Compacted`; nothing has changed then.
+    /// `TooManyOps` if it nests too deep, `LeaseNotFound`, `KeyNotFound`, `FutureRev`, `Compacted`. The store is left
+    /// unchanged.
     pub fn apply_txn(
         &mut self,
         request: &TxnRequest,

@@ -1,5 +1,5 @@
-//! Checks of a request before it enters the log. They need only the request and run in etcd's order. Also computes
-//! the bytes that the quota charges.
+//! Validates requests before they enter the log, and computes their cost against the space quota. The checks read no
+//! state, and run in the same order as in etcd.
 //!
 //! The recursion is never deeper than [`TXN_DEPTH_MAX`], and the duplicate check costs O(operations × depth × log
 //! operations), however the operations are nested.
@@ -10,7 +10,7 @@ use super::request::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, Tx
 use crate::error::Error;
 use crate::limits::TXN_DEPTH_MAX;
 
-/// Bytes that the quota charges for a put beside its key and value, as in etcd.
+/// Fixed quota cost of a put in bytes, on top of its key and value, as in etcd.
 const KEY_COST_BYTES: u64 = 256;
 
 /// Checks the key and the sort options of a range.
@@ -24,7 +24,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that a put has a key, and no value or lease if it keeps the current one.
+/// Checks that a put has a key, and does not combine a value with `ignore_value` or a lease with `ignore_lease`.
 pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -65,7 +65,7 @@ fn check_txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<()
             RequestOp::Range(range) => check_range(range)?,
             RequestOp::Put(put) => check_put(put)?,
             RequestOp::DeleteRange(delete) => check_delete_range(delete)?,
-            // Inner transactions share the limit with this level: they may use only the remainder.
+            // A nested transaction gets only the part of the operation limit that this level leaves unused.
             RequestOp::Txn(inner) => check_txn_at(inner, ops_max - widest, depth + 1)?,
         }
     }
@@ -82,9 +82,10 @@ struct Touched<'a> {
 }
 
 impl<'a> Touched<'a> {
-    /// Collects the keys of a list and checks for conflicts. The order is etcd's and decides what conflicts. A put of
-    /// an inner transaction conflicts with deletions of this level, and with puts and deletions of *earlier* inner
-    /// transactions. A put of this level conflicts with everything. The nesting depth was checked before.
+    /// Collects the keys that `ops` touch and rejects duplicates, following etcd's order-dependent rules. A put in a
+    /// nested transaction is checked against this level's deletions, and against the puts and deletions of *earlier*
+    /// nested transactions. A put at this level is checked against all other writes. The caller must already have
+    /// checked the nesting depth.
     fn of(ops: &'a [RequestOp]) -> Result<Self, Error> {
         let mut touched = Self::default();
         for op in ops {

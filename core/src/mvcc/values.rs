@@ -1,8 +1,8 @@
-//! The cache of values beside the index.
+//! Tracks and evicts the values that are cached in the key index.
 //!
-//! A value stays in memory until its row is in the engine. Stored values are evicted first in, first out while all
-//! values together exceed a budget. When a key is overwritten or deleted, the memory of its value is freed at once
-//! and its queue entry is dropped later.
+//! A value stays in memory until its row is in the engine. After that it can be evicted, oldest first, whenever the
+//! cache exceeds its budget. When a key is overwritten or deleted, the memory of its value is freed at once and its
+//! queue entry is dropped later.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::index::{Live, Tree};
 use crate::types::Revision;
 
-/// Memory that a cached value takes beside its bytes: allocation, reference counts, queue entry.
+/// Memory overhead per cached value: the allocation, reference counts and queue entry.
 const VALUE_OVERHEAD_BYTES: usize = 64;
 
 /// Total size of the cached values, and the queue for their eviction.
@@ -33,7 +33,7 @@ impl Values {
         self.bytes
     }
 
-    /// Counts a value that was added to the index. Empty values cost nothing and are never evicted.
+    /// Adds a newly cached value to the memory total. Empty values cost nothing and are never evicted.
     pub fn added(&mut self, value_bytes: usize) {
         if value_bytes > 0 {
             self.bytes += value_bytes + VALUE_OVERHEAD_BYTES;
@@ -41,7 +41,7 @@ impl Values {
         }
     }
 
-    /// Subtracts the value of a record that is removed or gets another value.
+    /// Subtracts a value from the memory total when its key is deleted or overwritten.
     pub fn removed(&mut self, value: Option<&Bytes>) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             self.bytes -= value.len() + VALUE_OVERHEAD_BYTES;
@@ -74,7 +74,7 @@ impl Values {
         let has_value = |live: &Live| {
             live.revision() == revision && live.value.as_ref().is_some_and(|value| !value.is_empty())
         };
-        // `get` comes first because `get_mut` copies nodes that readers hold.
+        // Check with `get` first, because `get_mut` copies any tree nodes that are shared with readers.
         if tree.get(key).is_some_and(has_value)
             && let Some(live) = tree.get_mut(key)
         {

@@ -1,8 +1,9 @@
-//! Continues a cluster with one member after the permanent loss of its majority (`--force-new-cluster`).
+//! Implements `--force-new-cluster`: turns a surviving member into a single-member cluster after quorum is permanently
+//! lost.
 //!
 //! Without an election, the member treats its whole log as committed and removes all other members. These changes are
-//! appended to the log as ordinary records, which the next [`super::Node::new`] applies. Writes that only the lost
-//! members had are lost.
+//! appended to the log as ordinary records, which the next [`super::Node::new`] applies. Any write that never reached
+//! this member is lost.
 
 use super::proposals::NOBODY;
 use super::start_point;
@@ -52,7 +53,7 @@ pub fn go_on_alone(
     }
     let term = Term(recovered.hard_state.term.0.max(last.term.0) + 1);
     let mut index = last.index;
-    // An entry without effect, such as the promotion of a voter, does no harm.
+    // Always promote this member, in case it is a learner. If it is already a voter, the entry has no effect.
     let promote = (MembershipChange::AddVoter(me), codec::cluster::member_promote(me));
     let removals =
         others.into_iter().map(|id| (MembershipChange::Remove(id), codec::cluster::member_remove(id)));
@@ -113,7 +114,7 @@ mod tests {
         assert_eq!(world.get(left, "a").as_deref(), Some("2"));
         let slot = world.put(left, "a", "3", 0);
         ok(world.answer(left, slot));
-        // The flag may stay set for the next start. Members can then be added as usual.
+        // Restarting with `--force-new-cluster` still set is harmless. Members can then be added as usual.
         world.crash(left);
         force(&mut world, left);
         assert_eq!(world.get(left, "a").as_deref(), Some("3"));

@@ -53,8 +53,8 @@ impl Node {
                     let own = origin == self.config.member_id && boot == self.config.boot;
                     let waits = self.proposals.applied(origin, boot, request);
                     let waits = waits.or_else(|| own.then(|| self.membership.finish(request)).flatten());
-                    // The other members may have applied the command with another result, so its outcome is unknown
-                    // here.
+                    // If this member's state is corrupt, the others may have got a different result. Report a timeout,
+                    // so that the client treats the outcome as unknown.
                     let outcome_known = !self.corruption.detected
                         || result.as_ref().is_ok_and(Reply::is_about_cluster)
                         || mutant!("a_wrong_state_refuses_what_was_done");
@@ -84,9 +84,9 @@ impl Node {
                 }
                 Effect::ClusterChanged => {
                     self.cluster_changed();
-                    // Write the commit index of this change to the log. A member that restarts without a leader needs
-                    // the disk id of every member: it could otherwise accept a wiped member, and lose entries which
-                    // that member had acknowledged.
+                    // Persist the commit index, so that this change is reapplied after a restart even if there is no
+                    // leader. The member needs every peer's disk id to detect a peer whose data was wiped. Accepting
+                    // such a peer could lose entries that it had acknowledged.
                     self.raft.log_commit_index();
                 }
                 Effect::AlarmOff(alarm) => self.alarm_cleared(alarm),
@@ -103,7 +103,7 @@ impl Node {
                 Effect::TermStarted(term) => {
                     self.proposals.term_started(term);
                     self.membership.term_started(term);
-                    // A member with a corrupt state cannot rely on its leases.
+                    // A corrupt leader must not start expiring leases, because its lease table may be wrong.
                     if self.raft.role() == Role::Leader
                         && self.raft.term() == term
                         && !self.corruption.detected

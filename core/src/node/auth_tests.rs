@@ -1,4 +1,4 @@
-//! Tests of users, roles and permissions in one and in three members.
+//! Tests of users, roles and permissions on single-member and three-member clusters.
 
 use folkmoot_proto::{authpb, etcdserverpb as pb};
 
@@ -123,7 +123,8 @@ fn a_denied_command_changes_only_the_index_and_the_hash() {
     let after = world.hosts[follower].node().chain_hash();
     assert!(after.0 == before.0 && after.1 != before.1);
     assert_eq!(world.get(follower, "c"), None);
-    // A put that returns the previous record also needs read permission, even on members where no client waits.
+    // A put that returns the previous record also needs read permission. Every member must enforce that, not just the
+    // one serving the client.
     let request = pb::PutRequest { key: "b".into(), prev_kv: true, ..Default::default() };
     let command = codec::kv::put(&request).by(ann.clone());
     assert_eq!(result(&mut world, follower, command), Err(Error::PermissionDenied));
@@ -213,8 +214,8 @@ fn lease_calls_need_the_permissions_for_the_attached_keys() {
             result(&mut world, 0, put(key, id).by(root.clone())).unwrap();
         }
     }
-    // `ann` may read and write the key of one lease, only write the key of another, and not access the key of the
-    // third.
+    // Each lease has one key. `ann` has read-write access to the first, write-only access to the second, and no access
+    // to the third.
     let denied = |slot, world: &World| world.answer(0, slot) == Some(&Err(Error::PermissionDenied));
     for (number, is_readable, is_writable) in [(1, true, true), (2, false, true), (3, false, false)] {
         let id = LeaseId::from_wire(number).unwrap();
@@ -263,7 +264,7 @@ fn a_membership_change_without_permission_does_not_even_move_the_leadership() {
     assert_eq!(world.hosts[leader].node().conf_state().voters.len(), 3);
 }
 
-/// Turns a new cluster into one that was created by a build without users.
+/// Returns a cluster that looks as if it was created by an older build without authentication support.
 fn with_old_rows() -> World {
     let mut world = World::new(3);
     for at in 0..3 {
@@ -279,7 +280,7 @@ fn with_old_rows() -> World {
 #[test]
 fn commands_of_a_newer_format_are_refused_until_all_members_can_read_them() {
     let mut world = with_old_rows();
-    // A member that never reports its format, like one with an older build.
+    // Leave the third member down, so that it never reports its entry format, just as an older build would not.
     (0..2).for_each(|at| world.start(at));
     let leader = world.elect();
     world.pass(5 * SECOND);

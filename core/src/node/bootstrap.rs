@@ -1,7 +1,7 @@
-//! The first rows of a member, for a new cluster or for a member that joins one.
+//! Writes a member's initial rows, when it bootstraps a new cluster or joins an existing one.
 //!
-//! A new cluster starts as if a snapshot at log index 1 had been installed on all its first members. A member that
-//! joins later with an empty disk therefore needs a real snapshot: the log alone does not contain the first members.
+//! A new cluster starts as if a snapshot at log index 1 had been installed on every initial member. A member that joins
+//! later with an empty disk therefore needs a real snapshot: the log alone does not record the initial membership.
 
 use crate::apply::meta::{Applied, SCHEMA, mark_installed};
 use crate::cluster::{Member, rows};
@@ -11,12 +11,12 @@ use crate::error::Fatal;
 use crate::raft::ConfState;
 use crate::types::{ClusterId, LogIndex, Term};
 
-/// Initial data of a cluster; equal on all its first members.
+/// Initial cluster configuration. It is the same on every initial member.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     /// Id of the cluster.
     pub cluster_id: ClusterId,
-    /// First members of the cluster. Empty for a member that joins: it receives them with a snapshot.
+    /// The initial members. Empty when joining an existing cluster, in which case a snapshot supplies the member list.
     pub members: Vec<Member>,
 }
 
@@ -42,7 +42,7 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
     let applied = Applied {
         index,
         term,
-        // An empty store has revision 1; its first write makes 2.
+        // An empty store is at revision 1, so the first write gets revision 2.
         revision: 1,
         compact_revision: -1,
         chain_hash: 0,
@@ -54,8 +54,8 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
     Ok(engine.write(&batch)?)
 }
 
-/// Writes the applied position of a store whose rows did not come from its log. Marks the rows as installed, so that
-/// the log may start after them.
+/// Writes the applied position of a bootstrapped or restored store. Marks the state as installed, like a snapshot, so
+/// that the log does not need the entries up to that position.
 fn write_first_position(batch: &mut WriteBatch, mut applied: Applied) {
     applied.conf_state.voters.sort_unstable();
     applied.conf_state.learners.sort_unstable();
@@ -63,8 +63,8 @@ fn write_first_position(batch: &mut WriteBatch, mut applied: Applied) {
     applied.write(batch);
 }
 
-/// Writes the members of a new cluster that starts with the keys of an earlier one. `found` is the applied position
-/// of the earlier store.
+/// Writes the membership of a new cluster that is restored from an old cluster's data. `found` is the applied position
+/// stored in that data.
 pub fn begin_anew(batch: &mut WriteBatch, found: Applied, cluster: &Bootstrap) {
     let mut conf_state = ConfState::default();
     for member in &cluster.members {
@@ -76,7 +76,7 @@ pub fn begin_anew(batch: &mut WriteBatch, found: Applied, cluster: &Bootstrap) {
     write_first_position(batch, Applied { index, term, cluster_id: cluster.cluster_id, conf_state, ..found });
 }
 
-/// Whether the engine contains the first rows.
+/// Returns whether the engine already holds the initial rows.
 pub fn is_bootstrapped(engine: &dyn Engine) -> Result<bool, Fatal> {
     Ok(Applied::load(engine)?.is_some())
 }

@@ -25,7 +25,8 @@ pub(super) fn named(world: &mut World, at: usize) {
     world.command(at, codec::cluster::publish(&member));
 }
 
-/// Returns a cluster of three published members that have been connected for 6 seconds, and its leader.
+/// Returns a three-member cluster and its leader. The members have published their names and been connected for 6
+/// seconds.
 pub(super) fn settled() -> (World, usize) {
     let mut world = World::new(3);
     world.tune = tight;
@@ -189,7 +190,7 @@ fn a_sole_voter_sends_its_learner_nothing_of_a_term_that_is_not_durable() {
     world.pass(3 * SECOND);
     assert_eq!(world.leader(), Some(0));
     assert_eq!(world.hosts[learner].node().status().term, before);
-    // The power cut loses the new term: the next start leads in the same term, with other entries.
+    // The crash loses the unsynced term, so the restarted member leads the same term again but with different entries.
     world.crash(0);
     world.stuck.clear();
     world.start(0);
@@ -345,7 +346,7 @@ fn a_keepalive_at_a_follower_reaches_the_leader_and_the_lease_outlives_it() {
         Reply::LeaseTimeToLive { ttl: 4, granted_ttl: 5, keys, .. } => assert_eq!(keys.len(), 1),
         other => panic!("{other:?}"),
     }
-    // The next leader starts the lease again at its full time, and expires it after that.
+    // The new leader resets the lease to its full TTL, and expires it once that has passed.
     world.crash(leader);
     world.elect();
     world.pass(4 * SECOND);
@@ -368,8 +369,8 @@ fn a_keepalive_survives_the_loss_of_the_leader() {
     assert!(matches!(ok(world.answer(follower, slot)), Reply::LeaseRenewed { ttl: 60, .. }));
 }
 
-/// Returns the remaining seconds of a 900-second lease after 600 seconds without a keepalive and a change of leader,
-/// optionally with a restart of all members.
+/// Lets a 900-second lease run for 600 seconds without a keepalive, changes the leader, and returns the lease's
+/// remaining seconds. If `all_restart` is set, restarts all members.
 fn left_after_ten_minutes(checkpoints: bool, all_restart: bool) -> (World, i64) {
     let mut world = World::new(3);
     world.tune = if checkpoints { |config| config.lease_checkpoints = true } else { |_| {} };
@@ -451,7 +452,7 @@ fn a_leader_that_stops_hands_over_and_writes_go_on_within_half_a_second() {
 fn a_leader_that_stops_passes_over_who_does_not_take_over() {
     for consented in [false, true] {
         let (mut world, mut leader) = settled();
-        // Among equal successors, the leader tries the first member first.
+        // If the followers are equally good candidates, the leader tries member 0 first.
         if leader == 0 {
             world.ask(leader, |slot| Input::TransferLeader { slot, target: MemberId(2) });
             world.pass(SECOND);

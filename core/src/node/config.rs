@@ -12,7 +12,7 @@ pub struct NodeConfig {
     pub member_id: MemberId,
     /// Id of its cluster.
     pub cluster_id: ClusterId,
-    /// Generation: number of this start of the member, larger than at any earlier start.
+    /// Generation number, which increases each time the member starts.
     pub boot: u64,
     /// Seed of the random election timeouts.
     pub seed: u64,
@@ -22,16 +22,16 @@ pub struct NodeConfig {
     pub heartbeat_ticks: usize,
     /// Minimum number of ticks without a leader before an election: `--election-timeout` divided by the tick.
     pub election_ticks: usize,
-    /// Memory for cached values beside the index, in bytes.
+    /// Size of the in-memory value cache in bytes, not counting the key index.
     pub value_cache_bytes: usize,
     /// Time after which a client's request fails. etcd's rule: 5 seconds plus two election timeouts.
     pub request_timeout: Duration,
-    /// Duration of a log write after which a leader hands over leadership.
+    /// A leader hands over leadership if a log write takes longer than this.
     pub disk_stall: Duration,
-    /// Applied log entries kept in memory for lagging followers. More are kept while a follower may lack them, up to
-    /// [`limits::tail_entries_for_lagging`]. A follower that lags further gets a snapshot.
+    /// Applied log entries kept in memory for lagging followers. More are kept while a follower may still need them, up
+    /// to [`limits::tail_entries_for_lagging`]. A follower that lags further gets a snapshot.
     pub kept_entries: usize,
-    /// The same limit in bytes.
+    /// Like `kept_entries`, but in bytes.
     pub kept_bytes: usize,
     /// Longest time between two flushes of the engine while there are writes.
     pub time_between_flushes: Duration,

@@ -1,8 +1,8 @@
-//! Reachability of the other members: since when each has been connected without a pause, and whether it answers this
-//! leader.
+//! Tracks whether the other members are reachable: how long each has been continuously connected, and whether it
+//! responds to this member while this member is the leader.
 //!
-//! A member whose messages arrive may still be unreachable, for example because its peer URL is wrong. Only its
-//! answers to this leader show that both directions work.
+//! Receiving messages from a peer does not prove that it is reachable: its peer URL could be wrong, for example. Only a
+//! response to this leader's messages shows that both directions work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const SILENCE: Duration = Duration::from_millis(2500);
 struct Contact {
     since: Instant64,
     last: Instant64,
-    /// Time of the last answer to this member as the leader.
+    /// When the peer last responded to a message that this member sent as leader.
     answered: Option<Instant64>,
     /// Whether the connection was lost after the last message.
     lost: bool,
@@ -55,14 +55,14 @@ impl Contacts {
         contact.last = now;
     }
 
-    /// Records that the message was an answer to this member as the leader.
+    /// Records that a peer responded to a message that this member sent as leader.
     pub fn answered(&mut self, from: MemberId, now: Instant64) {
         if let Some(contact) = self.by_id.get_mut(&from) {
             contact.answered = Some(now);
         }
     }
 
-    /// Records that this member became leader. Answers to an earlier leadership no longer count.
+    /// Records that this member became leader. Responses from its earlier terms no longer count.
     pub fn leads(&mut self, now: Instant64) {
         self.leads_since = now;
         self.by_id.values_mut().for_each(|contact| contact.answered = None);
@@ -80,7 +80,7 @@ impl Contacts {
         self.by_id.remove(&id);
     }
 
-    /// Returns for how long each member has been reachable, for the next leader.
+    /// Returns how long each member has been reachable. This is passed to the next leader during a leadership transfer.
     pub fn ages(&self, now: Instant64) -> Vec<(MemberId, Duration)> {
         let age = |id: &MemberId| match self.reach(*id, now) {
             Reach::InTouch(since) => Some((*id, now.since(since))),
@@ -89,8 +89,8 @@ impl Contacts {
         self.by_id.keys().filter_map(age).collect()
     }
 
-    /// Takes over the contact times of the previous leader. A member that the previous leader could reach for long
-    /// enough also counts as reliable here, even if it connected to this member later.
+    /// Takes over the contact times of the previous leader. Each peer gets credit for the time it was reachable from
+    /// that leader, even if it connected to this member more recently.
     pub fn inherit(&mut self, ages: &[(MemberId, Duration)], now: Instant64) {
         for (id, age) in ages {
             let since = Instant64(now.0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)));
@@ -117,7 +117,7 @@ impl Contacts {
         }
     }
 
-    /// Whether a member is reachable, or its first answer is still due.
+    /// Returns whether a member is reachable, or is connected and has not had time to respond yet.
     pub fn is_in_touch(&self, id: MemberId, now: Instant64) -> bool {
         !matches!(self.reach(id, now), Reach::Away(_))
     }

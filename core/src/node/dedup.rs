@@ -1,5 +1,5 @@
-//! Deduplicates forwarded commands: the request numbers that a leader has accepted in its term. A member may send a
-//! command again if the first message may be lost.
+//! Deduplicates forwarded commands. A follower resends a command if the first message might have been lost, so the
+//! leader records the request numbers that it has accepted in its term.
 //!
 //! Invariant: a number is accepted at most once in a term.
 
@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::types::MemberId;
 
-/// Ranges remembered for one member. Above this limit the lowest gaps are forgotten, and their numbers count as
-/// accepted. A command with such a number is dropped, and its client times out.
+/// Maximum number of ranges tracked per member. Beyond this, the lowest ranges are merged, so the numbers in the gaps
+/// between them count as accepted. A command with such a number is dropped, and its client times out.
 const RANGES_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Numbers {
             _ => (number, false),
         };
         if !extends && self.ranges.len() >= RANGES_MAX {
-            // Merge the two lowest ranges, and everything below them.
+            // Replace the two lowest ranges with a single range that starts at 0.
             if let Some((_, _)) = self.ranges.pop_first()
                 && let Some((_, last)) = self.ranges.pop_first()
             {
@@ -46,7 +46,8 @@ impl Numbers {
     }
 }
 
-/// Request numbers accepted in this term, by member and generation.
+/// Request numbers accepted in this term, keyed by member and generation (`boot`, which increases each time the member
+/// starts).
 #[derive(Default)]
 pub struct AcceptedRequests {
     by_generation: BTreeMap<(MemberId, u64), Numbers>,
@@ -56,7 +57,7 @@ impl AcceptedRequests {
     /// Accepts a request number. Returns `false` if it was accepted before.
     pub fn insert(&mut self, origin: MemberId, boot: u64, number: u64) -> bool {
         if !self.by_generation.contains_key(&(origin, boot)) {
-            // No client waits for commands of an earlier generation.
+            // The member has restarted, so no client is waiting for its earlier commands.
             self.by_generation.retain(|(member, known), _| *member != origin || *known > boot);
         }
         self.by_generation.entry((origin, boot)).or_default().insert(number)
@@ -68,7 +69,8 @@ impl AcceptedRequests {
         numbers.ranges.range(..=number).next_back().is_some_and(|(_, last)| number <= *last)
     }
 
-    /// Allows a rejected number to be accepted again. Only for a command that certainly had no effect.
+    /// Forgets a request number so that it can be accepted again. Call this only if the command is known to have had no
+    /// effect.
     pub fn remove(&mut self, origin: MemberId, boot: u64, number: u64) {
         let Some(numbers) = self.by_generation.get_mut(&(origin, boot)) else { return };
         let Some((first, last)) = numbers.ranges.range(..=number).next_back().map(|(a, b)| (*a, *b)) else {
@@ -86,7 +88,8 @@ impl AcceptedRequests {
         }
     }
 
-    /// Forgets all numbers at the start of a new term: forwarded commands are bound to the old one.
+    /// Forgets all numbers at the start of a new term. This is safe because a forwarded command is valid only in the
+    /// term in which it was sent.
     pub fn clear(&mut self) {
         self.by_generation.clear();
     }

@@ -1,4 +1,4 @@
-//! Messages from other members: decodes them and calls the handler of each kind.
+//! Decodes messages from other members and dispatches each to its handler.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::raft::{Readiness, Refused};
 use crate::types::MemberId;
 
 impl Node {
-    /// Handles the loss of a message, or of the connection, to another member.
+    /// Handles a lost connection to a peer, or a message that could not be sent to it.
     pub(super) fn unreachable(&mut self, peer: MemberId) {
         self.raft.unreachable(peer);
         self.forwarding.send_again |= self.raft.leader() == Some(peer);
@@ -32,7 +32,7 @@ impl Node {
             Some(Message::Unhealthy { boot, request, uncounted }) => {
                 self.change_is_unhealthy(boot, request, uncounted);
             }
-            // Contact times are valid only from the current leader.
+            // Accept peer reachability data only from the current leader.
             Some(Message::Contacts { mut ages }) if self.raft.leader() == Some(from) => {
                 ages.retain(|(id, _)| *id != self.config.member_id);
                 self.contacts.inherit(&ages, self.now);

@@ -1,8 +1,7 @@
-//! Agreement on a newer format of log entries, in a cluster that was created by an older build. See
-//! [`crate::command`].
+//! Upgrades the log entry format in a cluster that was created by an older build. See [`crate::command`].
 //!
 //! Once a second, each member reports to the leader which format it can read. The leader proposes that format once all
-//! members have reported it. The reports stop when it is applied.
+//! members have reported it. The reports stop once that proposal is applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,8 +26,8 @@ pub struct EntryFormats {
 }
 
 impl Node {
-    /// Reports this build's format to the leader. On the leader, proposes it if all members can read it. Called once a
-    /// second.
+    /// Reports this build's format to the leader. If this member is the leader, proposes the format once all members
+    /// can read it. Called once a second.
     pub(super) fn agree_on_entry_format(&mut self) {
         if self.machine.entry_format() >= ENTRY_FORMAT {
             return;
@@ -53,12 +52,12 @@ impl Node {
         }
     }
 
-    /// Returns the command as it may enter the log: in a format that all members can read, and with a caller only while
-    /// authentication is enabled.
+    /// Prepares a command for the log. Checks that all members can read its format, and strips the caller if
+    /// authentication is disabled.
     ///
     /// # Errors
     /// `NotCapable` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
-    /// is too long for a user.
+    /// exceeds the maximum user name length.
     pub(super) fn in_agreed_format(&self, command: Command) -> Result<Command, Error> {
         if command.kind.entry_format() > self.machine.entry_format() {
             return Err(Error::NotCapable);

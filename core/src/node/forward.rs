@@ -1,7 +1,7 @@
 //! Proposes client commands if this member leads, otherwise forwards them to the leader.
 //!
-//! A forwarded entry is bound to the term in which it was sent: only the leader of that term appends it to its log.
-//! Once a later term has started, a command that is not applied by then never will be.
+//! A forwarded entry is bound to the term in which it was sent: only the leader of that term appends it to its log. A
+//! command that has not been applied before the first entry of a later term will never be applied.
 
 use bytes::Bytes;
 
@@ -27,16 +27,17 @@ pub struct Forwarding {
     bytes: usize,
     /// Commands accepted from other members in this term, so that none is proposed twice.
     pub accepted: AcceptedRequests,
-    /// Term at the start of this process. Commands that an earlier process accepted in that term are unknown.
+    /// The Raft term when this process started. Any record of commands accepted in that term before the restart is
+    /// lost.
     started_in: Term,
-    /// Set when a message to the leader may be lost: the next tick sends the commands in flight again.
+    /// Set when a message to the leader might have been lost. The next tick then resends all in-flight commands.
     pub send_again: bool,
     /// No command is forwarded before this time, because the leader has just rejected some.
     pub hold_until: Instant64,
 }
 
 impl Forwarding {
-    /// Starts without forwarded commands in this term.
+    /// Creates an empty forwarding state. `started_in` is the Raft term at startup.
     pub fn new(started_in: Term) -> Self {
         Self {
             entries: Vec::new(),
@@ -77,8 +78,8 @@ impl Node {
         }
     }
 
-    /// Raises the time to live of a grant to the minimum. The minimum depends on this member's election timeout, so
-    /// it must be fixed before the grant enters the log.
+    /// Raises a lease grant's TTL to the minimum. The minimum depends on the local election timeout, which can differ
+    /// between members, so it must be enforced before the grant enters the log.
     fn with_min_ttl(&self, command: Command) -> Result<Command, Error> {
         let (id, ttl) = codec::lease::decode_grant(command.body).map_err(|_| Error::Canceled)?;
         let ttl = ttl.max(lease::min_ttl(self.config.election_timeout()));
@@ -146,8 +147,8 @@ impl Node {
         }
     }
 
-    /// Sends the commands in flight to the leader again after a lost connection, because some may not have arrived.
-    /// The leader accepts each command once.
+    /// Resends in-flight commands after the connection to the leader was lost, in case some did not arrive. The leader
+    /// drops duplicates.
     pub(super) fn forward_again(&mut self, out: &mut Vec<Output>) {
         if !std::mem::take(&mut self.forwarding.send_again) || self.raft.role() == Role::Leader {
             return;
@@ -163,7 +164,7 @@ impl Node {
 
     /// Takes commands that another member forwarded.
     pub(super) fn commands_forwarded(&mut self, from: MemberId, term: Term, entry: Bytes) {
-        // Drop an undecodable entry: in the log it would stop every member.
+        // Drop an undecodable entry. If it entered the log, every member would halt on applying it.
         let Ok(Entry { origin, boot, commands }) = Entry::decode(entry.clone()) else { return };
         if origin != from || commands.iter().any(|(_, command)| command.kind.changes_membership()) {
             return;
@@ -198,8 +199,9 @@ impl Node {
         }
     }
 
-    /// Rejects the commands that were not accepted before, and records their request numbers so that later copies are
-    /// dropped as duplicates. The origin relies on a rejected command never being appended in this term.
+    /// Rejects any of these commands that were not already accepted, and records their request numbers so that later
+    /// copies are dropped as duplicates. The forwarding member relies on a rejected command never being appended in
+    /// this term.
     fn refuse_for_good(&mut self, origin: MemberId, boot: u64, error: Error, commands: &[(u64, Command)]) {
         let numbers = commands.iter().map(|(request, _)| *request);
         let is_new =
@@ -208,14 +210,14 @@ impl Node {
         self.refuse_forwarded(origin, boot, error, refused);
     }
 
-    /// Whether this member still has all request numbers that it accepted in `term`. If not, it sends no rejection:
-    /// the message may be a late copy of a command that is in the log. The origin learns the outcome when a later
-    /// term starts.
+    /// Returns whether this member still has the full set of request numbers that it accepted in `term`. Without that
+    /// set it must not send a rejection, because the message could be a delayed duplicate of a command that is already
+    /// in the log. The forwarding member determines the outcome itself once a later term starts.
     pub(super) fn remembers_requests_of(&self, term: Term) -> bool {
         term >= self.raft.term() && term > self.forwarding.started_in || mutant!("a_late_copy_is_refused")
     }
 
-    /// Rejects the forwarded commands that are not proposed yet, because this member stops leading.
+    /// Rejects the forwarded commands that are not proposed yet, because this member is giving up leadership.
     pub(super) fn drop_forwarded(&mut self) {
         self.forwarding.bytes = 0;
         for entry in std::mem::take(&mut self.forwarding.entries) {
@@ -242,7 +244,7 @@ impl Node {
             return;
         }
         if error == Error::NotLeader {
-            // If forwarded again at once, the commands would keep going to the same member until a new leader is
+            // Back off for one tick. Immediate retries would keep hitting the same non-leader until a new leader is
             // elected.
             self.forwarding.hold_until = self.now.after(self.config.tick);
             self.proposals.refused(requests);

@@ -2,16 +2,16 @@
 //!
 //! Once a second, every member sends the hash of its state at its last applied index to all others. A receiver compares
 //! it with its own hash at that index, and replies with its own if they differ. If a quorum agrees on a different hash
-//! at one index, this member's state is corrupt; its log is not. If members differ and there is no such quorum, the
-//! result is undecided.
+//! at one index, this member's applied state is corrupt, although its Raft log is still trusted. If members differ and
+//! there is no such quorum, the result is undecided.
 //!
-//! A corrupt member sends the members of that quorum a report that it is corrupt, instead of its hash. They then no
-//! longer count the difference as a dispute, even after a restart.
+//! A member that finds itself corrupt stops sending its hash to that quorum, and reports its corruption instead. The
+//! quorum's members then stop counting the mismatch against their own state, even after a restart.
 //!
 //! Invariants:
 //! - Only hashes at the same index are compared.
-//! - Members that differ at different indexes are not counted together. The first may have been repaired before the
-//!   second became corrupt, while the state between them is correct.
+//! - Mismatches at different indexes never add up to a quorum. One peer may have been repaired before the other became
+//!   corrupt, with this member's state correct all along.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -42,7 +42,7 @@ pub struct Integrity {
     reached: BTreeMap<MemberId, LogIndex>,
     /// Last comparison with each other member.
     compared: BTreeMap<MemberId, Compared>,
-    /// Hashes that this member sent last. A reply to one may arrive when `own` no longer contains its index.
+    /// The hashes that this member sent most recently, kept because a reply can arrive after its index has left `own`.
     sent: VecDeque<(LogIndex, u64)>,
     /// Replies to be sent to members with a different hash: this member's hash at the same index.
     answers: BTreeMap<MemberId, (LogIndex, u64)>,
@@ -50,13 +50,13 @@ pub struct Integrity {
     apart: BTreeMap<(LogIndex, u64), BTreeSet<MemberId>>,
     /// Quorum that showed this member's state to be corrupt.
     shown_by: BTreeSet<MemberId>,
-    /// Members that report their own state as corrupt, as shown by a quorum that includes this member.
+    /// Members that have reported themselves corrupt, after disagreeing with a quorum that includes this member.
     admitted: BTreeSet<MemberId>,
 }
 
 /// Number of sent hashes kept. One is sent per second.
 const SENT_KEPT: usize = 16;
-/// Number of different hashes kept from other members.
+/// Maximum number of mismatching peer hashes kept.
 const APART_KEPT: usize = 128;
 
 #[derive(Clone, Copy)]
@@ -101,8 +101,8 @@ impl Integrity {
         Some(StateReport { broadcast: (index, hash), answers, shown_by: self.shown_by.clone() })
     }
 
-    /// Records that another member reports its own state as corrupt, shown by a quorum that includes this member. Its
-    /// hashes no longer count against this member's state until [`Self::received`] gets a new one.
+    /// Records that another member has reported itself corrupt, after disagreeing with a quorum that includes this
+    /// member. Its hashes no longer count against this member's state until [`Self::received`] gets a new one.
     pub fn admitted(&mut self, from: MemberId, newest: LogIndex) {
         let reached = self.reached.entry(from).or_default();
         if newest < *reached {
@@ -117,7 +117,7 @@ impl Integrity {
         });
     }
 
-    /// Records that this member's state is corrupt although its hashes may agree. It reports this to `others`.
+    /// Marks this member's state as corrupt even if its hashes match. The corruption is then reported to `others`.
     pub fn mark_corrupt(&mut self, others: Vec<MemberId>) {
         self.shown_by.extend(others);
     }
@@ -167,7 +167,7 @@ impl Integrity {
         kept.copied().or_else(|| self.sent.iter().find(|sent| sent.0 == index).map(|sent| sent.1))
     }
 
-    /// Returns the log index that all of `others` have applied, as far as they reported it.
+    /// Returns the highest log index that all of `others` have reported as applied.
     pub fn reached_by_all(&self, others: &[MemberId]) -> LogIndex {
         others.iter().map(|id| self.reached.get(id).copied().unwrap_or_default()).min().unwrap_or_default()
     }
@@ -177,8 +177,8 @@ impl Integrity {
         self.compared.len()
     }
 
-    /// Returns how many members agree with this one, and whether any differs. Members compared only before the
-    /// dispute began are not counted.
+    /// Returns how many members agree with this one, and whether any differs. A member is not counted if its last
+    /// comparison predates the first mismatch.
     fn count(&self) -> (usize, bool) {
         let differs =
             |(id, compared): &(&MemberId, &Compared)| !compared.agrees && !self.admitted.contains(id);
@@ -202,8 +202,8 @@ impl Integrity {
         self.compared.values().filter(|compared| !compared.agrees).count()
     }
 
-    /// Judges this member's state by the hashes of the other voters. This member, whose id is `me`, may be a voter or
-    /// a learner. Other learners are not counted: one that never starts would block the decision.
+    /// Judges this member's state by the hashes of the other voters. `me` is this member's id, and may be a voter or a
+    /// learner. Other learners are ignored, because one that never starts would block the decision.
     pub fn judge(&mut self, voters: &[MemberId], me: MemberId) -> Judgement {
         if !self.shown_by.is_empty() {
             return Judgement::Wrong;
@@ -233,9 +233,9 @@ impl Integrity {
 pub struct StateReport {
     /// Index and hash for all other members.
     pub broadcast: (LogIndex, u64),
-    /// Replies for single members.
+    /// Replies addressed to individual members.
     pub answers: BTreeMap<MemberId, (LogIndex, u64)>,
-    /// Members that get a report of the corrupt state instead of a hash.
+    /// Members to notify that this member is corrupt, instead of sending them a hash.
     pub shown_by: BTreeSet<MemberId>,
 }
 
@@ -299,7 +299,7 @@ mod tests {
     fn two_that_differ_one_after_the_other_do_not_outvote_the_third() {
         let mut right = at_ten(5);
         right.received(MemberId(2), LogIndex(9), 666);
-        // Member 2 is repaired, which it has not reported yet, and member 3 becomes corrupt.
+        // Member 2 has been repaired but has not sent a new hash yet. Now member 3 becomes corrupt.
         right.received(MemberId(3), LogIndex(10), 667);
         assert_eq!(right.judge(&ids(1..=3), MemberId(1)), Judgement::Undecided);
         right.received(MemberId(2), LogIndex(10), 5);

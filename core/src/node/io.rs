@@ -24,7 +24,7 @@ pub struct Slot(pub u64);
 /// [`super::Node::drain`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time has passed. Due at least once per tick interval, and at [`super::Node::next_wakeup`].
+    /// Time has passed. Send this at least once per tick interval, and at [`super::Node::next_wakeup`].
     Tick,
     /// A client's command to replicate. Answered after this member has applied it.
     Propose {
@@ -70,7 +70,7 @@ pub enum Input {
     TransferLeader {
         /// Slot for the reply.
         slot: Slot,
-        /// Voter that is to lead.
+        /// Voter that should become the leader.
         target: MemberId,
     },
     /// The log write with this number and all earlier ones are durable.
@@ -114,10 +114,10 @@ pub enum Input {
         /// Slot for the reply.
         slot: Slot,
     },
-    /// This member's stored keys differ from those of a quorum, so its state is corrupt. The owner of the node compares
-    /// them, because that reads the whole store.
+    /// This member's stored keys differ from those of a quorum, so its state is corrupt. The code that drives the node
+    /// runs this comparison, because it requires reading the whole store.
     StoredKeysDiffer,
-    /// The engine copy requested by [`Output::MakeSnapshot`] exists.
+    /// The engine copy (snapshot) requested by [`Output::MakeSnapshot`] is ready.
     SnapshotMade {
         /// Number from the request.
         id: SnapshotId,
@@ -129,8 +129,8 @@ pub enum Input {
         /// Number from the request.
         id: SnapshotId,
     },
-    /// A transfer started by [`Output::SendSnapshot`] has ended. Required for every transfer, also for a failed one:
-    /// until then the leader sends the follower no log entries.
+    /// A transfer started by [`Output::SendSnapshot`] has ended. Report every transfer, even a failed one, because the
+    /// leader sends that follower no log entries until it gets the report.
     SnapshotSent {
         /// Receiver of the snapshot.
         to: MemberId,
@@ -145,20 +145,20 @@ pub enum Input {
         from: MemberId,
         /// Raft message that came with the files.
         message: Bytes,
-        /// This member's number for the staged files.
+        /// Local id of the staged files.
         staged: SnapshotId,
         /// Applied position stored in the files.
         position: Applied,
     },
     /// [`Output::InstallSnapshot`] was carried out: the engine of this node durably holds the snapshot's rows.
     SnapshotInstalled {
-        /// Number of the installed files.
+        /// Id of the staged files that were installed.
         staged: SnapshotId,
     },
 }
 
-/// Number of a snapshot. The sender numbers the engine copies that it makes, the receiver numbers the files that it
-/// stages; the two are independent.
+/// Identifies a snapshot on one member. The sender assigns ids to the engine copies it makes, and the receiver
+/// independently assigns ids to the files it stages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotId(pub u64);
 
@@ -170,7 +170,7 @@ pub enum Output {
     /// Write rows to the engine, in order, in the background; report with [`Input::Stored`].
     Store(StoreWrite),
     /// Make everything up to the last [`Output::Store`] durable; report with [`Input::Flushed`] and the log index of
-    /// that store.
+    /// that write.
     Flush,
     /// Delete log entries that are no longer needed.
     PurgeLog {
@@ -186,8 +186,8 @@ pub enum Output {
     },
     /// Applied changes for the watch hub: one batch per revision, in order.
     Events(Arc<EventBatch>),
-    /// The compacted revision moved: notify the watch hub. Once the [`Output::Store`] with the new value is written,
-    /// delete the superseded versions below it.
+    /// The compacted revision advanced, so notify the watch hub. Once the [`Output::Store`] that records the new
+    /// revision has been written, delete the superseded versions below it.
     Compacted {
         /// The new compacted revision.
         revision: i64,
@@ -219,8 +219,8 @@ pub enum Output {
         /// Number of the copy.
         id: SnapshotId,
     },
-    /// Replace the engine's rows with the staged ones, atomically and durably. Write the marker of
-    /// [`super::mark_installed`] into them first, and write no earlier [`Output::Store`] afterwards. Report with
+    /// Replace the engine's rows with the staged ones, atomically and durably. First mark the staged rows with
+    /// [`super::mark_installed`]. An earlier [`Output::Store`] must never be written after the replacement. Report with
     /// [`Input::SnapshotInstalled`]. Reads on this member fail until then.
     InstallSnapshot {
         /// Number of the staged files.
@@ -266,7 +266,7 @@ pub struct WalWrite {
     pub number: u64,
     /// Records to append.
     pub batch: WalBatch,
-    /// Whether to sync the write at once. A commit index alone may be written lazily.
+    /// Whether to sync the write at once. A write that only updates the commit index does not need an immediate sync.
     pub sync: bool,
 }
 
@@ -286,9 +286,9 @@ pub struct StoreWrite {
 pub struct Uncounted {
     /// Id of the voter.
     pub member: MemberId,
-    /// Whether the voter is reachable again, but for less than 5 seconds. Otherwise it is unreachable.
+    /// True if the voter reconnected less than 5 seconds ago; false if it is unreachable.
     pub is_back: bool,
-    /// Time since it became reachable again, or since its last answer. If it never answered this leader: time since
-    /// the leader was elected.
+    /// If `is_back`, the time since the voter reconnected. Otherwise, the time since its last response, or since this
+    /// leader's election if it has never responded.
     pub time: Duration,
 }

@@ -1,5 +1,5 @@
-//! Role of this member, and leadership transfer: requested by an operator, or started because this member stops, its
-//! disk is stuck, or its state is corrupt.
+//! Tracks this member's Raft role and handles leadership transfers. A leader hands over when an operator requests it,
+//! when it shuts down, when its disk is stuck, or when its state is corrupt.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -57,7 +57,7 @@ pub struct Leadership {
     /// Members already tried as successors in this term.
     tried: BTreeSet<MemberId>,
     pub disk: DiskWatch,
-    /// Start of the current period in which this member leads although it is unfit to lead.
+    /// When this member, while leading, became unfit to lead (stuck disk or corrupt state).
     unfit_since: Option<Instant64>,
     /// Start of the current period without a known leader.
     pub leaderless_since: Option<Instant64>,
@@ -135,10 +135,10 @@ impl Node {
         }
     }
 
-    /// Starts a transfer to the best successor and returns it; `None` if there is none.
+    /// Starts a transfer to the best successor and returns that member's id, or `None` if there is no candidate.
     ///
-    /// Members with a corrupt state are skipped. Others may refuse to lead for reasons unknown here, such as a stuck
-    /// disk, so each further attempt in this term goes to the next member.
+    /// Members with a corrupt state are skipped. A member can also decline for reasons that the leader cannot see, such
+    /// as a stuck disk, so each retry in this term picks the next member.
     pub(super) fn hand_over(&mut self) -> Option<MemberId> {
         let fit = |node: &Self, id: MemberId| {
             node.contacts.is_in_touch(id, node.now) && !node.is_known_to_be_wrong(id)
@@ -156,8 +156,8 @@ impl Node {
         Some(successor)
     }
 
-    /// Starts a transfer and sends the successor this leader's contact times. Without them, the successor might
-    /// reject a membership change that is safe.
+    /// Starts a transfer, and sends the successor how long each member has been reachable. Without that history, the
+    /// successor might reject a safe membership change.
     fn give_leadership(&mut self, successor: MemberId) {
         let message = Message::Contacts { ages: self.contacts.ages(self.now) };
         self.notices.push((successor, message.encode()));
@@ -176,8 +176,9 @@ impl Node {
         }
     }
 
-    /// Continues a transfer that a caller waits for. Raft aborts a transfer after an election timeout and accepts no
-    /// writes until then. So only a member that is about to stop tries the next successor, until the request timeout.
+    /// Drives a transfer that a caller is waiting for. Raft blocks writes during a transfer, and aborts it after an
+    /// election timeout. Because each attempt stalls writes, only a member that is shutting down retries with another
+    /// successor, and only until the request times out.
     pub(super) fn follow_transfer(&mut self) {
         let Some(transfer) = &self.leadership.transfer else { return };
         let leader = self.raft.leader();
@@ -239,9 +240,9 @@ impl Node {
         !(self.disk_is_stuck() || self.corruption.detected)
     }
 
-    /// Whether this member may start an election. An unfit member may not, with one exception: after a long time
-    /// without a leader, a corrupt member may. Its log is intact and may hold entries that the others lack. As leader
-    /// it replicates them and then hands over.
+    /// Whether this member may start an election. A member with a stuck disk or a corrupt state normally must not. As a
+    /// last resort, a corrupt member campaigns once the cluster has been leaderless for a long time. Its log is intact
+    /// and may hold entries that the others lack. As leader it replicates them and then hands over.
     pub(super) fn may_campaign(&self) -> bool {
         let long = LEADERLESS_FOR * self.config.election_timeout();
         let is_last_resort = !self.disk_is_stuck()

@@ -27,12 +27,12 @@ pub struct Lessor {
     pub deadlines: Deadlines,
     /// Replies for the clients of other members, by member and generation.
     replies: BTreeMap<(MemberId, u64), Vec<LeaseReply>>,
-    /// Keepalives of leases whose expiry is proposed; answered when the revoke is applied.
+    /// Keepalives for leases that have expired and are being revoked. They are answered once the revocation is applied.
     parked_renewals: BTreeMap<LeaseId, Vec<Requester>>,
     /// Keepalives that wait until the lease's checkpoint is cleared.
     clearing: BTreeMap<LeaseId, Vec<Requester>>,
-    /// This member did not run for longer than an election timeout. Another leader may have been elected meanwhile,
-    /// so it expires no lease until its leadership is confirmed.
+    /// Set if this process was paused for longer than an election timeout. Another leader may have been elected
+    /// meanwhile, so it expires no lease until its leadership is confirmed.
     pub stalled: bool,
     /// Whether expiry waits until leadership is confirmed.
     pub hold_expiry: bool,
@@ -82,7 +82,7 @@ impl Node {
         }
     }
 
-    /// Handles lease requests from another member. A member that does not lead ignores them: the sender repeats them.
+    /// Handles lease requests from another member. A non-leader ignores them, and the sender retries.
     pub(super) fn lease_requests_arrived(&mut self, from: MemberId, boot: u64, requests: Vec<LeaseRequest>) {
         if self.raft.role() == Role::Leader {
             for LeaseRequest { number, renew, id } in requests {
@@ -102,13 +102,14 @@ impl Node {
             return;
         }
         for LeaseReply { request, ttl, granted_ttl, applied } in replies {
-            // The keys of a lease are read from local state, which must be as recent as the leader's was.
+            // A lease's keys are read from local state, so wait until this member reaches the leader's applied index.
             let waiter = Waiter::LeaseReply { request, ttl, granted_ttl };
             self.reads.push_confirmed(self.now, applied, waiter);
         }
     }
 
-    /// Renews a lease. Leadership is confirmed, and everything committed before the request is applied.
+    /// Renews a lease. The caller must have confirmed leadership and applied everything committed before the request
+    /// arrived.
     pub(super) fn renew(&mut self, requester: Requester, id: LeaseId) {
         match self.lessor.deadlines.renew(self.now, self.machine.leases(), id) {
             RenewOutcome::Renewed { ttl, clear_checkpoint } => {
@@ -116,7 +117,7 @@ impl Node {
                     return self.reply_to(requester, ttl, ttl);
                 }
                 // Acknowledge the renewal only when the checkpoint is cleared: the next leader would otherwise expire
-                // the lease after the checkpointed remainder.
+                // the lease early, based on the stale checkpoint.
                 let waiting = self.lessor.clearing.entry(id).or_default();
                 waiting.push(requester);
                 if waiting.len() == 1 {
@@ -146,7 +147,7 @@ impl Node {
         }
     }
 
-    /// Answers the keepalives that waited for the revoke of their lease: it no longer exists.
+    /// Answers the keepalives that were waiting for this lease's revocation. They get a TTL of 0, meaning "not found".
     pub(super) fn unpark_renewals(&mut self, id: LeaseId) {
         for requester in self.lessor.parked_renewals.remove(&id).into_iter().flatten() {
             self.reply_to(requester, 0, 0);
@@ -243,8 +244,8 @@ impl Node {
         }
     }
 
-    /// Whether this member may expire leases: it leads in the term of its deadlines, and leadership is neither being
-    /// transferred nor still to be confirmed.
+    /// Returns whether this member is allowed to expire leases. It must be the leader, its deadlines must be from the
+    /// current term, and no leadership transfer or confirmation can be pending.
     pub(super) fn may_expire(&self) -> bool {
         self.lessor.deadlines.term() == Some(self.raft.term())
             && self.raft.role() == Role::Leader
@@ -252,7 +253,7 @@ impl Node {
             && !self.lessor.hold_expiry
     }
 
-    /// Proposes the revoke of expired leases. After a pause of this member, its leadership is confirmed first.
+    /// Proposes revoking the expired leases. If this process was paused, first confirms that it is still the leader.
     pub(super) fn expire_leases(&mut self) {
         let now = self.now;
         if self.lessor.stalled {

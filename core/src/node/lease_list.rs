@@ -1,8 +1,7 @@
-//! The list of all leases, collected in slices: a leader that read a million leases at once would miss its
-//! heartbeats.
+//! Lists all leases, a slice at a time, because a leader that read a million leases at once would miss its heartbeats.
 //!
-//! The list contains every lease that exists from the request to the reply, once. A lease that is granted or revoked
-//! in between may be missing. A request that arrives while a list is being collected gets the next list.
+//! A lease that exists for the whole duration of the request appears exactly once. A lease that is granted or revoked
+//! during the request may be missing. A request that arrives while a list is being collected gets the next list.
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ impl LeaseList {
         (self.found, self.after) = (Vec::new(), None);
     }
 
-    /// Whether requests are open, so that the next slice is due at once.
+    /// Returns whether any request is waiting, in which case the next slice should be collected immediately.
     pub fn has_work(&self) -> bool {
         !self.requesters.is_empty() || !self.waiting.is_empty()
     }

@@ -1,7 +1,7 @@
 //! Lease renewals and queries from this member's clients. The leader answers them itself; other members send them to
 //! the leader in batches, and repeat them until they get a reply. Repeated requests do no harm.
 //!
-//! Invariant: every slot is returned exactly once.
+//! Invariant: each request's reply slot is handed back exactly once, when the request finishes or times out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Requester {
     Remote {
         /// Member that sent the request.
         member: MemberId,
-        /// Generation of that member.
+        /// Generation of that member, which increases each time it starts.
         boot: u64,
         /// Request number of that member.
         request: u64,
@@ -96,7 +96,8 @@ impl LeaseRequests {
         !self.queued.is_empty()
     }
 
-    /// Takes the queued requests for processing on this member, the leader: number, lease and operation.
+    /// Takes the queued requests for this member to process as the leader. Returns `(request number, lease, operation)`
+    /// for each.
     pub fn take_to_process(&mut self) -> Vec<(u64, LeaseId, LeaseOperation)> {
         let mut requests = Vec::with_capacity(self.queued.len());
         for request in self.queued.drain(..) {

@@ -4,10 +4,10 @@
 //! Invariants:
 //! - A command is proposed only after every earlier change is applied. Otherwise raft would silently replace it with
 //!   an empty entry.
-//! - A command is sent again only when the earlier attempt certainly failed, as in [`super::proposals`].
+//! - A command is retried only if the earlier attempt is known to have failed, as in [`super::proposals`].
 //! - A leader never proposes its own removal while another voter can take over.
-//! - A change that could cost the quorum is proposed only after the voters needed for it have answered the leader
-//!   since the request arrived.
+//! - A change that could break quorum is proposed only after the voters needed for that quorum have responded to the
+//!   leader. Responses from before the request arrived do not count.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -28,12 +28,13 @@ use crate::mutant::mutant;
 use crate::raft::{MembershipChange, Role};
 use crate::types::{Instant64, MemberId, Term};
 
-/// First request number of membership commands, far from the numbers of other commands.
+/// Membership commands are numbered from here, so that their request numbers never collide with those of other
+/// commands.
 const FIRST_REQUEST: u64 = 1 << 62;
 /// Time for which a voter must have been reachable to count as reliable; etcd's value.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
 
-/// Command of a client of this member.
+/// A command from one of this member's own clients.
 struct Local {
     slot: Slot,
     since: Instant64,
@@ -57,7 +58,7 @@ struct PendingChange {
     since: Instant64,
 }
 
-/// Membership commands of this member's clients; on the leader, those of all members.
+/// Pending membership commands from this member's clients. On the leader, also holds those forwarded by other members.
 #[derive(Default)]
 pub struct Membership {
     local: BTreeMap<u64, Local>,
@@ -72,7 +73,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Starts without commands.
+    /// Creates an empty queue. `removed` is true if this member has been removed from the cluster.
     pub fn new(removed: bool) -> Self {
         Self { removed, ..Self::default() }
     }
@@ -109,15 +110,14 @@ impl Membership {
         }
     }
 
-    /// Removes a command that the leader rejected for good. Returns its slot, unless another copy of the command may
-    /// be in the log.
+    /// Removes a command that the leader permanently rejected, and returns its reply slot. Does nothing if the command
+    /// was sent more than once, because another copy may be in the log.
     pub fn rejected(&mut self, request: u64) -> Option<Slot> {
         let certain = self.local.get(&request).is_some_and(|local| !local.copies);
         if certain { self.finish(request) } else { None }
     }
 
-    /// Marks the commands of this term to be sent again, because some may not have arrived. The leader accepts each
-    /// once.
+    /// Marks the commands sent in this term for resending, in case some did not arrive. The leader drops duplicates.
     pub fn send_again(&mut self, term: Term) {
         for local in self.local.values_mut().filter(|local| local.sent_in == Some(term)) {
             (local.again, local.copies) = (true, true);
@@ -247,7 +247,7 @@ impl Node {
                     self.reject(&pending, Error::Unhealthy);
                     continue;
                 }
-                // The next leader removes this member: the command is sent to it like any other.
+                // Leave the removal to the next leader. The command is forwarded there like any other.
                 if pending.origin == me {
                     self.membership.pending.push_front(pending);
                 } else {
@@ -288,22 +288,23 @@ impl Node {
         }
     }
 
-    /// Whether a connected member has not had time to answer this leader yet: after an election, or after it
-    /// reconnected.
+    /// Returns whether some connected member has not yet had time to respond to this leader, because the election or
+    /// its reconnection was too recent.
     fn answers_are_awaited(&self) -> bool {
         let mut members = self.machine.members().iter();
         members.any(|member| self.contacts.reach(member.id, self.now) == Reach::Awaited)
     }
 
-    /// Checks whether the leader may propose this change now: runs the checks that applying it will repeat, and those
-    /// that only the leader can make. With `asked_at`, only voters that have answered since then count as reachable.
+    /// Checks whether the leader may propose this change now. This covers both the checks that run again at apply time
+    /// and the leader-only checks. If `asked_at` is set, only voters that have answered since then count as reachable.
     fn may_change(
         &self,
         command: &Command,
         change: MembershipChange,
         asked_at: Option<Instant64>,
     ) -> Result<(), Error> {
-        // Checked here, too, because a removal may first make this leader hand over its leadership.
+        // Check permissions now as well as at apply time, or an unauthorized removal could trigger a leadership
+        // transfer.
         self.machine.permits(&command.caller, &Call::Maintain)?;
         let voters = self.voters(asked_at);
         let strict = self.config.strict_reconfig;
@@ -380,7 +381,7 @@ impl Node {
         }
     }
 
-    /// Checks that a learner has nine tenths of the log before it is promoted; etcd's rule. An unreachable learner is
+    /// Checks that a learner has at least 90% of the log before it is promoted, as etcd does. An unreachable learner is
     /// never ready, whatever its last known progress.
     fn check_caught_up(&self, id: MemberId) -> Result<(), Error> {
         let last = self.raft.last_index().0;

@@ -1,4 +1,4 @@
-//! Messages between members: raft's own, and requests that only the leader can serve for the others.
+//! Messages between members: Raft messages, requests forwarded to the leader, and status reports.
 //!
 //! A message is `kind u8 | body`:
 //!
@@ -20,11 +20,11 @@
 //! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
 //! list of contacts and ignore it.
 //!
-//! `boot` is the generation of the member that sent the request: each start of a member has a new one.
+//! `boot` is the requesting member's generation, which increases each time it starts. `uv` is an unsigned varint.
 //!
-//! Decoding never panics, whatever the bytes. Messages may be lost, repeated or delayed. A command is bound to a
-//! term, in which the leader accepts each request number once ([`super::dedup`]). A reply is bound to a generation
-//! and to a request number that is used once.
+//! Decoding never panics, whatever the bytes. Messages may be lost, repeated or delayed. This is safe for commands,
+//! because each is valid in only one term and the leader deduplicates them within that term ([`super::dedup`]). It is
+//! safe for replies, because each carries a generation and request number that are never reused.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub enum Message {
         /// Log entry with the command, encoded.
         entry: Bytes,
     },
-    /// Rejects forwarded commands: they are not in the log, and the rejected message will not put them there later.
+    /// Rejects forwarded commands. They are not in the log, and this forwarding attempt will never add them.
     Refused {
         /// Generation of the receiver.
         boot: u64,
@@ -88,11 +88,11 @@ pub enum Message {
     NoSnapshot {
         /// Term of the sender.
         term: Term,
-        /// The receiver must not install the sender's engine copies up to this number either, even if one is on its
-        /// way: the sender's state is in dispute. 0 if there is no dispute.
+        /// Nonzero if the sender's state may be corrupt. The receiver must then not install any of the sender's
+        /// snapshots with an id up to this number, even one that is already in transit.
         copies: u64,
     },
-    /// The sender's state is corrupt, as shown by a quorum that includes the receiver.
+    /// The sender's state is corrupt: it differs from that of a quorum that includes the receiver.
     Wrong {
         /// Last log index that the sender has applied.
         newest: LogIndex,
@@ -106,7 +106,7 @@ pub enum Message {
         /// Voters that did not count towards the quorum.
         uncounted: Vec<Uncounted>,
     },
-    /// Contact times, sent by a leader to the member that it transfers leadership to.
+    /// Peer connection history, which a leader sends to its successor during a leadership transfer.
     Contacts {
         /// Time for which each member has been connected to the sender.
         ages: Vec<(MemberId, Duration)>,

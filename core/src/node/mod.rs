@@ -133,7 +133,7 @@ impl Node {
     /// [`bootstrap()`].
     ///
     /// # Errors
-    /// `Damaged` if engine and log do not match; neither is changed then.
+    /// `Damaged` if the engine and the log do not match. Neither is modified in that case.
     pub fn new(config: NodeConfig, engine: Arc<dyn Engine>, recovered: Recovered) -> Result<Self, Fatal> {
         let installed = load_installed(engine.as_ref())?;
         let machine = Machine::load(engine, mvcc::Options { value_cache_bytes: config.value_cache_bytes })?;
@@ -193,7 +193,7 @@ impl Node {
         self.machine.store().reader()
     }
 
-    /// Returns a handle for the users, roles and permissions on other threads.
+    /// Returns a handle through which other threads can read the users, roles and permissions.
     pub fn auth(&self) -> AuthReader {
         self.machine.auth_reader()
     }
@@ -224,12 +224,12 @@ impl Node {
         &self.machine.applied().conf_state
     }
 
-    /// Returns the sender of the last message dropped since the previous call, and the reason.
+    /// If a peer message was dropped since the previous call, returns the sender of the latest one and the reason.
     pub fn take_refused(&mut self) -> Option<(MemberId, Refused)> {
         self.refused.take()
     }
 
-    /// Returns, once, the voters that did not count towards the quorum when a membership change was last rejected as
+    /// Takes the voters that did not count towards the quorum when a membership change was last rejected as
     /// `Unhealthy`.
     pub fn take_unhealthy(&mut self) -> Option<Vec<Uncounted>> {
         self.membership.unhealthy.take()
@@ -246,7 +246,7 @@ impl Node {
         self.machine.spoil();
     }
 
-    /// Returns when the next [`Input::Tick`] is due at the latest.
+    /// Returns the deadline for the next [`Input::Tick`].
     pub fn next_wakeup(&self, now: Instant64) -> Instant64 {
         if self.stopped {
             return Instant64(u64::MAX);

@@ -1,12 +1,12 @@
-//! Client commands that are not applied yet, and the slots that wait for them.
+//! Tracks client commands until they are applied. Each has a reply slot, which identifies the waiting request.
 //!
-//! A command is queued until there is a leader, here or elsewhere. Once proposed or forwarded, it is in flight in one
-//! term. Either it is applied, or a later term starts without it. In that case it never took effect: it is queued
-//! again, and its client notices nothing.
+//! A command is queued until the cluster has a leader. Once proposed or forwarded, it is in flight for that term only.
+//! If a later term starts before the command is applied, it can no longer take effect, so it is requeued without the
+//! client noticing.
 //!
 //! Invariants:
 //! - Every slot is returned exactly once.
-//! - A command is never in two logs: it is sent again only when the earlier attempt certainly failed.
+//! - A command is never applied twice: it is retried only if the earlier attempt is known to have failed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub struct Proposals {
 }
 
 impl Proposals {
-    /// Returns an empty queue for the requests of member `origin` in its generation `boot`.
+    /// Creates an empty queue for member `origin`. `boot` is its generation, which increases each time it starts.
     pub fn new(origin: MemberId, boot: u64) -> Self {
         Self {
             origin,
@@ -108,8 +108,8 @@ impl Proposals {
         (first, entries)
     }
 
-    /// Returns the commands in flight in `term`, grouped into entries, to be sent once more. After this, only a later
-    /// term can show that one of them never took effect.
+    /// Returns the commands in flight in `term`, grouped into entries for resending. Once a command has been resent, a
+    /// rejection no longer proves that it failed; only the start of a later term does.
     pub fn entries_in_flight(&mut self, term: Term) -> Vec<Vec<u8>> {
         let mut entries = Vec::new();
         let mut builder = EntryBuilder::new(self.origin, self.boot);
@@ -131,23 +131,23 @@ impl Proposals {
         entries
     }
 
-    /// Queues a command of the member itself.
+    /// Queues an internal command, which the member itself issued.
     pub fn push_own(&mut self, command: Command) {
         self.own.push(command);
     }
 
-    /// Whether commands of the member itself are queued.
+    /// Returns whether any internal commands are queued.
     pub fn has_own(&self) -> bool {
         !self.own.is_empty()
     }
 
-    /// Takes the queued commands of the member itself, each as a log entry.
+    /// Takes the queued internal commands, each encoded as its own log entry.
     pub fn take_own_entries(&mut self) -> Vec<Vec<u8>> {
         let commands = std::mem::take(&mut self.own);
         commands.iter().map(|command| self.own_entry(command)).collect()
     }
 
-    /// Builds a log entry with one command of the member itself.
+    /// Builds a log entry containing one internal command.
     pub fn own_entry(&self, command: &Command) -> Vec<u8> {
         let mut builder = EntryBuilder::new(self.origin, self.boot);
         builder.push(NOBODY, command);
@@ -195,8 +195,8 @@ impl Proposals {
         Some(self.release(&request.waiting))
     }
 
-    /// Queues commands of earlier terms again once the first entry of `term` is applied: those not applied by now
-    /// never will be.
+    /// Requeues the commands from earlier terms. Called when the first entry of `term` is applied, because from then on
+    /// they can no longer take effect.
     pub fn term_started(&mut self, term: Term) {
         for position in (0..self.in_flight.len()).rev() {
             if self.in_flight[position].as_ref().is_some_and(|request| request.term < term)
@@ -236,7 +236,7 @@ impl Proposals {
         for position in 0..self.in_flight.len() {
             match self.in_flight[position].take_if(|request| old(&request.waiting)) {
                 Some(request) => gone.push(self.release(&request.waiting)),
-                // Ordered by age, except for commands that were queued again; those may time out later.
+                // The queue is mostly oldest first, so stop here. A requeued command further back may time out late.
                 None if self.in_flight[position].is_some() => break,
                 None => {}
             }

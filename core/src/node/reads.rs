@@ -33,7 +33,7 @@ pub enum Waiter {
         /// Granted seconds.
         granted_ttl: i64,
     },
-    /// Lease expiry, held back after this member did not run for an election timeout.
+    /// Lease expiry, suspended until leadership is confirmed because this process paused for an election timeout.
     Lessor,
 }
 
@@ -50,7 +50,8 @@ pub struct Reads {
     /// Requests for the next round, each with its arrival time.
     waiting: Vec<(Instant64, Waiter)>,
     round: Option<Round>,
-    /// Confirmed requests by the index that must be applied first. An index that is never reached blocks no others.
+    /// Confirmed requests, keyed by the log index they are waiting for, so that an unreachable index does not block the
+    /// other requests.
     confirmed: BTreeMap<LogIndex, Vec<(Instant64, Waiter)>>,
     last_number: u64,
 }
@@ -66,8 +67,8 @@ impl Reads {
         self.confirmed.entry(index).or_default().push((now, waiter));
     }
 
-    /// Starts a round if requests wait and no round is open, or the open one is overdue. `start` sends it and returns
-    /// whether that succeeded.
+    /// Starts a round for the waiting requests, unless one is already in flight and not yet overdue. `start` sends it
+    /// and returns whether that succeeded.
     pub fn start(&mut self, now: Instant64, start: impl FnOnce(ReadRound) -> bool) {
         if let Some(round) = &mut self.round {
             if now.since(round.sent_at) < ROUND_RETRY {

@@ -1,5 +1,6 @@
 //! Handles a corrupt state. The member rejects client requests, hands over leadership and raises an alarm. When an
-//! operator clears the alarm, it replaces its state with the leader's; with automatic repair it does so at once.
+//! operator clears the alarm, the member replaces its state with a snapshot from the leader. With automatic repair, it
+//! does not wait for the operator.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::codec;
 use crate::mutant::mutant;
 use crate::types::{Instant64, MemberId};
 
-/// Time for which members may differ without a decision before an alarm is raised. The alarm names member 0, as in
-/// etcd, because the corrupt member is unknown.
+/// An alarm is raised if members' state hashes disagree for this long with no quorum on either side. The alarm names
+/// member 0, as in etcd, because the corrupt member is unknown.
 const UNDECIDED_FOR: Duration = Duration::from_secs(10);
 
 /// Corruption of this member's state, and its repair.
@@ -20,14 +21,15 @@ const UNDECIDED_FOR: Duration = Duration::from_secs(10);
 pub struct Corruption {
     /// This member's state is corrupt: it rejects all requests except those about members, alarms and leadership.
     pub detected: bool,
-    /// Whether this member replaces its state with the leader's.
+    /// Whether this member is in the process of replacing its state with the leader's.
     repairing: bool,
-    /// Start of the current period in which members differ without a decision.
+    /// When the state hashes began to disagree with no quorum on either side.
     undecided_since: Option<Instant64>,
 }
 
 impl Node {
-    /// Sends this member's state hash to the others, and judges its state by theirs. Called once a second.
+    /// Sends this member's state hash to the others, and checks its own state against their hashes. Called once a
+    /// second.
     pub(super) fn compare_states(&mut self, out: &mut Vec<Output>) {
         let others = self.other_members();
         self.raft.others_applied(self.integrity.reached_by_all(&others));
@@ -72,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Whether this member's state is corrupt or may be: the comparisons with other members do not confirm it.
+    /// Returns whether hash comparisons with other members show that this member's state is, or might be, corrupt.
     pub fn state_is_in_dispute(&mut self) -> bool {
         self.judgement() != Judgement::Sound
     }

@@ -23,7 +23,8 @@ fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() 
     assert_eq!(world.hosts[leader].node().status().alarms.as_slice(), &[alarm]);
     let read = world.ask(wrong, |slot| Input::ReadIndex { slot });
     assert_eq!(world.answer(wrong, read), Some(&Err(Error::Corrupt)));
-    // A restarted member announces itself until it succeeds, even if its state is corrupt.
+    // A restarted member retries these startup announcements until they succeed, so they must work on a corrupt member
+    // too.
     let version = Command::new(Kind::ClusterVersion, "3.7.0");
     let announcements = [codec::cluster::member_disk(id, 7), version];
     let announcements = announcements.map(|command| world.command(wrong, command));
@@ -59,7 +60,7 @@ fn a_member_whose_state_is_wrong_still_votes_for_the_next_leader() {
     let slot = world.put(next, "b", "1", 0);
     world.pass(SECOND);
     assert_eq!(world.answer(next, slot), Some(&Err(Error::Corrupt)));
-    // Without a leader, the corrupt member reports that there is none.
+    // After the leader crashes, the corrupt member must report that there is no leader.
     world.crash(next);
     world.pass(5 * SECOND);
     assert_eq!(world.hosts[wrong].node().status().leader, None);
@@ -287,7 +288,7 @@ fn a_repair_that_a_leader_in_dispute_cannot_help_holds_up_nothing() {
     world.pass(3 * SECOND);
     assert!(matches!(world.answer(leader, slot), Some(Ok(_))), "{:?}", world.answer(leader, slot));
     assert_eq!((world.hosts[wrong].installed, world.hosts[leader].copies.len()), (0, 0));
-    // The corrupt member has also lost the operator's consent in the restart.
+    // The restart also made the corrupt member forget that the operator approved the repair.
     world.start(third);
     world.pass(3 * SECOND);
     let wrong_id = world.hosts[wrong].id;
@@ -362,7 +363,7 @@ fn members_whose_states_are_wrong_do_not_pass_leadership_to_and_fro() {
     }
     let leader = world.elect();
     world.pass(2 * SECOND);
-    // Among equal successors, the first member becomes the next leader.
+    // If the candidates are equally good, the first member becomes the next leader.
     if leader != 0 {
         world.ask(leader, |slot| Input::TransferLeader { slot, target: MemberId(1) });
         world.pass(2 * SECOND);

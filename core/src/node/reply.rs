@@ -55,7 +55,7 @@ pub enum Reply {
     },
     /// Reply to [`super::Input::ReadIndex`]: the read may now run on the published state.
     ReadIndex {
-        /// Log index that this member has applied at least.
+        /// This member has applied the log at least up to this index.
         applied: LogIndex,
     },
     /// Reply to [`super::Input::LeaseRenew`].

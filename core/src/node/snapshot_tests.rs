@@ -1,4 +1,4 @@
-//! Tests of members that were down: log entries kept for them, and snapshots.
+//! Tests how a member catches up after being down, from retained log entries or from a snapshot.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::cluster_tests::{SECOND, same_everywhere, settled};
 use super::world::World;
 use crate::limits;
 
-/// Returns a cluster, its leader, and a follower that went down before the given number of writes.
+/// Returns a cluster, its leader, and a follower that is down and has missed `writes` writes.
 fn one_behind(writes: usize) -> (World, usize, usize) {
     let (mut world, leader) = settled();
     let behind = (leader + 1) % 3;
@@ -58,7 +58,7 @@ fn a_member_that_was_down_for_a_while_needs_no_snapshot_under_any_leader() {
 fn a_power_cut_right_after_a_snapshot_was_put_in_place_loses_nothing() {
     let (mut world, leader, behind) = one_behind(100);
     world.start(behind);
-    // Hold back log writes: the rows are installed, but the log is not reset to start after them.
+    // Hold back log writes, so that the snapshot is installed but the matching log reset never reaches the disk.
     world.hold_log = true;
     for _ in 0..100 {
         world.pass(Duration::from_millis(100));

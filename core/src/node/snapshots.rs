@@ -39,16 +39,16 @@ struct Arrived {
 pub struct Snapshots {
     last: u64,
     making: Option<SnapshotId>,
-    /// Members to be notified that they get no snapshot now.
+    /// Members to notify that no snapshot is available at the moment.
     refused: BTreeSet<MemberId>,
     offered: Option<SnapshotId>,
     /// Engine copies that exist.
     copies: BTreeSet<SnapshotId>,
     newest: u64,
-    /// Time of the last notice to receivers that they must not install the copy they are getting.
+    /// When receivers were last warned not to install the snapshot that they are receiving.
     warned_at: Option<Instant64>,
-    /// Engine copies that must not be installed here. For each sender: the last term and the highest copy number
-    /// affected.
+    /// Snapshots that their senders have withdrawn and that must not be installed. Maps each sender to the term and id
+    /// of its newest withdrawn snapshot.
     void: BTreeMap<MemberId, (Term, u64)>,
     used_at: Instant64,
     /// Number of open transfers per receiver. A new transfer ends the previous one.
@@ -120,7 +120,8 @@ impl Node {
 
     /// Emits the outputs that make, send and delete snapshots, and processes a snapshot that has arrived.
     pub(super) fn plan_snapshots(&mut self, out: &mut Vec<Output>) {
-        // A state in dispute is not sent to followers: a corrupt one could spread to a majority.
+        // Send no snapshot while hash mismatches cast doubt on this member's state: corruption could spread to a
+        // majority.
         let undisputed = self.state_is_undisputed();
         for (to, id, message) in std::mem::take(&mut self.ready.snapshots) {
             let id = SnapshotId(id);
@@ -175,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Notifies members that are receiving a copy of this state not to install it, because the state is in dispute.
+    /// Warns members that are receiving a snapshot not to install it, because this member's state may be corrupt.
     /// Repeated once a second, since messages may be lost.
     fn warn(&mut self) {
         let warned_at = self.snapshots.warned_at;
@@ -185,7 +186,7 @@ impl Node {
         }
     }
 
-    /// Handles the notice that another member provides no snapshot now.
+    /// Handles a peer's notice that it cannot provide a snapshot at the moment.
     pub(super) fn snapshot_refused(&mut self, from: MemberId, term: Term, copies: u64) {
         self.raft.snapshot_refused(from, term);
         if copies > 0 {
@@ -195,7 +196,8 @@ impl Node {
         }
     }
 
-    /// Rejects the open snapshot requests. Their senders accept log entries again, and repeat the request later.
+    /// Rejects the pending snapshot requests. The requesting followers go back to accepting log entries, and retry
+    /// later.
     fn refuse_requests(&mut self) {
         self.snapshots.refused.extend(self.raft.refuse_requests());
     }
@@ -204,7 +206,7 @@ impl Node {
         self.judgement() == Judgement::Sound || mutant!("a_disputed_state_is_passed_on")
     }
 
-    /// Passes an arrived snapshot to raft, unless one is being installed.
+    /// Passes a received snapshot to raft, unless another is being installed.
     fn take_arrived(&mut self, out: &mut Vec<Output>) {
         if self.raft.is_installing() {
             return;
@@ -233,8 +235,8 @@ impl Node {
             }
             Ok(Arrival::NoLeader) => self.snapshots.arrived = Some(arrived),
             Ok(Arrival::NotNeeded) | Err(_) => {
-                // The sender counts the snapshot as delivered, so this member must cancel its snapshot request itself
-                // to get log entries again.
+                // The leader considers the snapshot delivered and will not send another. Cancel the snapshot request,
+                // or this member would keep rejecting log entries.
                 self.raft.end_request();
                 out.push(Output::DiscardSnapshot { staged: arrived.staged });
             }

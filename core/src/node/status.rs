@@ -19,8 +19,8 @@ pub struct Status {
     pub committed: LogIndex,
     /// Applied log index.
     pub applied: LogIndex,
-    /// Whether linearizable reads may use the published state without a read-index round: this member is the only
-    /// voter, leads, and has applied an entry of its term.
+    /// Whether linearizable reads may use the published state without a read-index round. This holds when the member is
+    /// the leader and the only voter, and has applied an entry from its current term.
     pub sole_leader: bool,
     /// Whether this member is a learner.
     pub learner: bool,
@@ -31,8 +31,8 @@ pub struct Status {
     pub compared: usize,
     /// Last applied log index, and the hash over everything up to it.
     pub state_hash: (LogIndex, u64),
-    /// Number of changes since the start of this member that may have grown its store: commands that cost space, and
-    /// snapshots. The quota check runs when it rises.
+    /// Counts the events since startup that may have grown the store: space-consuming commands and installed snapshots.
+    /// Each increase triggers a quota check.
     pub growths: u64,
     /// Ids of removed members. Replaced as a whole when it changes.
     pub removed: Arc<Vec<MemberId>>,
@@ -42,7 +42,7 @@ pub struct Status {
     pub alarms: Arc<Vec<Alarm>>,
     /// Replicated cluster version such as `3.6.0`; empty until it is decided.
     pub cluster_version: Arc<str>,
-    /// Numbers for metrics. A change of these alone does not publish the status.
+    /// Counters for metrics. Changes to these alone do not trigger a status update.
     pub counts: StatusCounts,
 }
 
@@ -59,16 +59,15 @@ pub struct StatusCounts {
 
 /// Status of this member, and whether it must be published.
 pub struct PublishedStatus {
-    /// Members, alarms and cluster version are updated when they change, the other fields when the status is
-    /// published.
+    /// The status. Members, alarms and the cluster version are updated as soon as they change. The other fields are
+    /// refreshed only on publishing.
     pub current: Status,
-    /// Forces the next status to be published, after a change in a field that `publish_status` does not check for
-    /// changes.
+    /// Forces the next `publish_status` call to publish. Set it after changing a field that the call does not compare.
     pub changed: bool,
 }
 
 impl PublishedStatus {
-    /// Returns the status of a member that starts.
+    /// Creates the initial status at startup.
     pub fn new(config: &NodeConfig, raft: &RaftDriver, machine: &Machine) -> Self {
         let applied = machine.applied();
         let current = Status {

@@ -1,4 +1,4 @@
-//! Tests of one member and of three members.
+//! Tests of single-member and three-member clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +84,7 @@ fn a_rejected_message_is_reported_with_its_sender() {
     let mut world = World::new(3);
     let from = MemberId(2);
     let node = world.hosts[0].node.as_mut().unwrap();
-    // An unknown kind of this crate's messages, and an unknown kind of raft's.
+    // The first message has an unknown Folkmoot message kind; the second has an unknown Raft message type.
     let cases =
         [(&b"\x63 from the future"[..], Refused::Undecodable), (b"\x01\x08\x63", Refused::UnknownKind)];
     for (message, refused) in cases {
@@ -155,7 +155,7 @@ fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
     world.run();
     let first = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     assert_eq!(world.answer(0, first), None);
-    // This request gets the next list: the current one may miss leases granted before the request.
+    // This request waits for a fresh listing, because the one in progress could miss a recently granted lease.
     let second = world.ask(0, |slot| Input::LeaseList { slot, caller: Caller::Anonymous });
     for slot in [first, second] {
         let mut turns = 0;
@@ -339,7 +339,8 @@ fn a_lease_granted_anew_under_an_old_id_outlives_the_end_of_the_old_one() {
     let mut world = World::new(1);
     grant(&mut world, 0, 7, 2).unwrap();
     world.put(0, "old", "1", 7);
-    // The revoke, the new grant and the expiry of the old lease are in the log together.
+    // Hold the log, so that the revoke, the new grant and the old lease's expiry are all appended before any is
+    // applied.
     world.hold_log = true;
     let revoke = world.command(0, codec::lease::revoke(7));
     let again = world.command(0, codec::lease::grant(7, 60));

@@ -75,7 +75,8 @@ fn a_removal_is_durable_on_the_last_voter_before_the_removed_one_stops() {
     assert_eq!(world.hosts[leader].node().status().leader, Some(leader_id));
 }
 
-/// Enables the bug that this test must detect, because no seed of the simulator finds it. Run by `make mutants`.
+/// Injects a known bug and checks that the removal test catches it, since the simulator does not. Run by
+/// `make mutants`.
 #[cfg(mutant = "any")]
 #[test]
 #[ignore = "puts a bug into the whole process"]
@@ -283,7 +284,7 @@ fn a_follower_whose_engine_is_far_behind_takes_no_more_entries() {
                         host.log.append(&write.batch);
                         node.step(now, Input::WalDone { number: write.number });
                     }
-                    // The engine never reports a write.
+                    // Simulate a stalled engine by never reporting the write as done.
                     Output::Store(store) => waits += store.batch.size_bytes(),
                     Output::Send { to, message } => host.outbox.push((to, message)),
                     _ => {}
@@ -334,7 +335,7 @@ fn a_voter_that_does_not_hear_the_leader_is_not_counted_on() {
     ok(world.answer(leader, slot));
 }
 
-/// Requests the removal of a member through `at`, and returns the result.
+/// Sends member `at` a request to remove member `target`, and returns the result.
 fn remove(world: &mut World, at: usize, target: usize) -> Result<(), Error> {
     let id = world.hosts[target].id;
     let slot = world.command(at, codec::cluster::member_remove(id));

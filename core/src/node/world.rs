@@ -1,5 +1,5 @@
-//! Test harness: members in one thread. A crash loses unsynced log writes and unflushed rows, and the test controls
-//! which messages arrive.
+//! Test harness that runs a whole cluster on one thread. A crash loses unsynced log writes and unflushed rows, and the
+//! test controls which messages arrive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::wal::{HardState, LogEntry, LogPoint, Record, WalBatch, records};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// Log with the synced records.
+/// The durable part of a member's log: the records that have been synced.
 #[derive(Clone, Default)]
 pub struct Log {
     pub entries: Vec<LogEntry>,
@@ -92,7 +92,7 @@ pub struct Host {
     pub fatal: Option<Fatal>,
     /// Whether snapshots sent by this member arrive.
     pub snapshots_arrive: bool,
-    /// Snapshots in transfer: receiver, raft message, number and rows of the copy.
+    /// Snapshots in transit: `(receiver, raft message, snapshot id, snapshot contents)`.
     pub transfers: Vec<(MemberId, Bytes, SnapshotId, MemoryEngine)>,
 }
 
@@ -137,7 +137,7 @@ pub struct World {
     pub inbound_cut: Vec<MemberId>,
     /// Two members that cannot reach each other.
     pub cut_pair: Option<(MemberId, MemberId)>,
-    /// Whether snapshots stay in transfer.
+    /// If set, snapshots stay in transit and are not delivered.
     pub hold_transfers: bool,
     /// Members whose log writes do not become durable.
     pub stuck: Vec<MemberId>,

@@ -27,13 +27,13 @@ pub struct RaftDriverConfig {
     pub election_ticks: usize,
     /// Number of ticks between heartbeats.
     pub heartbeat_ticks: usize,
-    /// Number of this process start; keeps read-index requests unique across restarts.
+    /// Counter that increases with each process start. It keeps read-index requests unique across restarts.
     pub boot: u64,
     /// Seed of the election timeouts.
     pub seed: u64,
-    /// Number of applied entries always kept in memory; more are kept while another member may lack them.
+    /// Number of applied entries always kept in memory; more are kept while another member may still need them.
     pub kept_entries: usize,
-    /// Bytes of applied entries always kept in memory; more are kept while another member may lack them.
+    /// Bytes of applied entries always kept in memory; more are kept while another member may still need them.
     pub kept_bytes: usize,
 }
 
@@ -46,7 +46,7 @@ pub struct ConfState {
     pub learners: Vec<MemberId>,
 }
 
-/// Number of a read-index request. Together with the member id and the process start number it is never reused, so a
+/// Number of a read-index request. The combination of member id, `boot` counter and this number is never reused, so a
 /// late response to an earlier request cannot confirm a later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReadRound(pub u64);
@@ -76,7 +76,7 @@ pub struct Ready {
     pub committed: Vec<CommittedEntry>,
     /// Confirmed read-index requests. Each read may run once the given index is applied.
     pub reads: Vec<(ReadRound, LogIndex)>,
-    /// Snapshots to send: the receiver, the number of the engine copy, and the encoded message that accompanies it.
+    /// Snapshots to send: the receiver, the snapshot id, and the encoded message that accompanies it.
     pub snapshots: Vec<(MemberId, u64, Bytes)>,
     /// A snapshot to install. There is no further output until [`RaftDriver::installed`] is called.
     pub install: Option<SnapshotPoint>,
@@ -91,7 +91,7 @@ pub struct Readiness {
     pub to_append: bool,
 }
 
-/// Committed entries of a two-voter cluster that are held back because they may remove one voter.
+/// Committed entries that are withheld from applying because they may remove one of the cluster's only two voters.
 ///
 /// The removed voter must not learn that its removal is committed before this member has logged that fact durably.
 /// Otherwise this member could forget it in a restart, and would then need the vote of a member that no longer runs.
@@ -197,8 +197,8 @@ impl RaftDriver {
 
     /// Advances the logical clock by one tick for a member that must not campaign.
     ///
-    /// The election timeout must pass for this member, too. Otherwise it would follow a failed leader for ever and
-    /// reject the vote requests of other members.
+    /// This member's election timer must still run out. Otherwise it would follow a failed leader for ever and reject
+    /// the vote requests of other members.
     pub fn tick_without_campaign(&mut self) {
         if self.installing.is_some() {
             return;
@@ -254,8 +254,9 @@ impl RaftDriver {
         self.raw.raft.step(message).is_ok()
     }
 
-    /// Starts a read-index request, which confirms that the leader still leads. Returns whether the request is
-    /// pending: without a leader, and before a leader has committed an entry of its term, `raft` drops it silently.
+    /// Starts a read-index request, which confirms that the leader still leads. Returns false if `raft` silently
+    /// dropped the request, which it does if there is no leader or the leader has not yet committed an entry in its
+    /// term.
     pub fn read_index(&mut self, round: ReadRound) -> bool {
         let raft = &self.raw.raft;
         let before = (raft.pending_read_count(), raft.ready_read_count(), raft.msgs.len());
@@ -274,8 +275,8 @@ impl RaftDriver {
         Some(ReadRound(u64::from_be_bytes(round.try_into().ok()?)))
     }
 
-    /// Passes a message from another member to `raft`. Drops it if it requests a task that this member cannot take on
-    /// now. Returns whether the message shows that its sender is following this leader.
+    /// Passes a message from another member to `raft`. Drops leadership transfers and appends that `readiness` does not
+    /// allow. Returns whether the message shows that its sender is following this leader.
     pub fn peer_message(
         &mut self,
         from: MemberId,
@@ -296,7 +297,7 @@ impl RaftDriver {
         }
         self.end_requests_of_earlier_terms(message.term);
         let mut answers = false;
-        // In its own term, a leader has every entry that a follower can acknowledge.
+        // A response from the current term must not acknowledge entries beyond the end of the leader's log.
         if self.role() == Role::Leader && message.term == self.raw.raft.term {
             ingress::check_answer(&message, self.last_index().0)?;
             answers = ingress::is_answer(&message);
@@ -333,13 +334,13 @@ impl RaftDriver {
             false => (self.config.kept_entries, self.config.kept_bytes),
         };
         let store = self.raw.store();
-        // A follower that takes long to install a snapshot would otherwise need another one, because the entries
-        // after it are gone. `TAIL_BYTES_FOR_SNAPSHOT` limits what is kept for it.
+        // Keep the entries that follow a snapshot in transit, up to `TAIL_BYTES_FOR_SNAPSHOT`. Otherwise a follower
+        // that is slow to install it would immediately need another one.
         let for_snapshot = self.kept_from.map_or(u64::MAX, |kept_from| {
             kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
         });
-        // Entries that another member may lack are kept longer. That member then needs no snapshot, whichever member
-        // leads. The last argument ends the scan at entries that have to stay anyway.
+        // Keep entries longer if a lagging member still needs them, so that it can catch up without a snapshot no
+        // matter which member becomes leader. The last argument ends the scan at entries that have to stay anyway.
         let for_lagging = self.applied_by_others.min(for_snapshot).max(store.surplus(
             index.0,
             limits::tail_entries_for_lagging(count),
@@ -442,8 +443,8 @@ impl RaftDriver {
                     data: entry.data.into(),
                 });
             }
-            // A restarted member that has forgotten a committed change of the voters would request votes from removed
-            // members, for ever if no other member leads. The commit index of such a change is therefore synced.
+            // Sync the commit index when the voter set changes. A member that forgot the change in a restart would
+            // request votes from removed members, and would be stuck forever unless another member became leader.
             let must_sync_commit = voters_change || std::mem::take(&mut self.must_log_commit);
             if must_sync_commit && !mutant!("the_commit_of_a_change_is_not_logged") {
                 self.log_hard_state(&mut batch);
@@ -486,13 +487,14 @@ impl RaftDriver {
         self.commit_unlogged = false;
     }
 
-    /// Makes everything committed so far take effect immediately after a restart, even while there is no leader. The
-    /// commit index is logged with the next message or entry, at the latest with the next heartbeat.
+    /// Requests that the commit index be persisted, so that after a restart the committed entries are applied without
+    /// waiting for a leader. The commit index is logged with the next message or entry, at the latest with the next
+    /// heartbeat.
     pub fn log_commit_index(&mut self) {
         self.must_log_commit = true;
     }
 
-    /// Numbers a log write and adds it to the output.
+    /// Assigns a sequence number to a log write and adds it to the output.
     pub(super) fn write(&mut self, mut write: Unpersisted, batch: BatchBuilder, sync: bool, out: &mut Ready) {
         self.pending_reset = None;
         self.wal_number += 1;
@@ -527,7 +529,7 @@ impl RaftDriver {
         }
     }
 
-    /// Reports that the transport lost a message to this member, or the connection to it.
+    /// Reports that the transport lost its connection to `peer`, or a message for it.
     pub fn unreachable(&mut self, peer: MemberId) {
         self.raw.report_unreachable(peer.0);
     }

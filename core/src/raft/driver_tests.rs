@@ -55,7 +55,7 @@ fn receive(driver: &mut RaftDriver, message: &Message) -> Result<bool, Refused> 
     driver.peer_message(PEER, &message.encode_to_vec(), READINESS)
 }
 
-/// Returns the output of all inputs so far and the number of the log write, which stays pending.
+/// Drains the driver, and returns its output and the log write's number. The write is not reported as durable.
 fn drain(driver: &mut RaftDriver) -> (Ready, u64) {
     let mut out = Ready::default();
     driver.drain(&mut out).unwrap();
@@ -200,7 +200,7 @@ fn a_request_for_what_is_not_committed_is_the_answer_that_commits_it() {
         ..message(MessageType::MsgAppendResponse)
     };
     assert!(driver.committed().0 < last);
-    // A request whose last entry has another term or another index acknowledges nothing.
+    // A snapshot request counts as an acknowledgement only if its last index and term match the leader's.
     receive(&mut driver, &request(term - 1, last)).unwrap();
     receive(&mut driver, &request(term, last - 1)).unwrap();
     assert_eq!(driver.matched(PEER), Some(LogIndex(0)));

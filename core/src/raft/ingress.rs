@@ -21,8 +21,9 @@ pub enum Refused {
     /// The message type is only valid within a member.
     #[error("message type is only valid within a member")]
     Local,
-    /// No correct member sends such contents: entries that are not consecutive or are newer than the message's term,
-    /// a read-index request without a context, or a response about entries beyond the leader's log.
+    /// The message contains something that a correct member never sends: entries that are not consecutive or are newer
+    /// than the message's term, a read-index request without a context, or a response about entries beyond the leader's
+    /// log.
     #[error("message is inconsistent")]
     Inconsistent,
     /// The snapshot message came without the snapshot's files, which are transferred separately.
@@ -34,7 +35,7 @@ pub enum Refused {
     LogLost,
 }
 
-/// Returns whether the entries are consecutive and their terms ascend, up to the term of the message.
+/// Returns whether the entries have consecutive indexes, and terms that never decrease or exceed the message's term.
 fn is_consistent(message: &Message) -> bool {
     let (mut index, mut term) = (message.index, message.log_term);
     message.entries.iter().all(|entry| {
@@ -45,7 +46,7 @@ fn is_consistent(message: &Message) -> bool {
     })
 }
 
-/// Upper limit (exclusive) of an accepted term, so that counting up from it never overflows.
+/// Terms must be below this limit, so that incrementing one can never overflow.
 const TERM_MAX: u64 = 1 << 62;
 
 /// Returns whether the message has the fields that `raft` requires or assumes for its type.
@@ -59,11 +60,11 @@ fn is_well_formed(message: &Message, kind: MessageType) -> bool {
             MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
                 matches!(message.entries.as_slice(), [entry] if !entry.data.is_empty())
             }
-            // `raft` reports term 0 for index 0 and for indexes beyond the end of the log. An append after any other
-            // index must therefore have a previous term.
+            // `raft` reports term 0 for an index beyond the end of the log, so a `log_term` of 0 would wrongly match
+            // there. It is valid only at index 0.
             MessageType::MsgAppend => (message.index == 0 || message.log_term > 0) && is_consistent(message),
-            // The hint of a rejection is at most the rejected index. In a snapshot request it is the sender's last
-            // index, which the snapshot must include.
+            // A rejection's hint must not exceed the rejected index. In a snapshot request, the hint is the sender's
+            // last index and must not exceed the requested snapshot index.
             MessageType::MsgAppendResponse => {
                 !message.reject || message.reject_hint <= message.index.max(message.request_snapshot)
             }
@@ -83,8 +84,7 @@ pub fn is_answer(message: &Message) -> bool {
     kinds.iter().any(|kind| message.msg_type == *kind as i32)
 }
 
-/// Checks that a response to the leader, in its current term, refers to no entry beyond `last_index`, the end of the
-/// leader's log.
+/// Checks that a current-term response does not refer to an entry beyond `last_index`, the end of the leader's log.
 pub fn check_answer(message: &Message, last_index: u64) -> Result<(), Refused> {
     let is_answer = message.msg_type == MessageType::MsgAppendResponse as i32;
     match is_answer && message.index.max(message.request_snapshot) > last_index {

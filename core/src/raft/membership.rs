@@ -47,8 +47,8 @@ impl MembershipChange {
     }
 }
 
-/// Extracts the command payload from a membership entry. In the log, it is wrapped in the message that `raft` expects
-/// there.
+/// Extracts the command payload from a membership entry. In the log, the payload is wrapped in the `ConfChange` message
+/// that `raft` expects.
 ///
 /// # Errors
 /// `Entry` if the bytes cannot be decoded.
@@ -87,7 +87,8 @@ impl RaftDriver {
     }
 
     /// Updates the configuration of `raft` after a membership change was applied. A leader that is no longer a voter
-    /// steps down; `raft` would let it continue and prevent the others from electing a new one.
+    /// steps down. Left to itself, `raft` would keep it as leader, which would prevent the others from electing a new
+    /// one.
     ///
     /// # Errors
     /// `Raft` if the resulting voters and learners differ from `expected`, the member table.

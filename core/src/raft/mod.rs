@@ -6,8 +6,9 @@
 //!
 //! Invariants:
 //! - An entry is returned as committed only when it is durable on this member and on a quorum.
-//! - A message that asserts durable state is sent only after the log write that it depends on.
-//! - One, three and five members use the same code path.
+//! - A message that depends on durable state, such as a vote or an acknowledgement, is sent only after that state is
+//!   synced to the log.
+//! - Single-member and multi-member clusters use the same code path.
 
 mod driver;
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! Snapshots in consensus: a log position and its configuration. The rows are transferred separately as files, which
-//! this module knows only by the number of the engine copy.
+//! The Raft side of snapshots. To `raft`, a snapshot is just a log position and a configuration. The data is a copy of
+//! the storage engine, which is transferred separately as files and referred to here only by its id.
 //!
-//! Sending: when `raft` needs a snapshot, the caller copies the engine and offers the copy. `raft` puts it into
-//! messages, and each message is sent together with the files. The follower receives nothing else until the caller
-//! has reported the result of the transfer.
+//! Sending: when `raft` needs a snapshot, the caller copies the engine and offers the copy. `raft` then emits a
+//! snapshot message for each follower that needs one, and the message is sent together with the files. The follower
+//! receives nothing else until the caller has reported the result of the transfer.
 //!
 //! Installing: `raft` receives the message only after the files have arrived and were verified. If `raft` accepts the
-//! snapshot, consensus pauses until the engine's rows are replaced. Only then is the log reset to start after them. A
-//! crash at any point therefore leaves either the old or the new state.
+//! snapshot, consensus pauses until the engine's rows are replaced. Only then is the log reset to start after the
+//! snapshot. A crash at any point therefore leaves either the old or the new state.
 
 use prost_raft::Message as _;
 use raft::eraftpb::{self, Message, MessageType, Snapshot};
@@ -40,11 +40,11 @@ impl SnapshotPoint {
     }
 }
 
-/// A snapshot that is being installed. Until the reset of the log to its position is durable, `raft` must neither
-/// tick nor receive messages, because it would look for entries that no longer exist.
+/// A snapshot that is being installed. Until the log has been durably reset to the snapshot's position, `raft` must
+/// neither tick nor receive messages, because it would look for entries that no longer exist.
 pub(super) struct Installing {
     pub point: SnapshotPoint,
-    /// The log write that waits for the rows; `None` once it was issued.
+    /// The log reset, held back until the snapshot's rows are installed; `None` once it has been issued.
     pub held: Option<(Unpersisted, BatchBuilder)>,
 }
 
@@ -67,8 +67,7 @@ fn to_raft(conf_state: &ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// Returns the number of the engine copy that a snapshot refers to. Only the member that made the copy knows this
-/// number.
+/// Returns the id of the engine copy that a snapshot refers to. The id is local to the member that made the copy.
 pub(super) fn snapshot_id(snapshot: &Snapshot) -> u64 {
     snapshot.get_data().try_into().map_or(0, u64::from_le_bytes)
 }
@@ -89,7 +88,7 @@ impl RaftDriver {
         self.raw.mut_store().offer(Some(snapshot));
     }
 
-    /// Withdraws the offered snapshot; the log is no longer kept for it.
+    /// Withdraws the offered snapshot, and stops retaining the log entries that follow it.
     pub fn withdraw_snapshot(&mut self) {
         self.kept_from = None;
         self.raw.mut_store().offer(None);
@@ -144,9 +143,9 @@ impl RaftDriver {
             }
         }
         let point = SnapshotPoint::of(message.get_snapshot());
-        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. The
-        // snapshot must then include everything that this member has acknowledged; an older snapshot may still have
-        // been in transfer.
+        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. So
+        // check here that it covers everything this member has acknowledged: it could be an older snapshot that was
+        // already in transit.
         let repairs = self.raw.raft.pending_request_snapshot != 0;
         if repairs && point.index < self.last_index() {
             return Ok(Arrival::NotNeeded);
@@ -164,8 +163,7 @@ impl RaftDriver {
         }
     }
 
-    /// Resumes consensus if the reset of the log after an installed snapshot is durable. Called when no log write is
-    /// pending.
+    /// Resumes consensus after a snapshot install, once the log reset is durable. Called when no log write is pending.
     pub(super) fn finish_installing(&mut self) {
         if let Some(installing) = self.installing.take_if(|installing| installing.held.is_none()) {
             self.raw.advance_apply_to(installing.point.index.0);
@@ -177,18 +175,18 @@ impl RaftDriver {
         self.installing.is_some()
     }
 
-    /// Requests a snapshot from the leader although the log would suffice, because this member's rows are not
-    /// trusted. Returns whether a new request was sent.
+    /// Requests a snapshot from the leader to replace this member's corrupt state, even if its log is up to date.
+    /// Returns whether a new request was sent.
     ///
-    /// While a request is open, `raft` accepts no entries, because they would overtake the snapshot. The request
-    /// therefore ends when the leader refuses it, and at the end of the term: the next leader may need this member
-    /// for a quorum, and cannot make a snapshot of entries that it cannot commit.
+    /// While the request is pending, `raft` rejects new entries, because they would put the log ahead of the snapshot.
+    /// To avoid deadlock, the request is cancelled when the leader refuses it or the term ends. A new leader may need
+    /// this member's acknowledgement to commit entries, and cannot snapshot them until they are committed.
     pub fn request_snapshot(&mut self) -> bool {
         self.raw.raft.request_snapshot().is_ok()
     }
 
-    /// Cancels a snapshot request when a message has a later term. `raft` would repeat the request to the next
-    /// leader.
+    /// Cancels a snapshot request when a message has a later term. `raft` would otherwise repeat the request to the
+    /// next leader.
     pub(super) fn end_requests_of_earlier_terms(&mut self, term: u64) {
         let raft = &mut self.raw.raft;
         if term > raft.term && !mutant!("a_snapshot_is_asked_for_that_cannot_be_made") {
@@ -223,8 +221,8 @@ impl RaftDriver {
     }
 
     /// Clears all open snapshot requests and returns the members that sent them, which must be notified. Called on a
-    /// leader that cannot make a snapshot now: until then `raft` sends these members nothing but the snapshot, and
-    /// they accept nothing else.
+    /// leader that cannot make a snapshot now. While a request stays open, the leader sends that member no entries, and
+    /// the member accepts none.
     pub fn refuse_requests(&mut self) -> Vec<MemberId> {
         if self.role() != Role::Leader || mutant!("a_snapshot_is_asked_for_that_cannot_be_made") {
             return Vec::new();
@@ -239,14 +237,13 @@ impl RaftDriver {
         self.raw.raft.mut_prs().iter_mut().filter_map(asking).collect()
     }
 
-    /// Converts a snapshot request into the acknowledgement that it implies, if the snapshot would have to include
-    /// uncommitted entries. Returns whether the message must be dropped instead. Called on the leader, for messages
-    /// of its own term.
+    /// Rewrites a snapshot request as an append acknowledgement if the requested index is not committed yet. Returns
+    /// true if the message must be dropped instead. Called on the leader, for messages from its own term.
     ///
-    /// The sender of such a request has all entries up to the requested index in its log, durably. If the leader
-    /// needs this member for a quorum, it cannot commit the entries without the acknowledgement, and cannot make the
-    /// snapshot before they are committed. `raft` would register only the request and then send nothing but the
-    /// snapshot. The member repeats its request later.
+    /// This avoids a deadlock. The leader cannot make the snapshot until the entries are committed, and committing them
+    /// may need this member's acknowledgement, but `raft` would just record the request and wait for the snapshot. The
+    /// rewrite is safe because the sender has durably logged everything up to the requested index. It repeats its
+    /// request later.
     pub(super) fn read_request_as_answer(&self, message: &mut eraftpb::Message) -> bool {
         let asks = message.msg_type == MessageType::MsgAppendResponse as i32
             && message.request_snapshot > self.committed().0;

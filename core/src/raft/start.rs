@@ -1,4 +1,4 @@
-//! Builds the log that `raft` starts with from the state of the engine and the recovered log.
+//! Builds `raft`'s initial log from the engine's state and the recovered write-ahead log.
 
 use raft::Storage as _;
 use raft::eraftpb;
@@ -16,14 +16,14 @@ pub struct StartPoint {
     pub applied: LogPoint,
     /// Voters and learners after that entry.
     pub conf_state: ConfState,
-    /// Index at which the rows were installed as a whole, from a snapshot or at the creation of the cluster. The log
-    /// may start after it.
+    /// Log index of the last installed snapshot, or of the cluster's bootstrap state. The log does not need to contain
+    /// entries up to this index.
     pub installed: LogIndex,
 }
 
 impl StartPoint {
-    /// Returns whether the log is older than the rows and must be reset to start after them. This happens if the
-    /// machine stopped after a snapshot's rows were installed, but before the log was reset.
+    /// Returns whether the log is behind the engine and must be reset to the engine's applied position. This happens if
+    /// the machine stopped after a snapshot's rows were installed, but before the log was reset.
     ///
     /// # Errors
     /// `Damaged` if the log lacks entries that must have existed according to the engine.
@@ -43,7 +43,7 @@ impl StartPoint {
     }
 }
 
-/// Returns the log in memory and, if the log on disk must be reset, the point after which it starts again.
+/// Builds the in-memory log. If the on-disk log must be reset, also returns the position to reset it to.
 ///
 /// # Errors
 /// `Damaged` if the log lacks entries that must have existed according to the engine.
@@ -54,8 +54,8 @@ pub fn recovered_tail(
     let applied = start.applied;
     let last = recovered.last().index;
     let replaced = start.replaces(&recovered)?;
-    // A change of only the commit index is not synced, so the engine may have applied entries beyond the logged commit
-    // index.
+    // A log write that only updates the commit index is not synced, so the engine may have applied entries beyond the
+    // logged commit index.
     let known = recovered.hard_state;
     let last = if replaced { applied.index } else { last.max(applied.index) };
     let hard_state = eraftpb::HardState {

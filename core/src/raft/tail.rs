@@ -60,7 +60,7 @@ impl LogTail {
         self.offer = snapshot;
     }
 
-    /// Returns whether, since the last call, a snapshot was requested that could not be provided.
+    /// Returns whether `raft` has requested a snapshot since the last call and found none suitable.
     pub fn take_snapshot_request(&self) -> bool {
         self.snapshot_requested.take()
     }
@@ -79,9 +79,9 @@ impl LogTail {
         }
     }
 
-    /// Returns the index up to which entries can be removed so that at most `count_max` applied entries with together
-    /// `bytes_max` bytes remain. Entries after `applied` or `ceiling` always stay. Examines only the entries that can
-    /// be removed and those that are not applied.
+    /// Returns the index up to which entries can be removed so that at most `count_max` applied entries remain,
+    /// totalling at most `bytes_max` bytes. Entries after `applied` or `ceiling` always stay. Examines only the entries
+    /// that can be removed and those that are not applied.
     pub fn surplus(&self, applied: u64, count_max: usize, bytes_max: usize, ceiling: u64) -> u64 {
         let applied_count = applied.saturating_sub(self.start_index) as usize;
         let unapplied_bytes: usize =
@@ -168,8 +168,8 @@ impl Storage for LogTail {
         let fits = |snapshot: &&Snapshot| {
             let metadata = snapshot.get_metadata();
             let members = metadata.get_conf_state();
-            // A receiver ignores a snapshot whose configuration does not include it. A snapshot that ends before the
-            // log starts would have to be followed by another one.
+            // The snapshot must list the receiver as a member, or the receiver ignores it. It must also reach the start
+            // of the in-memory log, or the receiver would immediately need another snapshot.
             metadata.index >= request_index.max(self.start_index)
                 && (members.voters.contains(&to) || members.learners.contains(&to))
         };

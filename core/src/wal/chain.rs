@@ -1,5 +1,5 @@
-//! State of the log without its data: first and last entry, hard state, and the segments that can be deleted. The
-//! writer and recovery process the same records here, so their states always agree.
+//! Tracks write-ahead log metadata: the first and last entry, the hard state, and which segments can be deleted. The
+//! log writer and recovery both feed their records through this module, so they always arrive at the same state.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ pub enum ChainError {
     },
 }
 
-/// State of a log without its data; see the module.
+/// Metadata of a write-ahead log; see the module documentation.
 ///
 /// Invariants: `start <= last`; segments are ordered by number.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -48,8 +48,8 @@ struct Segment {
     before: LogPoint,
     /// Whether `before` is still in the log. If a later leader replaced it, recovery cannot start at this segment.
     can_be_first: bool,
-    /// Whether the log was reset in this segment or a later one. Entries after a reset do not replace `before`,
-    /// whatever their index.
+    /// Whether the log was reset in this segment or a later one. After a reset, a new entry no longer counts as
+    /// overwriting `before`, even if its index is lower.
     sealed: bool,
 }
 
@@ -104,9 +104,9 @@ impl Chain {
         self.segments.back().map(|segment| segment.sequence)
     }
 
-    /// Returns the newest segment at which recovery can start if the engine holds everything up to `up_to`; `None` if
-    /// that is the oldest one. All older segments can then be deleted, but only all together, because recovery may
-    /// not be able to start at one in between.
+    /// Returns the oldest segment that must be kept, given that the engine holds everything up to `up_to`, or `None` if
+    /// nothing can be deleted. The older segments must be deleted as a unit, because recovery may be unable to start
+    /// from one of them.
     ///
     /// The last entry before the returned segment is at or below `up_to` and still in the log.
     pub fn first_needed(&self, up_to: LogIndex) -> Option<u64> {
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_segment_stays_while_its_successor_replaces_its_entries() {
-        // The header of segment 2 names entry 3 of term 1 as its predecessor, which a later leader replaced.
+        // Segment 2's header says that it follows entry 3 of term 1, but a later leader overwrote that entry.
         let script: &[&[Record<'static>]] = &[
             &[entry(1, 1), entry(2, 1), entry(3, 1)],
             &[entry(2, 2), entry(3, 2), entry(4, 2)],

@@ -1,5 +1,5 @@
-//! Errors of reading the write-ahead log. Each message contains the location, the problem and the action for the
-//! operator.
+//! Errors from reading the write-ahead log. Each message gives the problem, its location and what the operator should
+//! do.
 
 use super::{ChainError, Identity, RecordError};
 use crate::types::LogIndex;

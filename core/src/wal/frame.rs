@@ -1,4 +1,4 @@
-//! Frames: units of writing, of which a log contains all bytes or none.
+//! A frame is the atomic unit of writing in the write-ahead log: recovery keeps either all of it or none of it.
 //!
 //! ```text
 //! magic u32 | payload length u32 | frame number u64 | synced mark u64 | crc32c of the payload |

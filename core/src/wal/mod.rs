@@ -1,10 +1,11 @@
 //! Format of the write-ahead log: records, frames, segments, and recovery.
 //!
 //! The module encodes data that must be durable before the member may respond (log entries, the hard state, and the
-//! point where the log restarts after a snapshot was installed), and decodes the segments after a restart. It does
-//! not open or sync files. Bytes that a crash cannot explain are an error, never a reason to shorten the log.
+//! point where the log restarts after a snapshot was installed), and decodes the segments after a restart. It does not
+//! open or sync files. Damage that a crash could not have caused is reported as an error, and never repaired by
+//! truncating the log.
 //!
-//! Layout: a log is a chain of segments, numbered without gaps. A segment is one sector of header followed by frames,
+//! Layout: a log is a chain of segments, numbered without gaps. A segment is a one-sector header followed by frames,
 //! each aligned to a sector. A frame is one write to the disk and contains the records of one or more [`WalBatch`]es.
 //! Frames are numbered without gaps over the whole life of the log. Each frame contains the number of the last frame
 //! that was known to be durable when it was written (the synced mark).
@@ -12,8 +13,9 @@
 //! Invariants:
 //! - A frame is either completely in the log or not at all. Its checksum is seeded with the segment's own salt, so
 //!   old data in a reused file never passes for a frame.
-//! - A bad frame is damage if a later frame or segment proves that it was durable; recovery then fails. Without such
-//!   a proof the frame was never acknowledged, and recovery cuts the log before it.
+//! - If a later frame or segment proves that an unreadable frame had been synced, the log is corrupt and recovery
+//!   fails. Otherwise the frame is treated as an unacknowledged partial write, and recovery truncates the log before
+//!   it.
 //! - An entry with an index at or below the last one replaces the log from there on (Raft's rule for conflicting
 //!   entries). An entry that leaves a gap is an error.
 //! - Decoders never panic: any bytes give a result or an error, and every length is checked against the available
@@ -56,7 +58,7 @@ pub struct LogEntry {
     pub index: LogIndex,
     /// Term of the leader that created the entry.
     pub term: Term,
-    /// Number of `raft`'s `EntryType`; not interpreted here.
+    /// `raft`'s `EntryType` as an integer; not interpreted here.
     pub kind: u8,
     /// Payload; empty in the first entry of a new leader.
     pub data: Bytes,

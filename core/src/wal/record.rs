@@ -1,4 +1,5 @@
-//! Records, the contents of frames, and the batches in which `core` returns them.
+//! Write-ahead log records, and the batches in which they are handed to the log writer. On disk, records are wrapped in
+//! checksummed frames.
 //!
 //! All numbers are little-endian and of fixed size:
 //!
@@ -27,14 +28,14 @@ pub enum Record<'a> {
     Entry {
         /// Index and term.
         point: LogPoint,
-        /// Number of `raft`'s `EntryType`.
+        /// `raft`'s `EntryType` as an integer.
         kind: u8,
         /// Payload.
         data: &'a [u8],
     },
     /// The hard state from this record on.
     HardState(HardState),
-    /// Empties the log, which continues after this point: a snapshot up to it was installed.
+    /// Discards all entries, because a snapshot was installed at this point. The log continues after it.
     Reset(LogPoint),
 }
 
@@ -135,10 +136,10 @@ impl BatchBuilder {
         Self::default()
     }
 
-    /// Appends an entry; `kind` is the number of `raft`'s `EntryType`.
+    /// Appends an entry; `kind` is `raft`'s `EntryType` as an integer.
     ///
-    /// An index at or below the last one replaces the log from there on. The index must not leave a gap; the log's
-    /// writer checks this and fails.
+    /// An index at or below the last one replaces the log from there on. The index must not leave a gap, or the log
+    /// writer returns an error.
     ///
     /// # Panics
     ///

@@ -1,7 +1,7 @@
 //! Recovers a log from the bytes of its segments.
 //!
-//! Each segment is read frame by frame, up to the first place that does not contain the expected next frame. The
-//! rules in [`super`] decide whether this is the end of the log, an incomplete write at a crash, or damage.
+//! Each segment is read frame by frame, up to the first place that does not contain the expected next frame. The rules
+//! in [`super`] decide whether this is the end of the log, a write interrupted by a crash, or damage.
 
 use bytes::Bytes;
 
@@ -51,8 +51,9 @@ pub struct Tail {
     /// Offset of the first frame that was read but may exist only in the page cache and not on the disk. The writer
     /// must write the bytes from here to `offset` again and sync them before it uses the log.
     pub unproven_from: u64,
-    /// End of the remains of an incomplete write, if above `offset`. The writer must zero these bytes before it uses
-    /// the log; otherwise an old frame among them could later pass for a successor of the next frame.
+    /// An interrupted write left stray bytes from `offset` up to this position. There are none unless it exceeds
+    /// `offset`. The writer must zero these bytes before it uses the log; otherwise a stale frame among them could
+    /// later be mistaken for part of the log.
     pub zero_until: u64,
 }
 
@@ -125,7 +126,7 @@ impl Recovery {
         let mut next_frame = header.first_frame;
         // The segment was started only after all earlier frames were durable.
         let mut synced = header.first_frame.saturating_sub(1);
-        // Numbers and offsets of frames that no synced mark covers yet.
+        // Numbers and offsets of the frames that no later frame header has confirmed as synced.
         let mut unproven: Vec<(u64, usize)> = Vec::new();
         let mut offset = SEGMENT_HEADER_BYTES;
         while let Some(frame) = FrameHeader::read(bytes, offset, salt)
@@ -224,8 +225,8 @@ impl Recovery {
     fn keep_entry(&mut self, point: LogPoint, kind: u8, data: &[u8]) -> Result<(), ChainError> {
         let LogPoint { index, term } = point;
         if index <= self.start.index && index <= self.discard_through {
-            // A later leader replaced entries that were left out here. `chain` has already checked that the
-            // replacement is valid; it removes all entries after it, too.
+            // A later leader overwrote an entry that `discard_through` had already dropped from memory. That
+            // invalidates all later entries too. `chain` has already checked that the overwrite is valid.
             self.start = point;
             self.entries.clear();
             return Ok(());
@@ -257,7 +258,8 @@ impl Recovery {
             if frame.number < next_frame {
                 continue;
             }
-            // The header alone is proof: only the writer can create it, and it sets this mark only after a sync.
+            // A valid header is enough to prove that the missing frame was durable: only the log writer can produce
+            // one, and it advances `synced` only after a sync.
             if frame.synced >= next_frame {
                 return Err(WalError::Damaged {
                     segment: name.to_owned(),

@@ -19,7 +19,7 @@ struct Writer {
     next_frame: u64,
     synced: u64,
     salt: Salt,
-    /// Segment index, first byte and end of every frame, without padding.
+    /// `(segment index, start offset, end offset)` of every frame, excluding padding.
     frames: Vec<(usize, usize, usize)>,
 }
 
@@ -170,7 +170,7 @@ fn no_segments_are_an_empty_log() {
 #[test]
 fn a_write_cut_at_any_byte_leaves_the_frames_before_it() {
     let (writer, states) = small_log();
-    // The rest of the file contains zeros, or valid frames of another segment from an earlier use.
+    // The rest of the file holds either zeros or, as in a recycled file, valid frames from another segment.
     let mut stale = Writer::new();
     stale.rotate();
     stale.rotate();
@@ -287,7 +287,7 @@ fn frames_that_were_never_synced_may_be_lost_under_later_ones() {
     let tail = recovered.tail.expect("segment");
     assert_eq!((tail.offset, tail.next_frame), (lazy as u64, 2));
     assert_eq!(tail.zero_until, writer.offset as u64, "frame 3 must not come back");
-    // Once a later frame marks frame 2 as durable, its loss is damage.
+    // Once a later frame marks frame 2 as durable, losing it counts as corruption.
     writer.append(&entries(4..5, 1), true);
     assert!(matches!(writer.recover(), Err(WalError::Damaged { frame: 2, .. })));
 }

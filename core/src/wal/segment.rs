@@ -34,7 +34,7 @@ pub struct SegmentHeader {
     pub identity: Identity,
     /// Number of the segment in the chain; the first segment of a log is 1.
     pub sequence: u64,
-    /// An unpredictable number.
+    /// A random number that makes the checksum salt unpredictable.
     pub nonce: u64,
     /// Size of the file in bytes. It never changes, so a shorter file has lost data.
     pub segment_bytes: u64,
@@ -42,7 +42,7 @@ pub struct SegmentHeader {
     pub first_frame: u64,
     /// Hard state before the first frame.
     pub hard_state: HardState,
-    /// Last entry before the first frame, or the point after which the log starts.
+    /// Last entry before this segment, or the log's start point if there is no such entry.
     pub last: LogPoint,
 }
 
@@ -87,7 +87,7 @@ impl SegmentHeader {
         if header[..8] != MAGIC {
             return Err(not_a_segment());
         }
-        // Later versions keep the positions of the version and the checksum.
+        // Every format version stores the version number and the checksum at these same offsets.
         let stored_crc = u32_at(header, CRC_AT).ok_or_else(not_a_segment)?;
         if stored_crc != crc32c::crc32c(&header[..CRC_AT]) {
             return Err(WalError::HeaderDamaged { segment: segment() });

@@ -1,7 +1,9 @@
-//! Catching up: cursors read older revisions, piece by piece, until they are live.
+//! Catch-up for lagging watchers, called *cursors*. A cursor reads the history piece by piece until it reaches the
+//! current revision and becomes live.
 //!
-//! A piece of history (a *chunk*) is read once and serves every cursor whose next revision is in it. If many cursors
-//! wait, the events of the chunk are matched with all groups once, instead of once for every cursor.
+//! A piece of history (a *chunk*) is read once and serves every cursor whose next revision is in it. Watchers of the
+//! same key range form a *group*. If many cursors are waiting, the chunk's events are matched against all groups in one
+//! pass, instead of once per cursor.
 //!
 //! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
 //! stream, the cursors are served round-robin, too.
@@ -23,11 +25,11 @@ use super::watchers::{State, WatcherIndex};
 const STREAM_SHARE_BYTES: usize = 64 * 1024;
 /// Fixed cost in bytes that is charged each time a cursor is served, in addition to the events that it reads.
 const TURN_COST_BYTES: usize = 256;
-/// Maximum number of chunks kept. Enough for a few groups of cursors at different revisions.
+/// Maximum number of chunks kept. Enough for a few clusters of cursors at different revisions.
 const CHUNKS_MAX: usize = 4;
-/// Minimum number of cursors for which a chunk is matched with all groups at once.
+/// With at least this many cursors, a chunk is matched against all groups in one pass.
 const TABLE_CURSORS_MIN: usize = if cfg!(test) { 4 } else { 16 };
-/// Maximum number of matches in a table. A larger one, due to many overlapping groups, is not kept.
+/// Maximum number of matches in a chunk's [`Table`]. If many overlapping groups produce more, the table is discarded.
 const TABLE_MATCHES_MAX: usize = 200_000;
 /// Maximum number of event sets that a chunk keeps for other cursors.
 const SHARED_SETS_MAX: usize = 1_024;
@@ -42,13 +44,13 @@ struct Chunk {
     to: i64,
     batches: Vec<Arc<EventBatch>>,
     table: Option<Table>,
-    /// Events already selected, by group serial, variant and first revision.
+    /// Cached event sets, keyed by group serial number, watch options (variant) and first revision.
     sets: BTreeMap<(u64, usize, i64), Option<Arc<EventSet>>>,
 }
 
 /// The events of a chunk that belong to each group.
 struct Table {
-    /// Groups with a smaller serial existed when the table was made.
+    /// The table covers only groups with a serial number below this. Later groups were created after it was built.
     serials_end: u64,
     by_group: BTreeMap<u64, Vec<Position>>,
 }
@@ -101,7 +103,7 @@ impl Chunk {
     }
 }
 
-/// The chunks used last, the newest at the end.
+/// The most recently used chunks, newest last.
 #[derive(Default)]
 pub(super) struct Chunks(Vec<Chunk>);
 
@@ -233,7 +235,7 @@ impl Hub {
         Ok(spent)
     }
 
-    /// Reads revisions from `next` on, from the ring if it has them.
+    /// Reads revisions from `next` on, from the in-memory ring of recent events if it has them.
     fn read(&self, next: i64) -> Result<Read, Fatal> {
         let revisions_max = self.config.catch_up_revisions.max(1);
         // Each stream may queue one chunk even if all outboxes together are full, so chunks are small then.
@@ -250,7 +252,7 @@ impl Hub {
                 let to = end_of_read(next, to, &batches)?;
                 Ok(Read::Chunk(batches, to))
             }
-            // The hub has not been notified of the compaction yet, or the rows are being replaced.
+            // The hub has not been notified of the compaction yet, or a snapshot is being installed.
             Err(Failure::Answer(Error::Compacted | Error::Timeout)) => Ok(Read::Later),
             Err(Failure::Answer(other)) => {
                 Err(Fatal::Damaged(format!("history cannot be read; from={next} to={to}: {other}")))
@@ -277,8 +279,8 @@ impl Hub {
 
 /// Checks that a read of `from..to` has no gap, and returns the revision after it.
 ///
-/// Only the first revision may be missing. If it is the compacted one, all its changes may have been superseded;
-/// revision 1 is the empty store. With any other gap, watchers would miss events.
+/// Only the first revision is allowed to be missing, because two revisions can have no stored events: the compacted
+/// revision, and revision 1 (the empty store). Any other gap would make watchers miss events.
 fn end_of_read(from: i64, to: i64, batches: &[Arc<EventBatch>]) -> Result<i64, Fatal> {
     let mut expected = match batches.first() {
         Some(first) if first.revision == from + 1 => from + 1,

@@ -15,7 +15,7 @@ pub(super) const CATCH_UP_REVISIONS: i64 = 5;
 pub(super) struct Watch {
     pub(super) request: CreateRequest,
     range: KeyRange,
-    /// No event before this revision may arrive, and every matching event from it on must.
+    /// The client must receive every matching event at or after this revision, and none before it.
     cursor: i64,
     pub(super) compacted: bool,
     /// Events of a response whose last fragment has not arrived yet.
@@ -44,7 +44,7 @@ pub(super) struct Client {
     /// Create requests without a response yet, each with the expected watch id, `None` for a rejection.
     pub(super) creates: VecDeque<(Option<i64>, CreateRequest)>,
     pub(super) cancels: VecDeque<i64>,
-    /// Watch ids that are taken once all requests so far are handled.
+    /// Watch ids that will be in use once all requests sent so far have been handled.
     pub(super) ids: BTreeSet<i64>,
     pub(super) next_id: i64,
     pub(super) watches: BTreeMap<i64, Watch>,

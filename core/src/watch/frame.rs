@@ -1,7 +1,7 @@
 //! Frames for clients: one frame is one `WatchResponse`.
 //!
-//! Watchers of the same keys share their events. An [`EventSet`] is built once for a revision, a group of watchers
-//! and the options that change its content. It also caches its encoded bytes.
+//! Watchers of the same keys share their events. An [`EventSet`] is built once for each combination of revision, key
+//! range and watch options. It also caches its encoded bytes.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::event::{Event, EventBatch, EventKind};
 use crate::types::{KeyValue, LeaseId};
 
-/// Bytes that a frame counts for in the outbox, beside its events.
+/// Fixed per-frame cost in bytes, counted against the stream's outbox limit on top of the frame's events.
 const FRAME_OVERHEAD_BYTES: usize = 96;
 /// Wire size of a response without its events, in bytes: the header with four numbers, the watch id and the flags.
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
@@ -21,7 +21,7 @@ const RESPONSE_OVERHEAD_BYTES: usize = 64;
 pub struct WatchFrame {
     /// Id of the watcher; -1 for rejected creates and for the progress of a whole stream.
     pub watch_id: i64,
-    /// `header.revision`; 0 in a cancel by compaction, as in etcd.
+    /// `header.revision`. As in etcd, it is 0 when the watcher is cancelled because of compaction.
     pub revision: i64,
     /// Whether this is the response to a create request.
     pub created: bool,
@@ -38,7 +38,7 @@ pub struct WatchFrame {
 }
 
 impl WatchFrame {
-    /// Returns the bytes that the frame counts for in the outbox. Report the sum of sent frames to
+    /// Returns the size that counts against the outbox limit. After sending frames, report their total size to
     /// [`Hub::sent`](super::Hub::sent).
     pub fn size_bytes(&self) -> usize {
         FRAME_OVERHEAD_BYTES
@@ -114,8 +114,8 @@ impl EventSet {
         self.encoded.get_or_init(|| encode(self))
     }
 
-    /// Returns the set in fragments whose responses are below `limit_bytes`. As in etcd, a single
-    /// event is never split, however large.
+    /// Splits the set into fragments, keeping each response below `limit_bytes`. As in etcd, a single event is never
+    /// split, however large.
     pub(super) fn fragments(&self, limit_bytes: usize) -> &[Arc<Self>] {
         self.fragments.get_or_init(|| {
             let mut fragments = Vec::new();
@@ -135,7 +135,7 @@ impl EventSet {
         })
     }
 
-    /// Returns whether a client that requested fragments gets this set in several.
+    /// Returns whether this set must be split for a client that enabled fragmentation.
     pub(super) fn is_split(&self, limit_bytes: usize) -> bool {
         self.picks.len() > 1 && self.wire_bytes + RESPONSE_OVERHEAD_BYTES >= limit_bytes
     }
@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn the_wire_size_counts_tags_lengths_and_numbers() {
-        // key 3, create 2, mod 3, version 2, value 2 + 10 = 22; kv in event 24; event in field 26.
+        // The KeyValue takes 22 bytes: key 3, create 2, mod 3, version 2, value 2 + 10. Wrapping it in an Event adds 2,
+        // and wrapping that in the response adds 2 more.
         assert_eq!(event_wire_bytes(&put(10), None), 26);
         // Absent fields cost nothing: a delete has key and mod_revision only.
         let kv = KeyValue { key: Bytes::from_static(b"k"), mod_revision: 300, ..KeyValue::default() };

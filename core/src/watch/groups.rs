@@ -21,7 +21,7 @@ pub(super) struct Group {
     pub(super) range: KeyRange,
     /// Ascending number that is never reused. It distinguishes the group from a later one at the same index.
     pub(super) serial: u64,
-    /// The live watchers of the group, in any order.
+    /// The group's watchers that are caught up, in no particular order.
     pub(super) live: Vec<u32>,
     members_count: usize,
 }
@@ -72,7 +72,7 @@ impl Groups {
         self.next_serial
     }
 
-    /// Adds a watcher to the group of a range, which must not be empty. Creates the group if there is none.
+    /// Adds a watcher to the group for `range`, creating the group if needed. The range must not be empty.
     pub(super) fn join(&mut self, range: KeyRange) -> GroupIndex {
         let end = end_of(&range);
         let known = match &end {
@@ -105,7 +105,8 @@ impl Groups {
         at
     }
 
-    /// Removes a watcher, which must no longer be in `live`, from its group. Removes the group after its last watcher.
+    /// Removes a watcher from its group, and deletes the group if it was the last one. The caller must already have
+    /// removed the watcher from `live`.
     pub(super) fn leave(&mut self, at: GroupIndex) {
         let group = self.get_mut(at);
         group.members_count -= 1;

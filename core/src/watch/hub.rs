@@ -1,4 +1,5 @@
-//! The hub: the interface for its owner, and the only path by which frames reach a watcher.
+//! The watch hub turns store events into responses (frames) and queues them in each stream's outbox. A watcher is
+//! either *live* (caught up) or a *cursor* (still reading older revisions).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +43,8 @@ pub struct Hub {
     pub(super) chunks: Chunks,
     /// Number of watchers in state [`State::Cursor`].
     pub(super) cursor_count: usize,
-    /// Cursors that could not read the history: it was compacted, or its rows are being replaced, and the hub has not
-    /// been notified of that yet. They are in no stream's queue.
+    /// Cursors whose history read failed because of a compaction or snapshot install that the hub has not been notified
+    /// of yet. While parked, they are not in their stream's queue.
     pub(super) parked: Vec<WatcherRef>,
     #[cfg(test)]
     pub(super) faults: super::model::Faults,
@@ -95,7 +96,8 @@ impl Hub {
         }
     }
 
-    /// Adds a stream that a client opened. `seed` spreads the progress notifications of the streams.
+    /// Adds a stream that a client opened. `seed` sets its jitter, so that streams do not all send progress
+    /// notifications at once.
     pub fn open_stream(&mut self, id: StreamId, seed: u64, now: Instant64) {
         let interval = self.config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let per_mille = (xxh3_64(&seed.to_le_bytes()) % 101) as u32;
@@ -103,15 +105,15 @@ impl Hub {
         self.streams.open(id, now, interval + jitter);
     }
 
-    /// Removes a stream with its watchers and frames. Unknown streams are ignored, here and below, because the client
-    /// may already have disconnected.
+    /// Removes a stream with its watchers and frames. This method and those below ignore unknown streams, because the
+    /// client may already have disconnected.
     pub fn close_stream(&mut self, id: StreamId) {
         for at in self.streams.close(id) {
             self.forget(at);
         }
     }
 
-    /// Creates a watcher. `denied` is the reason if auth refuses the request.
+    /// Creates a watcher. If the request failed its permission check, pass the reason in `denied`.
     ///
     /// Queues a `created` frame, or the rejection that etcd sends.
     pub fn create(&mut self, stream: StreamId, request: CreateRequest, denied: Option<String>) {
@@ -189,7 +191,7 @@ impl Hub {
             owner.unsynced_count -= 1;
         }
         self.forget(at);
-        // References to cancelled cursors must not accumulate in a stream that is never scheduled to catch up.
+        // Prune references to cancelled cursors. They would otherwise pile up in a stream that never gets to catch up.
         let owner = self.streams.get_mut(stream);
         if owner.lagging.len() > 2 * owner.watchers.len() + 16 {
             owner.lagging.retain(|reference| self.watchers.resolve(*reference).is_some());
@@ -299,7 +301,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Returns the events that pass the filters of a variant, or `None` if there are none.
+    /// Returns the events that pass a watcher's filters, or `None` if there are none.
     pub(super) fn select<'a>(
         &self,
         events: impl Iterator<Item = (&'a Arc<EventBatch>, u32)>,
@@ -329,7 +331,7 @@ impl Hub {
         if event.kv.mod_revision - 1 < self.compact_revision {
             return Ok(None);
         }
-        // A version written earlier by the same command does not count, because no revision of the store contained it.
+        // Ignore a previous version that the same command wrote, because it was never visible at any revision.
         if let Some(value) = &prev.value
             && prev.revision.main < event.kv.mod_revision
         {
@@ -378,15 +380,15 @@ impl Hub {
         self.unpark();
     }
 
-    /// Records that the engine holds all changes up to `revision`. The ring may drop them.
+    /// Records that the engine holds all changes up to `revision`. They can now be dropped from the in-memory ring.
     pub fn stored(&mut self, revision: i64) {
         self.ring.stored(revision);
     }
 
-    /// Continues after the store was replaced by a snapshot at `revision`, which the engine holds completely. Every
-    /// watcher continues with its own next revision.
+    /// Resets the hub after a snapshot at `revision` has been fully installed. Each watcher resumes where it left off.
     ///
-    /// The new revision is below the old one only if the old state was corrupt. The streams were closed in that case.
+    /// The revision goes backwards only when a corrupt state is repaired, in which case the streams have already been
+    /// closed.
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         let next = self.revision + 1;
         self.revision = revision;
@@ -409,8 +411,8 @@ impl Hub {
         self.compacted(compact_revision);
     }
 
-    /// Queues the periodic progress notifications. A watcher gets one if the client requested it, if the watcher is
-    /// live and has reached its start revision, and if it had no events during the last interval of its stream.
+    /// Queues the periodic progress notifications. A watcher gets one if the client requested it, the watcher is live
+    /// and has reached its start revision, and it received no events during the last progress interval.
     pub fn tick(&mut self, now: Instant64) {
         self.unpark();
         while let Some(stream) = self.streams.next_progress_due(now) {

@@ -1,4 +1,4 @@
-//! Costs of the hub: shared events, bounded memory, and fairness between streams.
+//! Tests the hub's resource use: event sharing, memory bounds and fairness between streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +134,7 @@ fn all_outboxes_together_are_bounded() {
     for _ in 0..50 {
         bench.put("a", 1_000);
     }
-    // The limit for all outboxes, and one response for each stream whose outbox was empty.
+    // Allow the global outbox limit plus one response per stream, because an empty outbox always accepts a response.
     assert!(bench.hub.stats().outbox_bytes <= 50_000 + 100 * 1_300);
     for stream in 0..100 {
         let events: usize = bench.drain(stream).iter().map(|frame| frame.events().count()).sum();

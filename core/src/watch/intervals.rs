@@ -1,8 +1,8 @@
-//! Search tree that finds the key ranges that contain a key.
+//! An interval tree that finds all the key ranges containing a given key.
 //!
 //! It is a treap (a search tree balanced by random priorities), ordered by start and end. Every node also stores the
-//! largest end in its subtree, so that a search skips subtrees that end before the key. Finding the `k` ranges that
-//! contain a key among `n` takes at most about `(k + 1) * log n` steps.
+//! largest end in its subtree, so that a search skips subtrees that end before the key. A lookup that matches `k` of
+//! `n` ranges takes at most about `(k + 1) * log n` steps.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -62,7 +62,7 @@ impl Intervals {
         &mut self.nodes[at as usize]
     }
 
-    /// Returns the group of exactly this range.
+    /// Returns the watcher group for this exact range.
     pub(super) fn get(&self, start: &[u8], end: &End) -> Option<u32> {
         let mut at = self.root;
         while at != NIL {

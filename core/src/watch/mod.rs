@@ -4,20 +4,21 @@
 //! the applied events in revision order, the requests of watch streams, and the number of bytes that the transport
 //! has sent. It takes [`WatchFrame`]s out. One frame becomes one `WatchResponse`.
 //!
-//! A watcher is *live* when all its events up to the hub's revision were put into the outbox of its stream. Otherwise
-//! it is a *cursor*: it only stores the next revision that it has to read. When the outbox has free space, it reads
-//! from there on, from the ring of recent events or from the stored [`History`](crate::event::History). A full outbox
-//! turns a live watcher into a cursor. So no event is dropped, and nothing waits for a slow client.
+//! A watcher is *live* once all its events up to the hub's revision have been queued in its stream's outbox. Otherwise
+//! it is a *cursor*: it only stores the next revision that it has to read. When the outbox has free space, the cursor
+//! resumes at that revision, reading either the in-memory ring of recent events or the stored
+//! [`History`](crate::event::History). A full outbox turns a live watcher into a cursor. So no event is dropped, and
+//! nothing waits for a slow client.
 //!
 //! Invariants:
 //! - every frame of a stream goes through its one outbox, in order: `created`, events, progress, cancels. Progress is
 //!   queued only for live watchers, so it never overtakes an event;
-//! - the only condition for delivery is `revision >= next` of the watcher;
+//! - a watcher receives a matching event if and only if its revision is at least the watcher's `next`;
 //! - a cursor below the compacted revision is cancelled; it never skips revisions;
 //! - all events of one revision that a watcher wants are in one frame, or in consecutive fragments
 //!   if the client requested them;
-//! - memory is bounded: the ring by bytes and by what the engine has not stored yet, each outbox and all of them
-//!   together by bytes, a watcher by a small constant.
+//! - memory is bounded. The ring has a byte limit, exceeded only by events that the engine has not stored yet. Outboxes
+//!   have both a per-stream and a total byte limit. Each watcher has a small fixed size.
 //!
 //! The module does not check permissions and does not build wire messages. It gets the time as an argument.
 
@@ -66,7 +67,7 @@ pub struct HubConfig {
     pub outboxes_bytes: usize,
     /// Maximum number of revisions in one catch-up response.
     pub catch_up_revisions: i64,
-    /// Size in bytes from which responses are split, for clients that requested fragments.
+    /// Responses of at least this many bytes are split, if the client requested fragments.
     pub fragment_bytes: usize,
     /// Time between progress notifications. Each stream adds up to 10% of jitter, to spread the notifications.
     pub progress_interval: Duration,

@@ -13,9 +13,9 @@ use crate::types::{KeyValue, LeaseId, Revision};
 /// Bugs of earlier watch implementations. Tests switch one on to show that the checker detects it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
-    /// A cursor below the compacted revision continues from there (etcd issue 17529).
+    /// A lagging watcher skips compacted revisions instead of being cancelled (etcd issue 17529).
     pub cursor_skips_compacted: bool,
-    /// Progress overtakes queued events and cursors (etcd issue 15220).
+    /// A progress notification is sent ahead of events that are still undelivered (etcd issue 15220).
     pub progress_overtakes: bool,
     /// After a snapshot is installed, live watchers start again at their first revision (etcd issue 15271).
     pub reset_goes_back: bool,
@@ -23,7 +23,7 @@ pub(super) struct Faults {
     pub future_gets_events: bool,
     /// A full outbox drops the event.
     pub full_drops_events: bool,
-    /// A cursor gets the last revision of a chunk twice (etcd issue 17247).
+    /// A lagging watcher receives the last revision of a catch-up read twice (etcd issue 17247).
     pub cursor_repeats: bool,
 }
 
@@ -63,7 +63,7 @@ impl Default for State {
 
 impl Store {
     /// Applies changes of different keys as one revision. Returns `None` if nothing changed (deletes of absent keys).
-    /// With `evicted`, the events do not contain the superseded values; [`History::prev_kv`] returns them.
+    /// If `evicted` is set, the events omit the previous values, which must then be read with [`History::prev_kv`].
     pub(super) fn apply(&self, changes: Vec<Change>, evicted: bool) -> Option<Arc<EventBatch>> {
         let state = &mut *self.0.lock();
         let main = state.revision + 1;

@@ -56,8 +56,8 @@ impl Ring {
         }
     }
 
-    /// Returns the batches from revision `from` on, which must be in the ring: at most `revisions_max` and about
-    /// `bytes_max`, but at least one.
+    /// Returns the batches starting at revision `from`, which must be in the ring. The result holds at least one batch,
+    /// and is limited to `revisions_max` batches and about `bytes_max` bytes.
     pub(super) fn read(&self, from: i64, revisions_max: usize, bytes_max: usize) -> Vec<Arc<EventBatch>> {
         let skip = usize::try_from(from - self.first).expect("the caller checked the first revision");
         let mut bytes = 0;

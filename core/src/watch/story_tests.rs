@@ -1,7 +1,8 @@
-//! Scenarios of one hub as text files: commands, and the frames that the clients of the streams receive.
+//! Runs watch hub scenarios from text files. Each file lists commands and the responses (frames) that clients should
+//! receive.
 //!
-//! A line with `>` is a command, a line with `#` a comment. All other lines are the expected output. To record a
-//! scenario, write its commands and copy the text that the failing test prints. The commands:
+//! Lines starting with `>` are commands, and lines starting with `#` are comments. All other lines are the expected
+//! output. To record a scenario, write its commands and copy the text that the failing test prints. The commands:
 //!
 //! ```text
 //! > config outbox=BYTES fragment=BYTES revisions=N ring=BYTES     (first)

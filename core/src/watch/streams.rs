@@ -1,8 +1,9 @@
-//! Watch streams: the watch ids of each one, its outbox, and its cursors that wait for free space in the outbox.
+//! Per-stream watch state: the watch ids, an outbox of unsent responses (frames), and the lagging watchers (cursors)
+//! that are waiting for room in the outbox.
 //!
-//! A stream with waiting cursors is in the run queue if its outbox has free space. Otherwise the outbox contains
-//! frames, because an empty outbox never counts as full. When they are sent, [`Streams::sent`] puts the stream back
-//! into the run queue.
+//! A stream with waiting cursors is in the run queue if its outbox has free space. A stream without free space always
+//! has frames left to send, because an empty outbox never counts as full. Once they are sent, [`Streams::sent`] puts
+//! the stream back into the run queue, so it cannot get stuck.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -60,8 +61,8 @@ pub(super) struct Streams {
     slots: Vec<Option<Stream>>,
     free: Vec<StreamIndex>,
     by_id: BTreeMap<StreamId, StreamIndex>,
-    /// Streams that got frames since the last call of [`Streams::take_ready`]. May contain closed
-    /// streams, as may `run`.
+    /// Streams that got frames since the last call of [`Streams::take_ready`]. Both this list and `run` may contain
+    /// closed streams.
     ready: Vec<StreamId>,
     run: VecDeque<StreamId>,
     progress_due: BTreeSet<(Instant64, StreamIndex)>,

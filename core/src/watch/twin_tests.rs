@@ -36,7 +36,7 @@ struct World {
     /// Streams that the hub reported as ready, or that had frames left.
     ready: BTreeSet<StreamId>,
     in_flight: Vec<(StreamId, usize)>,
-    /// Whether the hub has not been notified of the last compaction yet.
+    /// True until the hub is notified of the latest compaction.
     untold: bool,
     /// All frames that clients received.
     trace: Vec<String>,
@@ -252,7 +252,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets all clients read until nothing is left, guided only by the hub's reports.
+    /// Lets all clients read until nothing is left, polling only the streams that the hub has reported as ready.
     fn settle(&mut self) -> Result<(), String> {
         self.tell_compaction();
         for round in 0.. {
@@ -368,7 +368,7 @@ fn the_same_seed_gives_the_same_frames() {
     assert_eq!(first, trace(3));
 }
 
-/// Runs seeds with a bug until the checker detects it.
+/// Injects a bug and tries random seeds until the checker detects it.
 fn seen(faults: Faults, signs: &[&str]) {
     let mut found = Vec::new();
     for seed in 0..60 {

@@ -106,7 +106,7 @@ impl Watchers {
         WatcherRef { at, generation: self.slots[at as usize].generation }
     }
 
-    /// Returns the watcher of a reference, or `None` if it was removed.
+    /// Returns the index of the referenced watcher, or `None` if it has been removed.
     pub(super) fn resolve(&self, reference: WatcherRef) -> Option<WatcherIndex> {
         let slot = &self.slots[reference.at as usize];
         (slot.generation == reference.generation && slot.watcher.is_some()).then_some(reference.at)

@@ -1,4 +1,4 @@
-//! Reads the complete state of an idle server, for comparison with the ledger.
+//! Reads the complete state of an idle server, so that the crash test can compare it with the expected state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -118,7 +118,8 @@ async fn leases(channel: Channel) -> Result<BTreeMap<i64, BTreeSet<Bytes>>, Stri
     Ok(leases)
 }
 
-/// Reads some keys at the revision at which they were written. The server handles this differently from a watch.
+/// Reads some keys at the revision at which they were written. This tests a different code path in the server than the
+/// watch that read the history.
 pub async fn spot_check(url: &str, found: &Found, rng: &mut ChaCha8Rng) -> Result<(), String> {
     let revisions: Vec<&i64> = found.history.keys().collect();
     if revisions.is_empty() {

@@ -3,8 +3,8 @@
 //! The ledger replays the history of the server and assigns each revision to the request that caused it. An
 //! acknowledged request must appear exactly once, at the acknowledged revision and with exactly its effect. An
 //! unanswered request may appear once. Nothing else may appear. History that was checked before must not change,
-//! and the keys and leases must match the history. Compactions are limited to history that was checked before, so
-//! every revision is checked.
+//! and the keys and leases must match the history. The test compacts only history that it has already checked, so no
+//! revision escapes the check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -208,7 +208,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks the leases. Where unanswered requests leave the result open, adopts the state of the server.
+    /// Checks the leases. If an unanswered request makes either outcome valid, accepts whichever the server shows.
     fn check_leases(&mut self, found: &Found, records: &[Record]) -> Result<(), String> {
         let mut uncertain = BTreeSet::new();
         for record in records {
@@ -271,7 +271,7 @@ mod tests {
         Record { action: Action::Write(vec![change]), outcome, floor: 1 }
     }
 
-    /// Returns the state of a server that holds exactly these values of one key, from revision 2 on.
+    /// Returns the state of a server on which one key was set to each of these values in turn, starting at revision 2.
     fn found(values: &[&'static str]) -> Found {
         let mut ledger = Ledger::default();
         let mut found = Found { revision: 1, compacted: -1, ..Found::default() };

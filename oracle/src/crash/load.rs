@@ -38,7 +38,7 @@ pub enum Change {
         /// Id of the lease, or 0 for none.
         lease: i64,
     },
-    /// A deletion of one key, which may not exist.
+    /// A deletion of one key, which need not exist.
     Delete {
         /// The key.
         key: Bytes,
@@ -157,7 +157,7 @@ impl Writer {
     fn put(&mut self, round: u32) -> Change {
         self.written += 1;
         let mut value = format!("round {round} client {} write {} ", self.index, self.written).into_bytes();
-        // Some values are long, so that SIGKILL can interrupt their writing.
+        // Some values are long, so that SIGKILL can hit the server in the middle of writing them.
         let padding = match self.rng.random_range(0..50) {
             0 => self.rng.random_range(10_000..200_000),
             1..6 => self.rng.random_range(500..5000),

@@ -68,7 +68,7 @@ async fn rounds(config: &CrashConfig) -> Result<bool, String> {
     let mut writers: Vec<Writer> = (0..config.clients).map(|i| Writer::new(i, rng.random())).collect();
 
     for round in 0..=config.rounds {
-        // Sometimes a server is killed while it still recovers from the previous kill.
+        // Sometimes a server is killed while it is still recovering from the previous kill.
         if round > 0 && rng.random_bool(0.25) {
             server.start()?;
             tokio::time::sleep(Duration::from_millis(rng.random_range(1..250))).await;

@@ -50,8 +50,7 @@ impl Generator {
         self.script.push(Request::Put(put));
     }
 
-    /// Returns mostly 0, which means the current revision, otherwise a revision near the current or the compacted
-    /// one.
+    /// Picks a revision: usually 0 (meaning the current one), otherwise one near the current or the compacted revision.
     pub(super) fn revision(&mut self) -> i64 {
         match self.rng.random_range(0..20) {
             0..14 => 0,
@@ -118,9 +117,9 @@ impl Generator {
             return;
         }
         if self.once_in(60) {
-            // An unknown sort target with a known order makes etcd 3.4 crash, and inside transactions 3.4 continues
-            // where newer versions reject the request. So invalid sort options are sent only outside transactions, and
-            // always with an unknown order.
+            // etcd 3.4 crashes on an unknown sort target combined with a valid order. Inside a transaction, it also
+            // accepts invalid sort options that newer versions reject. So invalid sort options are sent only outside
+            // transactions, and always with an unknown order.
             range.sort_order = self.pick(&[3, -1, 99]);
             range.sort_target = self.pick(&[0, 2, 5, -1]);
         }
@@ -129,7 +128,7 @@ impl Generator {
 
     pub(super) fn delete_range(&mut self) {
         let key = self.universe.key(&mut self.rng);
-        // A wide deletion would remove most of the few keys, so most deletions affect a single key.
+        // Usually delete a single key: a script has few keys, and a wide range would wipe out most of them.
         let range_end =
             if self.once_in(3) { self.universe.range_end(&mut self.rng, &key) } else { Bytes::new() };
         let prev_kv = self.rng.random_bool(0.5);
@@ -256,7 +255,7 @@ impl Generator {
     }
 }
 
-/// Returns whether etcd's check for keys that are written twice can miss a deletion in this transaction. The check
+/// Returns whether etcd's duplicate-key check can miss a deletion in this transaction. The check
 /// does not support the open range end `\0`, and compares deletions in nested transactions only with some
 /// operations.
 fn may_delete_unnoticed(txn: &pb::TxnRequest, nested: bool) -> bool {
@@ -267,8 +266,8 @@ fn may_delete_unnoticed(txn: &pb::TxnRequest, nested: bool) -> bool {
     })
 }
 
-/// Clears all `ignore_value` and `ignore_lease` flags: for a key that the same transaction deletes first, they make
-/// etcd crash.
+/// Clears all `ignore_value` and `ignore_lease` flags. etcd crashes if they are used on a key that was deleted earlier
+/// in the same transaction.
 fn keep_nothing(txn: &mut pb::TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {

@@ -33,7 +33,7 @@ impl Generator {
         }
     }
 
-    /// Returns a lease of the universe, rarely an unknown one.
+    /// Returns one of the script's lease ids, or occasionally an unknown one.
     fn some_lease(&mut self) -> i64 {
         if self.once_in(15) { self.pick(&[0, 4711, -1]) } else { self.universe.lease(&mut self.rng) }
     }

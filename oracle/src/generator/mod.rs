@@ -1,6 +1,6 @@
-//! Generates random scripts. The same seed always gives the same script.
+//! Generates random scripts (sequences of requests). The same seed always gives the same script.
 //!
-//! Each script uses only a few keys, so that most requests affect existing keys, and revisions relative to the
+//! Each script uses only a few keys, so that most requests affect existing keys. Revisions are chosen relative to the
 //! current one, so that most of them exist. Invalid input (empty keys, unknown enum values, mismatched fields) is
 //! rare in a single request, but present in almost every script.
 
@@ -23,10 +23,10 @@ use universe::Universe;
 pub struct Generator {
     rng: ChaCha8Rng,
     universe: Universe,
-    /// Whether watchers of this script may request history. etcd sends history only ten times a second, so only
-    /// some scripts use it.
+    /// Whether watchers of this script may request history. etcd sends history only every 100 ms, which slows the test
+    /// down, so only some scripts use it.
     history: bool,
-    /// Lease that holds each lock or election of the script, so that no request blocks.
+    /// The lease to use for each lock or election. With only one contender each, no request blocks.
     holders: Vec<i64>,
     /// Sender of the next request.
     caller: Caller,
@@ -55,7 +55,7 @@ impl Generator {
     }
 }
 
-/// Returns the script of a seed, with about `steps` requests.
+/// Generates a script of about `steps` requests from a seed.
 pub fn script(seed: u64, steps: usize) -> Vec<Request> {
     let mut generator = Generator::new(seed);
     generator.prepare();
@@ -65,7 +65,7 @@ pub fn script(seed: u64, steps: usize) -> Vec<Request> {
     generator.script
 }
 
-/// Returns the script of a seed with about `steps` requests of different users, after those that create the users.
+/// Generates a script that creates several users and then sends about `steps` requests on their behalf.
 pub fn script_of_users(seed: u64, steps: usize) -> Vec<Request> {
     let mut generator = Generator::new(seed);
     // Whether etcd permits an inverted range depends on the internal order of the user's permissions.
@@ -141,7 +141,7 @@ impl Generator {
         self.rng.random_ratio(1, n)
     }
 
-    /// Returns a random one of the choices.
+    /// Returns one of the choices at random.
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.random_range(0..choices.len())]
     }
@@ -166,8 +166,7 @@ mod tests {
         assert_eq!(kinds.len(), 21, "{kinds:?}");
         let kinds: BTreeSet<&str> =
             (0..200).flat_map(|seed| script_of_users(seed, 40)).map(|request| request.kind()).collect();
-        // The above without the three for watches; 28 calls for users, members and maintenance; snapshots; and the change
-        // of the caller.
+        // The kinds above less 3 for watches, plus 28 auth, cluster and maintenance calls, `Snapshot` and `CallAs`.
         assert_eq!(kinds.len(), 21 - 3 + 28 + 2, "{kinds:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Keys, values, leases and names of one script.
+//! The universe of a test script: the keys, values, leases and lock names that its random requests draw from.
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -33,8 +33,8 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 impl Universe {
-    /// Creates six to ten keys: short ones from an alphabet with the lowest and the highest byte, and extensions of
-    /// them.
+    /// Creates six to ten keys: short ones, and longer ones that have those as a prefix. The alphabet includes 0x00 and
+    /// 0xff.
     pub fn new(rng: &mut ChaCha8Rng) -> Universe {
         let alphabet = b"aab/\x00\xff";
         let mut keys: Vec<Bytes> = Vec::new();
@@ -56,7 +56,7 @@ impl Universe {
         Universe { keys, leases, values: 0, inverts_ranges: true }
     }
 
-    /// Returns a key of the universe, rarely an empty or unknown one.
+    /// Returns one of the universe's keys, or occasionally an empty or unknown one.
     pub fn key(&mut self, rng: &mut ChaCha8Rng) -> Bytes {
         match rng.random_range(0..200) {
             0..2 => Bytes::new(),
@@ -99,7 +99,7 @@ impl Universe {
         }
     }
 
-    /// Returns the id of a lease of the universe, which need not exist.
+    /// Returns one of the universe's lease ids. The lease need not exist on the server.
     pub fn lease(&mut self, rng: &mut ChaCha8Rng) -> i64 {
         self.leases[rng.random_range(0..self.leases.len())]
     }

@@ -8,7 +8,7 @@ use super::Generator;
 use super::universe::Universe;
 use crate::request::{COMPACTED, CURRENT, Request, StreamIndex};
 
-/// Stream number that reports show for the separate streams of rejected watchers.
+/// Each rejected watcher gets its own stream. Reports show all such streams under this number.
 const REJECTING_STREAM: StreamIndex = 100;
 
 impl Generator {

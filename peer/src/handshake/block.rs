@@ -4,7 +4,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::codec::Malformed;
 
-/// Range of versions of the peer protocol. A dialler offers all that it speaks, an answer has only the chosen one.
+/// Range of versions of the peer protocol. The dialling member offers every version that it supports; the response
+/// contains only the chosen one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     oldest: u16,
@@ -59,7 +60,7 @@ pub enum BlockKind {
     Snapshot = 2,
     /// Requests the members of the cluster.
     ClusterInfo = 3,
-    /// Requests the identity of the member that listens.
+    /// Requests the identity of the listening member.
     Probe = 4,
     /// Accepts the connection: frames may follow.
     Welcome = 16,
@@ -123,7 +124,7 @@ pub struct Block {
     pub version: u16,
     pub kind: BlockKind,
     pub body: Bytes,
-    /// Checksum of the block, part of the salt of the frames that follow.
+    /// Checksum of the block. It is used to salt the checksums of the frames that follow.
     pub crc: u32,
 }
 

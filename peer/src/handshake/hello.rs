@@ -1,4 +1,4 @@
-//! Greetings of the dialler and the acceptor.
+//! The handshake messages in which the dialling and the accepting member identify themselves.
 
 use bytes::BufMut;
 use folkmoot_core::types::{ClusterId, MemberId};
@@ -15,7 +15,7 @@ pub struct Hello {
     pub boot: u64,
     /// Id of the disk.
     pub disk_id: u64,
-    /// Random, so that no two connections have the same salt.
+    /// Random, so that no two connections derive the same salt for their frame checksums.
     pub nonce: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Answers to servers that are not, or not yet, members.
+//! Responses to the handshake requests that a server can send without being a member.
 
 use bytes::BufMut;
 use folkmoot_core::types::{ClusterId, MemberId};
@@ -8,7 +8,7 @@ use crate::codec::{Malformed, Reader, put_bytes, put_count};
 
 const MEMBERS_MAX: usize = 1024;
 const REMOVED_MAX: usize = INFO_BYTES_MAX / 8;
-/// Least size of an encoded member: id, empty name, two empty lists, two flags.
+/// Minimum size of an encoded member: id, empty name, two empty lists, two flags.
 const MEMBER_BYTES_MIN: usize = 8 + 3 * 4 + 2;
 
 /// A member of a [`ClusterInfo`].
@@ -41,16 +41,16 @@ pub struct ClusterInfo {
     pub leader: Option<MemberId>,
     /// The cluster version, as `major.minor.patch`.
     pub version: String,
-    /// The `--initial-cluster-token` that the cluster was founded with; empty if the answering member has not stored
-    /// it.
+    /// The `--initial-cluster-token` that the cluster was bootstrapped with; empty if the answering member has not
+    /// stored it.
     pub token: String,
 }
 
 impl MemberInfo {
-    /// Longest name or URL that is decoded, in bytes. Longer ones must not enter a cluster: joining members could not
-    /// decode its description.
+    /// Maximum length of a name or URL that the decoder accepts, in bytes. A longer one must never get into the
+    /// membership, or joining members could not decode the [`ClusterInfo`].
     pub const TEXT_BYTES_MAX: usize = 4 * 1024;
-    /// Largest number of peer URLs, and of client URLs, that are decoded per member.
+    /// Maximum number of URLs that the decoder accepts in a member's peer or client URL list.
     pub const URLS_MAX: usize = 64;
 }
 

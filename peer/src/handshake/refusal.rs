@@ -31,7 +31,8 @@ pub enum Refusal {
         /// The member that was dialled.
         wanted: MemberId,
     },
-    /// The dialler is not a member; the acceptor may not have applied its addition yet.
+    /// The dialler is not in the acceptor's member list, perhaps because the acceptor has not yet applied the entry
+    /// that adds it.
     #[error("member is not in the acceptor's member list: member={member}")]
     UnknownMember {
         /// The dialler.
@@ -56,12 +57,12 @@ pub enum Refusal {
         /// Disk id that the member sent.
         found: u64,
     },
-    /// A later start of the same member has connected: the dialler is an outdated process.
+    /// The dialler is a stale process: a more recently started process of the same member has already connected.
     #[error("a newer process of the same member has connected, stop this one: newest={newest} found={found}")]
     OldBoot {
-        /// Highest start number that has connected.
+        /// Highest generation (higher at each start) seen from this member.
         newest: u64,
-        /// The dialler's start number.
+        /// The dialler's generation.
         found: u64,
     },
     /// The members have different protocol versions.
@@ -94,7 +95,7 @@ pub enum Refusal {
     /// The acceptor could not write the snapshot.
     #[error("cannot write the snapshot, check the disk of the receiver: {0}")]
     WriteFailed(String),
-    /// The offer, a part or the files of the snapshot are invalid.
+    /// The snapshot's description, one of its chunks or one of its files is invalid.
     #[error("invalid snapshot: {0}")]
     BadSnapshot(String),
     /// The dialler's certificate belongs to another member, or its name is not allowed.

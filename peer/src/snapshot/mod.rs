@@ -12,14 +12,15 @@
 //! ```
 //!
 //! Each frame has a crc32c checksum; each file and the whole snapshot have a 128-bit xxh3 hash. After a lost connection
-//! the sender reconnects and resumes after the receiver's durable bytes. The receiver keeps the parts of one snapshot
-//! per sender; another snapshot replaces them. Only regular files are sent: empty directories and permissions are not.
+//! the sender reconnects and resumes from the last byte that the receiver has synced. The receiver keeps at most one
+//! partial snapshot per sender, and discards it if that sender offers a different one. Only regular files are sent:
+//! empty directories and permissions are not.
 //!
 //! Invariants:
 //! - A snapshot is passed to the callback at most once for each `send`: complete, verified and synced.
-//! - The receiver counts only synced bytes.
-//! - File names cannot leave the staging directory.
-//! - Each `send` ends in exactly one report, also when the transport stops meanwhile. It reports success only if the
+//! - The receiver reports only synced bytes as received.
+//! - File names cannot point outside the staging directory.
+//! - Each `send` ends in exactly one report, even if the transport stops meanwhile. It reports success only if the
 //!   receiver's callback accepted the files.
 
 mod offer;

@@ -1,4 +1,5 @@
-//! Content of the frames between the sender and the receiver of a snapshot. No I/O; decoders accept any bytes.
+//! Content of the frames between the sender and the receiver of a snapshot. No I/O; the decoders never panic on bad
+//! input.
 
 use std::collections::HashSet;
 
@@ -28,7 +29,7 @@ pub(super) struct FileEntry {
 /// Description of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Offer {
-    /// Random number of the transfer, the same in all its attempts.
+    /// Random transfer id, which stays the same across retries.
     pub transfer: u64,
     pub id: u64,
     pub message: Bytes,
@@ -76,8 +77,8 @@ impl Offer {
         self.files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.bytes))
     }
 
-    /// Hashes the offer without its transfer number, together with the sender's `boot` and `disk_id`: a new transfer of
-    /// the same files has the same identity and resumes the old one.
+    /// Hashes the offer together with the sender's `boot` and `disk_id`. The transfer id is left out, so that a new
+    /// transfer of the same files gets the same hash and can resume where the old one stopped.
     pub fn identity(payload: &[u8], boot: u64, disk_id: u64) -> u128 {
         let mut hash = Xxh3::new();
         hash.update(&boot.to_le_bytes());
@@ -133,7 +134,7 @@ fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Progress of the receiver in one file.
+/// How much of one file the receiver already has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Have {
     /// Durable bytes from the start of the file.

@@ -1,4 +1,4 @@
-//! Rate limit for sending a snapshot: a token bucket of one chunk.
+//! Rate limit for sending a snapshot: a token bucket with a burst size of one chunk.
 
 use std::time::Duration;
 

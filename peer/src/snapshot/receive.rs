@@ -130,7 +130,8 @@ fn write(
             let offer = &offered.offer;
             let (from, id, bytes) = (offered.from, offer.id, offer.bytes().unwrap_or(u64::MAX));
             tracing::info!(%from, id, bytes, dir = %dir.display(), "received a snapshot");
-            // Reported from this thread, which cannot be aborted: an accepted snapshot always reaches the callback.
+            // Emit the event from this thread, which cannot be aborted, so that an accepted snapshot always reaches the
+            // callback.
             let event = Event::SnapshotArrived { from, id, message: offer.message.clone(), dir, bytes };
             match shared.emit(event) {
                 Flow::Refuse(reason) => {
@@ -153,7 +154,7 @@ fn discard_idle(shared: &Shared, except: MemberId) {
         state.slots.iter().filter(|(id, _)| **id != except).map(|(_, slot)| Arc::clone(slot)).collect();
     drop(state);
     for other in others {
-        // A slot that is being written is locked.
+        // Skip locked slots: their transfer is still running.
         if let Ok(mut idle) = other.try_lock() {
             staging::discard(&mut idle);
         }

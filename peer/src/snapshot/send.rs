@@ -1,4 +1,4 @@
-//! Sends a snapshot: retries until it is accepted, refused for good, or given up.
+//! Sends a snapshot, retrying until the receiver accepts it or refuses it permanently, or the attempts run out.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Outgoing {
     }
 }
 
-/// Reports the outcome of a transfer when dropped, also if its task is aborted.
+/// Reports the outcome of a transfer when dropped, even if its task is aborted.
 struct Report {
     shared: Arc<Shared>,
     to: MemberId,
@@ -122,7 +122,7 @@ struct Sending<'a> {
     hashes: Arc<Mutex<Vec<Option<u128>>>>,
     pace: Pace,
     first_url: usize,
-    /// Most bytes that the receiver had at the start of any attempt.
+    /// Highest byte count that the receiver has reported at the start of any attempt.
     best_bytes: Option<u64>,
     progressed: bool,
 }
@@ -195,7 +195,8 @@ impl Sending<'_> {
         }
     }
 
-    /// Records whether the previous attempts made progress: the receiver has more bytes than ever before.
+    /// Records whether the previous attempts made progress, meaning that the receiver now has more bytes than ever
+    /// before.
     fn note_progress(&mut self, have: &[Have]) {
         let bytes = have.iter().map(|file| file.bytes).sum::<u64>();
         self.progressed = self.best_bytes.is_some_and(|best| bytes > best);

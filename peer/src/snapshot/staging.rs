@@ -5,7 +5,7 @@
 //! <staging>/arrived-<sender>-<transfer>/   owned by the event callback once it was called
 //! ```
 //!
-//! A failed write or sync is not retried: the content of the disk is unknown after it. The partial snapshot is
+//! A failed write or sync is not retried: it leaves the file in an unknown state. The partial snapshot is
 //! removed, and the sender receives the reason.
 
 use std::collections::BTreeSet;
@@ -24,14 +24,14 @@ use crate::config::PeerConfig;
 use crate::handshake::Refusal;
 
 const PARTIAL: &str = "partial-";
-/// Bytes after which written data is synced, so that the last sync is short.
+/// A file is synced each time this many bytes have been written, to keep the final sync short.
 const SYNC_BYTES: u64 = 8 << 20;
 
 /// Received parts of one sender's snapshot.
 #[derive(Default)]
 pub(crate) struct Slot {
     partial: Option<Partial>,
-    /// The transfer that was accepted last; its sender may not have received the acceptance.
+    /// Id of the last accepted transfer, kept in case the sender missed the acknowledgement and offers it again.
     accepted: Option<u64>,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Offered {
 pub(super) enum Prepared {
     /// The transfer was already accepted.
     Accepted,
-    /// Progress in each file.
+    /// How much of each file has already been received.
     Resume(Vec<Have>),
 }
 
@@ -91,13 +91,13 @@ pub(crate) fn discard(slot: &mut Slot) {
     if let Some(partial) = slot.partial.take()
         && let Err(error) = fs::remove_dir_all(&partial.dir)
     {
-        // The next start removes it.
+        // `clear_stale` removes the directory at the next startup.
         tracing::warn!(%error, dir = %partial.dir.display(), "cannot remove an unfinished snapshot");
     }
 }
 
-/// Forgets the transfer accepted last, because the event callback rejected its files: a repeated offer is received
-/// again.
+/// Clears the last accepted transfer after the event callback has rejected its files. If the sender offers it again, it
+/// is then received afresh instead of being acknowledged as a duplicate.
 pub(super) fn forget_accepted(slot: &mut Slot) {
     slot.accepted = None;
 }
@@ -145,7 +145,7 @@ pub(super) fn prepare(slot: &mut Slot, config: &PeerConfig, offered: &Offered) -
 }
 
 /// Receives the parts of a prepared snapshot. Returns its directory once it is complete, or `None` if the connection
-/// to the sender ended before.
+/// to the sender ends first.
 pub(super) fn take(
     slot: &mut Slot,
     config: &PeerConfig,
@@ -257,7 +257,7 @@ impl Writer<'_> {
         for file in &self.offered.offer.files {
             dirs.extend(file.name.match_indices('/').map(|(at, _)| dir.join(&file.name[..at])));
         }
-        // Deepest first: a directory is durable before the entry that refers to it.
+        // Sync the deepest first, so that each directory is durable before the entry that refers to it.
         for dir in dirs.iter().rev() {
             sync_dir(dir).map_err(|error| io_failure("sync a directory", error))?;
         }

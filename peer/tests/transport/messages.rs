@@ -182,7 +182,7 @@ async fn a_full_queue_drops_and_reports_but_not_for_each_message() {
     let (start, mut reports) = (Instant::now(), 0_u32);
     let mut number = 0;
     while reports < 3 {
-        // Together far more than the socket buffers hold.
+        // These messages add up to far more than the socket buffers can hold.
         a.handle.send(b.id, numbered(number, 100_000));
         a.handle.send(c.id, numbered(number, 10));
         assert_eq!(c.message().await.1, numbered(number, 10), "a peer that is stuck holds up another");
@@ -243,7 +243,7 @@ async fn harmed_bytes_close_the_connection_and_no_harmed_message_arrives() {
     for round in 0..30_u32 {
         let message = numbered(round, 200);
         let start = proxy.wire.forwarded.load(Ordering::Relaxed);
-        // Pings shift the offset; any byte will do.
+        // A ping may shift which byte is corrupted. That is fine: any corrupt byte must close the connection.
         proxy.wire.flip_at.store(start + u64::from(round) * 7, Ordering::Relaxed);
         a.handle.send(b.id, message.clone());
         a.disconnected(b.id).await;

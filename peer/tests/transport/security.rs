@@ -1,4 +1,4 @@
-//! TLS between members: whose certificate is accepted, and the change from http to https.
+//! TLS between members: which certificates are accepted, and migrating from http to https.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn refusal(dialler: &mut Member) -> Refusal {
     dialler.wait(refused).await
 }
 
-/// Waits until the last attempt of a member to reach another one has failed, and returns the reason.
+/// Waits until `member` has failed to connect to `peer`, and returns the reason.
 async fn problem(member: &Member, peer: MemberId) -> String {
     loop {
         if let Some(problem) = member.handle.problem(peer) {

@@ -102,7 +102,7 @@ async fn a_snapshot_arrives_whole_while_messages_go_on() {
     assert!(arrived_dir.starts_with(&b.staging_dir));
     assert_eq!(sent(&mut a).await, (7, Ok(())));
 
-    // The same files again are a new transfer, independent of the first.
+    // Sending the same files again starts a new transfer, independent of the first.
     a.handle.send_snapshot(b.id, order(7, &dir));
     let (_, _, again, _) = arrived(&mut b).await;
     assert_ne!(again, arrived_dir);
@@ -134,8 +134,7 @@ async fn a_cut_snapshot_goes_on_where_it_was() {
     assert!(same(dir.path(), &arrived_dir, &LARGE));
     assert_eq!(sent(&mut a).await, (1, Ok(())));
     assert!(proxy.wire.connections.load(Ordering::Relaxed) >= 3);
-    // Only one read buffer of the proxy and the bytes that it cut off are lost; the 30 MiB before them are not sent
-    // again.
+    // Only the data in flight when the proxy cut the connection is resent, not the 30 MiB that had already arrived.
     let extra = proxy.wire.forwarded.load(Ordering::Relaxed) - total;
     assert!(extra < MIB as u64, "sent again: {extra}");
     assert_eq!(left_over(&b).len(), 1);
@@ -219,7 +218,7 @@ async fn a_snapshot_above_the_receivers_bounds_is_refused() {
     assert_eq!(sent(&mut a).await, (3, Ok(())));
 }
 
-/// A small file system in memory; `mount` returns `None` without the privileges for it.
+/// A small file system in memory; `mount` returns `None` if the process lacks the privileges to mount it.
 struct SmallDisk {
     dir: TempDir,
 }
@@ -413,7 +412,8 @@ async fn a_new_sender_clears_what_another_one_left_unfinished() {
     }
     a.handle.shutdown().await;
     b.disconnected(a.id).await;
-    // The aborted transfer may still be writing when the next one begins.
+    // The aborted transfer may still be writing when the next one begins, so repeat until its files have been cleaned
+    // up.
     while left_over(&b).iter().any(|name| name.starts_with("partial-")) {
         c.handle.send_snapshot(b.id, order(2, &dir));
         arrived(&mut b).await;

@@ -1,4 +1,4 @@
-"""Pending calls, and the two ways to wait for them."""
+"""Pending calls, and the two ways to wait for them: in an event loop, or by blocking the thread."""
 
 from __future__ import annotations
 

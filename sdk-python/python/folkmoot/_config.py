@@ -22,7 +22,7 @@ from ._types import ConfigChange, ConfigHeard, ConfigItems, ConfigRejected, Conf
 T = TypeVar("T")
 
 Validate = Callable[["T | None", T], "bool | Coroutine[Any, Any, bool | None] | None"]
-"""Validates a new configuration, given the current and the new value. To reject it, it raises an exception or
+"""Validator that receives the current and the new value. It rejects the new one if it raises an exception or
 returns ``False``. Its timeout is five seconds."""
 
 
@@ -89,7 +89,7 @@ class TypedConfig(Held, Generic[T]):
 
     @property
     def stale(self) -> bool:
-        """Whether the store is unreachable, so that the configuration may be stale."""
+        """Whether the store is unreachable, in which case the configuration may be out of date."""
         return self._native.state()[3]
 
     def watch(self) -> ConfigWatch[T]:

@@ -1,4 +1,4 @@
-"""Conversion of the tuples of the native part to dataclasses."""
+"""Converts the tuples returned by the native module to dataclasses."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 from ._types import SortBy, Tls
 
 Text = str | bytes | bytearray | memoryview
-"""A key or a value: bytes, or a text, which is encoded as UTF-8."""
+"""A key or a value: bytes, or a string, which is encoded as UTF-8."""
 
 
 def fail(argument: str, wanted: str, value: object) -> TypeError:
@@ -45,7 +45,7 @@ def key(value: object, argument: str = "key") -> bytes:
 
 
 def text(value: object, argument: str, *, empty: bool = False) -> str:
-    """Validate a text."""
+    """Validate a string."""
     if not isinstance(value, str):
         raise fail(argument, "str", value)
     if not value and not empty:
@@ -54,7 +54,7 @@ def text(value: object, argument: str, *, empty: bool = False) -> str:
 
 
 def optional_text(value: object, argument: str) -> str | None:
-    """Validate an optional text."""
+    """Validate an optional string."""
     return None if value is None else text(value, argument)
 
 
@@ -115,7 +115,7 @@ def sort(value: object) -> str | None:
 
 
 def texts(value: object, argument: str) -> list[str]:
-    """Validate a sequence of texts. A single text is an error."""
+    """Validate a sequence of strings. A bare string is an error."""
     if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
         raise fail(argument, "a sequence of str", value)
     items: Iterable[object] = value
@@ -123,7 +123,7 @@ def texts(value: object, argument: str) -> list[str]:
 
 
 def endpoints(value: object) -> list[str] | None:
-    """Validate endpoints: one text with commas, or several texts; ``None`` for those of the environment."""
+    """Validate endpoints: a comma-separated string, a list of strings, or ``None`` (use the environment)."""
     if value is None:
         return None
     found = value.split(",") if isinstance(value, str) else texts(value, "endpoints")

@@ -83,7 +83,7 @@ class Unavailable(FolkmootError, ConnectionError):
 
 
 class Ambiguous(FolkmootError):
-    """The response to a write was lost. The write may have been applied, or may still be."""
+    """The response to a write was lost. The write may have been applied, or may be applied later."""
 
     code = "AMBIGUOUS"
 
@@ -131,13 +131,13 @@ class LockError(FolkmootError):
 
 
 class NotHeld(LockError):
-    """The lock is not held, or no longer."""
+    """The lock was never acquired, or is no longer held."""
 
     code = "NOT_HELD"
 
 
 class NotLeader(LockError):
-    """The leadership is not held, or no longer."""
+    """The caller is not the leader, or has lost the leadership."""
 
     code = "NOT_LEADER"
 
@@ -197,7 +197,7 @@ class ClusterReset(WatchError):
 
 
 class StaleRead(FolkmootError):
-    """All members that responded are behind an earlier response to this client."""
+    """All members that responded returned older data than this client has already seen."""
 
     code = "STALE_READ"
 

@@ -26,7 +26,7 @@ class Fenced:
         try:
             self._held.check()
         except Exception:  # noqa: BLE001
-            # It was released or lost, or was never created.
+            # Nothing to release: it was already released or lost, or `__init__` failed.
             return
         text = (
             f"{type(self).__name__} was garbage-collected while held, releasing it now; use a with block "

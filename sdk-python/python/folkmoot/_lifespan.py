@@ -1,4 +1,4 @@
-"""Registration for servers that open their port after their lifespan begins, and close it before it ends."""
+"""Service registration for ASGI servers, which listen only between lifespan startup and shutdown."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("folkmoot")
 
 LISTENS_AFTER_MAX = 10.0
-"""Timeout for the port to open, in seconds. The port may be reachable only from other machines."""
+"""Seconds to wait for the port to open. The wait is limited because the port may be unreachable from here."""
 
 
 @asynccontextmanager
 async def lifespan(
     registering: Acquire[Registration], host: str | None, port: int, grace: float
 ) -> AsyncGenerator[Registration, None]:
-    """Register an instance as starting, announce it once its port is open, and drain it before SIGTERM."""
+    """Register an instance as starting, announce it once its port is open, and drain it on SIGTERM."""
     async with registering as registration:
         announcing = asyncio.create_task(_announce(registration, host, port))
         try:

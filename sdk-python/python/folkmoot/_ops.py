@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """A key or a range of keys. Calls accept a single key in its place."""
+    """A key or a range of keys. Any call that takes ``Keys`` also accepts a plain key."""
 
     _tuple: KeysTuple
 

@@ -27,8 +27,8 @@ from ._types import Health, Instance, OnConflict, Policy, RegistrationEvent, Ser
 log = logging.getLogger("folkmoot")
 
 HealthCheck = Callable[[], "Health | str | bool | Awaitable[Health | str | bool]"]
-"""Returns the health of an instance, every five seconds. After three bad results in a row, or results that
-take more than three seconds, the health gets worse; after two good ones, better."""
+"""A health check, called every five seconds. The health is downgraded after three bad results in a row, and
+upgraded after two good ones. A check that takes more than three seconds counts as bad."""
 
 
 def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[native.Probe], None] | None:
@@ -103,7 +103,7 @@ class Registration(Held):
     async def drain(self, grace: float = 5.0) -> None:
         """Report the instance as draining, and wait ``grace`` seconds for clients to notice.
 
-        Then close the listeners and call ``deregister()``, which also ends the wait.
+        Afterwards, close your listeners and call ``deregister()``. Calling it earlier cuts the wait short.
         """
         await run(Call(self._native.drain(enc.seconds(grace, "grace")), same))
 
@@ -116,7 +116,7 @@ class Registration(Held):
     ) -> None:
         try:
             if self._grace > 0 and not isinstance(error, asyncio.CancelledError):
-                # It was deregistered within the block.
+                # `Closed` means that the block has already deregistered the instance.
                 with suppress(Closed):
                     await self.drain(self._grace)
         finally:
@@ -151,7 +151,7 @@ class PickBase:
         return self._instance.addr
 
     def done(self, success: bool, latency: float | None = None) -> None:
-        """Report the result of the call, and its latency in seconds if it did not begin with the pick."""
+        """Report the result of the call. ``latency`` (seconds) defaults to the time since the pick."""
         self._native.finish(enc.flag(success, "success"), enc.optional_seconds(latency, "latency"))
 
     def ok(self) -> None:
@@ -235,9 +235,9 @@ class Registry:
         ``async with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
         end, and deregisters it. If you await the call instead, do both yourself.
 
-        ``host`` is by default the address with which this machine reaches the store, and ``id`` is generated.
-        ``ttl`` is the time until the instance is removed without contact to the store, 15 s by default.
-        ``health`` is a check that runs every five seconds.
+        ``host`` defaults to the local address used to reach the store, and ``id`` to a generated one. ``ttl``
+        is how long the instance stays registered without contact with the store, 15 s by default. ``health``
+        is a check that runs every five seconds.
         """
         grace = enc.seconds(drain, "drain")
 
@@ -304,7 +304,7 @@ class Registry:
             attrs=attrs,
             ttl=ttl,
             on_conflict=on_conflict,
-            # At the end of the lifespan the port is closed already.
+            # Do not drain on exit: the port is already closed when the lifespan ends.
             drain=0,
         )
         return lifespan(registering, host, port, grace)

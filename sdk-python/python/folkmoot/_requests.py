@@ -75,7 +75,8 @@ class ClientBase:
         }
         client = native.Client(**options)
         if options["endpoints"] is None:
-            # Kept for pickling: the environment of the other process may differ.
+            # Store the endpoints, because a process that unpickles this client may have a different
+            # environment.
             options["endpoints"] = enc.endpoints(os.environ["FOLKMOOT_ENDPOINTS"])
         self._open(options, client)
 
@@ -112,7 +113,7 @@ class ClientBase:
     def close(self) -> None:
         """Close the client and its namespaces: calls fail, and watches end.
 
-        Requires no event loop. Close sessions first: the leases of open sessions expire after their TTL.
+        Requires no event loop. Close sessions first: otherwise their leases remain until the TTL expires.
         Further calls have no effect.
         """
         self._native.stop()
@@ -259,7 +260,7 @@ class AuthBase:
 
 
 def outward_address(endpoints: list[str]) -> str:
-    """Return the address with which this machine reaches the store. Sends nothing."""
+    """Return the local address that this machine uses to reach the store. Sends nothing."""
     for endpoint in ",".join(endpoints).split(","):
         endpoint = endpoint.strip().removeprefix("dns:///")
         parts = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
@@ -323,7 +324,7 @@ def register_call(
 
 
 def health(value: object, argument: str) -> str:
-    """Validate a health: a ``Health``, its name, or whether the instance is up."""
+    """Validate a health status: a ``Health``, its name, or a boolean (``True`` for up)."""
     if isinstance(value, bool):
         return "UP" if value else "DOWN"
     if isinstance(value, str):

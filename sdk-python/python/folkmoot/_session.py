@@ -80,7 +80,7 @@ class Held(ABC):
         except FolkmootError as problem:
             if error is None:
                 raise
-            # The exception of the block is more important.
+            # Only log this, so that it does not mask the exception raised by the block.
             log.warning("release failed: %s", problem)
 
 
@@ -132,7 +132,7 @@ class Acquire(Generic[H], Coroutine[Any, Any, H]):
 
 
 class CancelOnLost:
-    """Cancels the task that entered it when the lock or leadership is lost, and then raises the reason."""
+    """Context manager that cancels its block if the lock or leadership is lost, and raises the reason."""
 
     def __init__(self, lost: Callable[[], Coroutine[Any, Any, FolkmootError | None]]) -> None:
         self._lost = lost
@@ -169,7 +169,7 @@ class CancelOnLost:
             return
         uncancel = getattr(task, "uncancel", None)
         if uncancel is not None and uncancel() > self._cancels and isinstance(error, asyncio.CancelledError):
-            # The task was also cancelled by other code: that cancellation continues.
+            # The task was also cancelled by other code, so let that cancellation propagate.
             return
         if error is None or isinstance(error, asyncio.CancelledError):
             raise why from error
@@ -186,7 +186,7 @@ class LockGuard(Fenced, Held):
         self._native = guard
 
     def txn(self) -> Txn:
-        """Create a transaction that is applied only while the lock is held, else ``NotHeld``."""
+        """Create a transaction whose commit raises ``NotHeld`` unless the lock is still held."""
         return Txn(self._native.commit)
 
     async def lost(self) -> FolkmootError | None:
@@ -203,13 +203,13 @@ class LockGuard(Fenced, Held):
     async def unlock(self) -> bool:
         """Release the lock, and return whether it was still held. The lock of a newer holder is not affected.
 
-        While the store does not respond, it waits as long as the session lasts. If the wait is cancelled, the
-        lock is released in the background.
+        If the store does not respond, the call keeps waiting until the session ends. If the wait is
+        cancelled, the lock is released in the background.
         """
         return await run(Call(self._native.unlock(), same))
 
     def detach(self) -> None:
-        """Keep the lock until the session ends, also without a reference to this object."""
+        """Keep the lock until the session ends, even if this object is garbage-collected."""
         self._native.detach()
 
     async def _leave(self) -> None:
@@ -225,8 +225,8 @@ class LockGuard(Fenced, Held):
 class Mutex:
     """A distributed lock, identified by its name.
 
-    There is one holder at a time, in the order of the requests; this also applies to tasks of one process. A
-    process that is paused for longer than its session continues without noticing that the lock is lost.
+    The lock is granted to one holder at a time, in request order, even among tasks of one process. If a
+    process is paused for longer than its session's TTL, it resumes without noticing that the lock is lost.
     Protect work that must not be done twice: write to the store with ``guard.txn()``, and send
     ``guard.token`` to other resources.
     """
@@ -277,7 +277,7 @@ class Leadership(Fenced, Held):
         self._native = leadership
 
     def txn(self) -> Txn:
-        """Create a transaction that is applied only while the leadership is held, else ``NotLeader``."""
+        """Create a transaction whose commit raises ``NotLeader`` unless the leadership is still held."""
         return Txn(self._native.commit)
 
     async def proclaim(self, value: Text) -> None:
@@ -310,7 +310,7 @@ class Leadership(Fenced, Held):
 
 
 class LeaderWatch(Stream[LeaderEvent]):
-    """Events of an election: the current leader or none, then the changes. It never skips the last one."""
+    """Yields the current leader (or none), then changes. It may skip some, but never the latest."""
 
 
 class Election:
@@ -329,7 +329,7 @@ class Election:
         """Wait to be elected: ``async with election.campaign("node-1") as leadership:``, or await the call.
 
         ``value`` is published while this candidate leads. After ``timeout`` seconds, the call raises
-        ``DeadlineExceeded``. A wait that ends without the leadership leaves no candidacy.
+        ``DeadlineExceeded``. If the call fails or is interrupted, the candidacy is withdrawn.
         """
         proposal = enc.data(value, "value")
         seconds = enc.optional_seconds(timeout, "timeout")
@@ -395,9 +395,9 @@ class Session(SessionBase):
     def mutex(self, name: str, *, owner: Text = b"", lock_delay: float = 0.0) -> Mutex:
         """Return the lock with this name.
 
-        ``owner`` is shown to other clients that list the contenders. ``lock_delay`` is the time in seconds
-        that waiters continue to wait after the session of a holder was lost, so that unfenced work can
-        finish.
+        ``owner`` is shown to other clients that list the contenders. ``lock_delay`` is an extra wait, in
+        seconds, after the previous holder has lost its session. It lets that holder finish work that no
+        fencing token protects.
         """
         return Mutex(self._mutex(name, owner, lock_delay), name)
 

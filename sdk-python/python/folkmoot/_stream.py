@@ -1,4 +1,4 @@
-"""Streams for asyncio. An item that a cancelled wait has not returned is returned by the next one."""
+"""Streams for asyncio. Cancelling a read loses no item: the next read returns it."""
 
 from __future__ import annotations
 

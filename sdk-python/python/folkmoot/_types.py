@@ -26,7 +26,7 @@ OnConflict = Literal["fail", "takeover", "suffix"]
 """If another client has registered the id: fail, replace its registration, or add a suffix to the id."""
 
 Policy = Literal["round_robin", "weighted_random", "p2c", "ring_hash"]
-"""Selection of an instance: weighted round-robin, weighted random, the less loaded of two, or by key."""
+"""Load balancing policy: weighted round-robin, weighted random, the less loaded of two, or by key."""
 
 ConfigSource = Literal["live", "disk_cache"]
 """Source of a configuration: the store, or the disk cache if the store is unreachable."""
@@ -51,7 +51,7 @@ class Tls:
     server_name: str | None = None
     """Expected name in the members' certificates, instead of the host of the endpoint."""
     skip_verify: bool = False
-    """Accept any server certificate; replaces ``ca``.
+    """Accept any server certificate; cannot be combined with ``ca``.
 
     **Dangerous**: an attacker in the middle can read and change all data. Use it only for tests.
     """
@@ -164,7 +164,7 @@ class FencingToken:
     """
 
     cluster_id: int
-    """Id of the cluster. After a restore, it changes, and the numbers may start again."""
+    """Id of the cluster. It changes after a restore from backup, when token numbers may start over."""
     revision: int
     """The number."""
     key: bytes
@@ -353,7 +353,7 @@ class RegistrationEvent:
 
     kind: Literal["reregistered", "conflict"]
     epoch: int
-    """Number of the session, which grows with each new one; 0 in a conflict."""
+    """Counter that increases each time the registration opens a new session; 0 for ``conflict``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,7 +371,7 @@ class ServiceEvent:
     removed: tuple[Instance, ...] = ()
     revision: int = 0
     resync: bool = False
-    """Whether this is the difference between two snapshots, because the changes in between are unknown."""
+    """True if events were missed, and this delta was computed by comparing two snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -411,6 +411,6 @@ class ConfigRejected:
 
 @dataclass(frozen=True, slots=True)
 class ConfigHeard:
-    """Whether the store is reachable. While it is not, the configuration remains, and may be stale."""
+    """Whether the store is reachable. If not, the last configuration stays in use and may be stale."""
 
     heard: bool

@@ -20,12 +20,12 @@ use crate::transport::{Call, Consistency, Method, Safety};
 impl Client {
     /// Reads one key or a range of keys.
     ///
-    /// The request is retried at other members until the request timeout.
+    /// The request is retried on other members until the request timeout expires.
     ///
     /// # Errors
     /// [`Compacted`](crate::ErrorKind::Compacted) if the requested revision has been compacted;
-    /// [`StaleRead`](crate::ErrorKind::StaleRead) if a serializable read reaches only members that lag behind earlier
-    /// answers.
+    /// [`StaleRead`](crate::ErrorKind::StaleRead) if a serializable read reaches only members that are behind a
+    /// revision this client has already seen.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -99,7 +99,7 @@ impl Client {
         self.commit_as(txn, safety).await
     }
 
-    /// Commits a transaction that may be repeated, because its conditions make a second application harmless.
+    /// Commits a transaction that is safe to retry, because its conditions make applying it twice harmless.
     pub(crate) async fn commit_idempotent(&self, txn: Txn) -> Result<TxnResponse> {
         self.commit_as(txn, Safety::Idempotent).await
     }
@@ -125,9 +125,9 @@ impl Client {
         Ok(response.header.into())
     }
 
-    /// Returns the current revision of the store, by a read that transfers no keys.
+    /// Returns the current revision of the store, using a read that transfers no keys.
     pub(crate) async fn revision(&self, keys: &Keys) -> Result<i64> {
-        // Reads the caller's keys, because its role may not permit others.
+        // Use the caller's own keys, because its role might not be allowed to read any others.
         Ok(self.get(Get::new(keys.clone()).limit(1).count_only()).await?.header.revision)
     }
 }

@@ -37,7 +37,7 @@ impl Keys {
 
     /// Selects the keys in this range, in byte order.
     pub fn range<K: AsRef<[u8]>>(range: impl RangeBounds<K>) -> Self {
-        // The next key after another one is that key with a zero byte appended.
+        // Appending a zero byte to a key gives its immediate successor.
         let after = |key: &K| [key.as_ref(), b"\0"].concat();
         let key = match range.start_bound() {
             Bound::Included(key) => key.as_ref().to_owned(),
@@ -53,7 +53,7 @@ impl Keys {
     }
 
     /// Returns the key and the end of the range, as the protocol defines them: the end is exclusive, empty for a single
-    /// key, and `\0` for no upper bound. For the command line.
+    /// key, and `\0` for no upper bound. Used by the CLI.
     #[doc(hidden)]
     pub fn bounds(&self) -> (Bytes, Bytes) {
         (self.key.clone(), self.end.clone())
@@ -61,7 +61,7 @@ impl Keys {
 
     /// Returns the key and the end of the range, as sent to the store.
     pub(crate) fn wire(&self, keys: &Namespace) -> (Bytes, Bytes) {
-        // As the start of a range, `\0` means the first key; in a namespace, that is the prefix itself.
+        // As a range start, `\0` means "from the first key". The first key of a namespace is its prefix.
         let key = if !keys.is_empty() && !self.end.is_empty() && self.key == b"\0"[..] {
             keys.key(b"")
         } else {
@@ -294,9 +294,9 @@ pub struct PutOptions {
     pub lease: i64,
     /// Returns the previous key and value.
     pub prev: bool,
-    /// Keeps the value of the key, which must exist. The value of the put must be empty.
+    /// Keeps the key's current value. The key must exist, and the value passed to the put must be empty.
     pub keep_value: bool,
-    /// Keeps the lease of the key, which must exist.
+    /// Keeps the key's current lease. The key must exist.
     pub keep_lease: bool,
 }
 
@@ -334,13 +334,13 @@ impl Put {
         self
     }
 
-    /// Keeps the value of the key, which must exist. The value of this put must be empty.
+    /// Keeps the key's current value. The key must exist, and the value passed to this put must be empty.
     pub fn keep_value(mut self) -> Self {
         self.options.keep_value = true;
         self
     }
 
-    /// Keeps the lease of the key, which must exist.
+    /// Keeps the key's current lease. The key must exist.
     pub fn keep_lease(mut self) -> Self {
         self.options.keep_lease = true;
         self

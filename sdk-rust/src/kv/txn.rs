@@ -26,8 +26,7 @@ pub enum Is {
 
 /// A condition of a transaction.
 ///
-/// If it covers a range of keys, each of them must satisfy it. A range without keys is treated like one key that does
-/// not exist.
+/// If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     keys: Keys,
@@ -200,8 +199,8 @@ impl Txn {
         }
     }
 
-    /// Returns how the revision of the answer is checked. A member answers from its own state if all operations are
-    /// serializable reads.
+    /// Returns the consistency level, which determines how the client checks the response's revision. If every
+    /// operation is a serializable read, the member serves the transaction from its local state.
     pub(crate) fn consistency(&self) -> Consistency {
         if self.success.iter().chain(&self.failure).all(Op::is_local) {
             Consistency::Serializable

@@ -5,7 +5,7 @@ use folkmoot_proto::{etcdserverpb as pb, mvccpb};
 
 use crate::namespace::Namespace;
 
-/// Origin of an answer: the member, and the revision of the store.
+/// Response header: identifies the member that responded and the store's revision at that time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// Id of the cluster.
@@ -36,11 +36,11 @@ pub struct KeyValue {
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// Revision at which the key was created; 0 in a deletion.
+    /// Revision at which the key was created; 0 in a delete event.
     pub create_revision: i64,
     /// Revision of the last change.
     pub mod_revision: i64,
-    /// Number of puts since the key was created; 0 in a deletion.
+    /// Number of puts since the key was created; 0 in a delete event.
     pub version: i64,
     /// Id of the attached lease; 0 if there is none.
     pub lease: i64,

@@ -1,8 +1,8 @@
 //! Keepalive streams, which renew up to 64 leases each.
 //!
-//! A member answers the keepalives of a stream strictly in order, and may delay the answer for a lease that is
-//! expiring. Streams therefore carry few leases, and a lease whose answer is overdue is renewed once more at another
-//! member, on a stream of its own.
+//! A member answers the keepalives on a stream strictly in order, so a slow response for an expiring lease holds up all
+//! the others. Each stream therefore carries only a few leases. When a response is overdue, the client also sends that
+//! lease's keepalive to another member, on a separate stream.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::transport::{Connections, Consistency, Used, Verdict};
 
 const LEASES_MAX: usize = 64;
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Pause after a wrong password. Servers reject further logins after a few wrong ones within a minute.
+/// Pause after a rejected password. Servers block logins after a few failed attempts within a minute.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
-/// Shortest pause between two rounds, however short the TTLs are.
+/// Minimum pause between iterations of the keepalive loop, however short the TTLs are.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 enum Command {
@@ -51,7 +51,7 @@ pub(crate) struct Keeper {
     ids: AtomicU64,
 }
 
-/// Keeps a lease renewed until it is dropped.
+/// A guard that keeps a lease alive until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Kept {
     connections: Arc<Connections>,
@@ -65,7 +65,7 @@ impl Drop for Kept {
         if self.connections.is_foreign() {
             return;
         }
-        // Fails only if the stream has ended, which renews nothing any more.
+        // Sending fails only if the stream has ended, in which case it no longer renews the lease anyway.
         let _ = self.commands.send(Command::Remove(self.lease));
         let mut streams = self.connections.keeper().streams.lock();
         if let Some(handle) = streams.iter_mut().find(|handle| handle.id == self.stream) {
@@ -74,7 +74,7 @@ impl Drop for Kept {
     }
 }
 
-/// Starts to renew the lease, on a stream that is below its limit of leases.
+/// Starts renewing the lease on a stream that has room for it.
 pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) -> Kept {
     let keeper = connections.keeper();
     let mut streams = keeper.streams.lock();
@@ -89,7 +89,8 @@ pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>
         }
     };
     handle.count += 1;
-    // Sent under the lock: a stream that is about to end checks for commands under the same lock.
+    // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
+    // one.
     let _ = handle.commands.send(Command::Add(deadline.clone()));
     Kept {
         connections: connections.clone(),
@@ -128,17 +129,18 @@ struct Entry {
     due: BootInstant,
     /// Send times of the unanswered keepalives.
     unanswered: VecDeque<BootInstant>,
-    /// Time since which a keepalive response is outstanding. Kept across reconnects until `repeated` is set: reconnects
-    /// caused by a lease with a shorter TTL must not keep this lease from being renewed at another member.
+    /// When this lease started waiting for a keepalive response. A reconnect resets it only if `repeated` is set.
+    /// Otherwise, frequent reconnects caused by a short-TTL lease would keep this lease from ever becoming overdue and
+    /// being renewed through another member.
     asked: Option<BootInstant>,
-    /// Whether the lease was also renewed at another member since the last answer.
+    /// Whether an extra keepalive has been sent to another member since the last response.
     repeated: bool,
 }
 
 impl Entry {
-    /// Returns whether the connection is dead: it has delivered nothing since this lease's oldest unanswered keepalive
-    /// was sent, at least a third of the TTL ago. A single lease decides this for the whole stream, because the TTLs of
-    /// the others may be much longer.
+    /// Returns whether the connection looks dead: a keepalive for this lease has gone unanswered for a third of its
+    /// TTL, and nothing else has arrived since it was sent. One lease is enough to declare the whole stream dead,
+    /// because it could expire before leases with longer TTLs time out.
     fn finds_dead(&self, heard: Option<BootInstant>, now: BootInstant) -> bool {
         self.unanswered.front().is_some_and(|sent| {
             now.since(*sent) >= self.deadline.ttl / 3 && heard.is_none_or(|heard| heard < *sent)
@@ -185,7 +187,7 @@ impl Stream {
         }
         loop {
             if self.entries.is_empty() {
-                // Commands sent in the meantime are in the channel.
+                // Before exiting, check for commands that arrived in the meantime.
                 let connections = self.connections.clone();
                 let mut streams = connections.keeper().streams.lock();
                 match self.commands.try_recv() {
@@ -200,7 +202,8 @@ impl Stream {
                 }
                 continue;
             }
-            // Answers that have arrived are processed before deadlines are checked, however late this task runs.
+            // Process queued responses before checking deadlines, so that a renewed lease does not look expired just
+            // because this task ran late.
             while let Ok((number, news)) = self.news.1.try_recv() {
                 self.hear_from(number, news);
             }
@@ -212,7 +215,7 @@ impl Stream {
                 Ok(()) = epochs.changed() => {
                     self.entries.values().for_each(|entry| entry.deadline.lose(LostReason::ClusterReset));
                 }
-                // Closing the client leaves the leases to expire. Their sessions must not count as active any more.
+                // Once the client is closed its leases will expire, so their sessions must stop reporting as active.
                 Ok(()) = closing.changed() => self.entries.values().for_each(|entry| entry.deadline.close()),
                 () = tokio::time::sleep_until(Instant::now() + pause) => {}
             }
@@ -237,7 +240,7 @@ impl Stream {
         }
     }
 
-    /// Runs one round: removes leases that are over, connects, and sends the keepalives that are due.
+    /// Runs one iteration of the keepalive loop: removes ended leases, connects, and sends the keepalives that are due.
     fn beat(&mut self, now: BootInstant) {
         self.entries.retain(|_, entry| {
             entry.deadline.tick(now);
@@ -259,7 +262,7 @@ impl Stream {
                 entry.due = now + interval(&entry.deadline);
                 entry.unanswered.push_back(now);
                 entry.asked.get_or_insert(now);
-                // Fails only if the connection has ended, which it reports as an event.
+                // Sending fails only if the connection has ended, and the reader task reports that separately.
                 let _ = connection.orders.send(pb::LeaseKeepAliveRequest { id: *lease });
             }
             let overdue = entry.asked.is_some_and(|asked| now.since(asked) >= patience(&entry.deadline));
@@ -275,7 +278,7 @@ impl Stream {
         }
     }
 
-    /// Returns the time of the next round.
+    /// Returns when the keepalive loop should next run.
     fn wake_at(&self) -> BootInstant {
         let now = BootInstant::now();
         let mut wake = now + Duration::from_secs(5);
@@ -283,7 +286,7 @@ impl Stream {
             wake = wake.min(self.connect_at);
         }
         for entry in self.entries.values() {
-            // At most a sixth of the TTL, so that a session that expired during suspend is lost soon after.
+            // Sleep at most a sixth of the TTL, so that expiry during a system suspend is detected soon after resume.
             wake = wake.min(now + entry.deadline.ttl / 6).min(entry.deadline.instant());
             if self.connection.is_some() {
                 wake = wake.min(entry.due);
@@ -303,7 +306,7 @@ impl Stream {
         let mut client = LeaseClient::new(link.channel.clone());
         let news = self.news.0.clone();
         let reader = connections.handle.clone().spawn(async move {
-            // The receiver may be gone, and the event is not needed then.
+            // If the receiver is gone, the event is no longer needed.
             let tell = |what| drop(news.send((number, what)));
             let answers = async {
                 let mut answers = client.lease_keep_alive(request).await?.into_inner();
@@ -330,7 +333,7 @@ impl Stream {
         for entry in self.entries.values_mut() {
             entry.unanswered.clear();
             if entry.repeated {
-                // If the next connection does not answer either, the lease is renewed at another member again.
+                // Allow another fallback keepalive, in case the next connection is unresponsive too.
                 (entry.asked, entry.repeated) = (None, false);
             }
             entry.deadline.stream_down(now);
@@ -381,8 +384,8 @@ impl Stream {
 /// Renews the token of a keepalive stream. Returns whether the store has refused the password.
 async fn renew(connections: Arc<Connections>, token: Used) -> bool {
     let has_password = connections.options.credentials.is_some();
-    // In a task of its own, because the caller is aborted if the connection seems dead. A login may take that long:
-    // when authentication is enabled, all clients log in at once.
+    // Log in on a separate task, because the calling task is aborted if the connection looks dead. A slow login can
+    // trigger that abort: when authentication is switched on, all clients log in at once.
     let login = tokio::spawn(async move { connections.renew_token(&token).await }).await;
     tracing::debug!(?login, "token of a keepalive stream was rejected");
     has_password && matches!(login, Ok(Err(error)) if error.kind() == ErrorKind::AuthFailed)
@@ -442,7 +445,7 @@ pub(crate) async fn single(
     answer
 }
 
-/// Revokes a lease that was lost here, so that other clients need not wait until it expires.
+/// Revokes a lease that this client considers lost, so that other clients need not wait for it to expire.
 fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
     if deadline.state() == crate::session::SessionState::Lost(LostReason::LeaseGone) {
         return;

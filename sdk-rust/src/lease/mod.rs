@@ -26,7 +26,7 @@ fn stub(channel: Channel) -> LeaseClient<Channel> {
 pub struct Lease {
     /// Id of the lease.
     pub id: i64,
-    /// Time to live without renewal. The store may grant more than was requested.
+    /// How long the lease lasts unless renewed. The store may grant more than was requested.
     pub ttl: Duration,
 }
 
@@ -35,7 +35,7 @@ pub struct Lease {
 pub struct LeaseTtl {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,
-    /// Time to live without renewal.
+    /// The TTL that the lease was granted with.
     pub granted: Duration,
     /// Remaining time, in whole seconds.
     pub remaining: Duration,
@@ -66,7 +66,7 @@ async fn granted(
     message: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse> {
     let rpc = |channel, request| async move { stub(channel).lease_grant(request).await };
-    // A grant whose id the store chooses is safe to retry: if a response is lost, the extra lease just expires.
+    // If the store picks the id, retrying is safe: a lease left over from a lost response just expires.
     let call = if message.id == 0 { Call::idempotent() } else { Call::once() };
     connections.unary(call, message, rpc).await
 }
@@ -131,7 +131,7 @@ impl Client {
         }))
     }
 
-    /// Returns the ids of all leases that the answering member has.
+    /// Returns the ids of all leases, as seen by the responding member.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -159,7 +159,7 @@ impl Messages {
         granted(&*self.connections()?, message).await
     }
 
-    /// See [`Client::lease_revoke`]. A lease that does not exist is an error here.
+    /// See [`Client::lease_revoke`]. Unlike that method, this one fails if the lease does not exist.
     pub async fn lease_revoke(&self, message: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse> {
         revoked(&*self.connections()?, message, None).await
     }
@@ -186,8 +186,8 @@ impl Messages {
         let attempt = async {
             let mut avoid = None;
             let mut renewals = 0;
-            // A member that accepts the request but does not answer must not use up the remaining time of the lease.
-            // It may also be slow, so each attempt waits longer.
+            // Time out each attempt, so that the lease does not expire while waiting on an unresponsive member. The
+            // member might merely be slow, so each attempt waits longer than the last.
             let mut patience = timeout / 8;
             loop {
                 let (index, link) = connections.pick(avoid);
@@ -225,7 +225,7 @@ impl Messages {
             }
         };
         let late = || Error::new(ErrorKind::DeadlineExceeded, "no member renewed the lease in time");
-        // The timer is created inside the future, because it needs the runtime too.
+        // Create the timer inside the async block, because creating it requires a Tokio runtime context.
         let limited = async { tokio::time::timeout(timeout, attempt).await };
         runtime::within(&connections.handle, limited).await.unwrap_or_else(|_| Err(late()))
     }

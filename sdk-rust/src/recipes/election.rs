@@ -1,21 +1,21 @@
 //! Leader election among any number of candidates.
 //!
 //! # Guarantees
-//! - There is at most one leader at a time, in the order of the candidacies. [`Election::campaign`] returns only
+//! - There is at most one leader at a time, elected in first-come order. [`Election::campaign`] returns only
 //!   after the store has confirmed the leadership in one transaction, so a candidate whose session expired while it
 //!   waited is not elected.
 //! - The fencing [`token`](Leadership::token) of a leader is greater than those of all earlier leaders. A transaction
-//!   of [`Leadership::txn`] is applied only while the leadership lasts.
-//! - [`Election::observe`] reports the current leader, or that there is none. Connection failures may hide states in
-//!   between, but never the latest one.
+//!   started with [`Leadership::txn`] is applied only while the leadership lasts.
+//! - [`Election::observe`] reports the current leader, or that there is none. Connection failures may hide intermediate
+//!   states, but never the latest one.
 //!
 //! # Limits
-//! A leader that is paused for longer than the TTL of its session continues its work afterwards, although it has lost
-//! the leadership. Resources outside the store must check the fencing token.
+//! A leader that is paused for longer than its session TTL resumes unaware that it has lost the leadership. Resources
+//! outside the store must therefore check the fencing token.
 //!
 //! # Keys
-//! Each candidate has the key `<name>/<lease in hex>` with its value, like Go's `concurrency.Election` and `etcdctl
-//! elect`. All keys below `<name>/` therefore belong to the election.
+//! Each candidate stores its value under the key `<name>/<lease in hex>`, as Go's `concurrency.Election` and
+//! `etcdctl elect` do. Every key under `<name>/` is therefore treated as part of the election.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -38,7 +38,7 @@ use crate::view::{PrefixView, ViewEvent};
 /// Longest pause before a former leader campaigns again.
 const STAND_AGAIN: Duration = Duration::from_secs(1);
 
-/// An election by name. Creating it sends no request.
+/// A handle to a named election. Creating it sends no request.
 #[derive(Clone, Debug)]
 pub struct Election {
     session: Session,
@@ -100,7 +100,7 @@ impl Client {
         Ok(self.get(keys::first(name)).await?.first().map(Leader::from))
     }
 
-    /// Follows the leader of the election with this name, without being a candidate.
+    /// Watches for leader changes in the named election, without becoming a candidate.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -123,8 +123,7 @@ impl Election {
     /// - [`Conflict`](crate::ErrorKind::Conflict): a key without a lease blocks the election.
     ///
     /// # Cancel safety
-    /// Dropping the future withdraws the candidacy in the background. If the leadership was won at that moment, it is
-    /// resigned.
+    /// Dropping the future withdraws the candidacy in the background. If the candidate has just won, it resigns.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership> {
         let options =
             WaiterOptions { value: Bytes::copy_from_slice(value.as_ref()), ..WaiterOptions::default() };
@@ -134,12 +133,12 @@ impl Election {
 
     /// Campaigns, runs `work` as the leader, and resigns.
     ///
-    /// If the leadership is lost, `work` is dropped. It continues while the connection to the store is lost for a
-    /// short time: [`Tenure::suspended`] reports that, and `work` decides whether to stop.
+    /// If the leadership is lost, `work` is dropped. A brief disconnection from the store does not stop `work`, which
+    /// can detect one with [`Tenure::suspended`] and decide whether to stop.
     ///
     /// # Errors
-    /// As for [`Election::campaign`]; [`NotLeader`](crate::ErrorKind::NotLeader) or
-    /// [`SessionLost`](crate::ErrorKind::SessionLost) also if the leadership is lost before `work` is done.
+    /// As for [`Election::campaign`]. Also fails with [`NotLeader`](crate::ErrorKind::NotLeader) or
+    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the leadership is lost before `work` is done.
     ///
     /// # Cancel safety
     /// As for [`Election::campaign`]; `work` is dropped with the future.
@@ -160,9 +159,10 @@ impl Election {
         }
     }
 
-    /// Repeats [`Election::run`], and returns the error that ends it, mostly the end of the session.
+    /// Calls [`Election::run`] in a loop until a fatal error occurs, usually the end of the session. Returns that
+    /// error.
     ///
-    /// After each leadership, this candidate joins the queue again after a random pause of up to 1 s. It also does so
+    /// Whenever its leadership ends, this candidate campaigns again after a random pause of up to 1 s. It also does so
     /// if its key was deleted by another client.
     ///
     /// # Cancel safety
@@ -191,7 +191,7 @@ impl Election {
         self.session.client().leader(&self.name).await
     }
 
-    /// Follows the leader of this election.
+    /// Watches for leader changes in this election.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -200,7 +200,7 @@ impl Election {
     }
 }
 
-/// The current leadership, as passed to the work in [`Election::run`].
+/// A handle to the current leadership, which [`Election::run`] passes to its `work` closure.
 #[derive(Clone, Debug)]
 pub struct Tenure {
     waiter: Waiter,
@@ -222,10 +222,10 @@ impl Tenure {
         FencedTxn::new(&self.waiter, ErrorKind::NotLeader)
     }
 
-    /// Waits until the session is suspended or over.
+    /// Waits until the session is suspended (out of contact with the store) or has ended.
     ///
-    /// While the session is suspended, the leadership is still valid but may soon be lost. Work that takes long to
-    /// stop should begin to stop.
+    /// While the session is suspended, the leadership is still valid but may soon be lost. Work that is slow to shut
+    /// down should start winding down now.
     ///
     /// # Cancel safety
     /// The future may be dropped and the method called again; nothing is lost.
@@ -240,7 +240,7 @@ impl Tenure {
 #[must_use = "a leadership that is dropped is resigned"]
 pub struct Leadership {
     lock: HeldLock,
-    /// Revision of the last proclaimed value, as far as known.
+    /// Revision of the last `proclaim` write known to have been applied.
     proclaimed: tokio::sync::Mutex<i64>,
 }
 
@@ -299,7 +299,8 @@ impl Leadership {
                 let text = format!("leadership lost token={}", waiter.created);
                 return Err(Error::new(ErrorKind::NotLeader, text));
             };
-            // Written by an earlier attempt whose answer was lost, of this call or of a previous one.
+            // An earlier attempt modified the key, but its response was lost. That attempt may belong to this call or
+            // to a previous one.
             *proclaimed = kv.mod_revision;
             if kv.value == value {
                 return Ok(());
@@ -323,10 +324,11 @@ impl Leadership {
         async move { not_leader(waiter.lost().await) }
     }
 
-    /// Resigns, and waits for the store. Returns false if another client had deleted the key of the leader.
+    /// Resigns, and waits for the store to confirm. Returns false if another client had already deleted the leader's
+    /// key.
     ///
     /// # Errors
-    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the session was lost before.
+    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the session had already been lost.
     ///
     /// # Cancel safety
     /// If the future is dropped, the resignation continues in the background.
@@ -340,7 +342,7 @@ impl Leadership {
     }
 }
 
-/// Converts the error for a lock that is not held to that for a lost leadership.
+/// Converts a `NotHeld` error to `NotLeader`.
 fn not_leader(error: Error) -> Error {
     match error.kind() {
         ErrorKind::NotHeld => error.with_kind(ErrorKind::NotLeader),
@@ -348,7 +350,7 @@ fn not_leader(error: Error) -> Error {
     }
 }
 
-/// Follows the leader of an election.
+/// Watches an election for leader changes.
 #[derive(Debug)]
 pub struct Observer {
     view: PrefixView,

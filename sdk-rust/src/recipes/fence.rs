@@ -1,5 +1,5 @@
-//! Fencing, which keeps a former holder that was paused from doing harm: tokens that grow with each holder, and
-//! transactions that the store applies only for the current one.
+//! Fencing stops a paused process from doing harm after it has lost its lock or leadership. This module provides tokens
+//! that increase with each new holder, and transactions that succeed only for the current holder.
 
 use bytes::Bytes;
 
@@ -12,11 +12,11 @@ use crate::kv::{Compare, Delete, Keys, Put, Txn, TxnResponse};
 /// A resource outside the store can use it to reject requests of former holders.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FencingToken {
-    /// Id of the cluster. After a restore from a backup, the numbers may start again under another cluster id.
+    /// Id of the cluster. After a restore from a backup, token values may be reused under a different cluster id.
     pub cluster_id: u64,
-    /// The number. A resource stores the greatest one it has received, and rejects requests with a smaller one.
+    /// The token's value. A resource should store the highest value it has seen and reject requests with a lower one.
     pub revision: i64,
-    /// Key of the holder in the store, which was created at this revision.
+    /// The holder's key in the store. Its create revision is `revision`.
     pub key: Bytes,
 }
 

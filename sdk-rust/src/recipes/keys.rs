@@ -15,13 +15,13 @@ pub(crate) fn key_of(name: &str, lease: i64) -> Bytes {
     format!("{name}/{lease:x}").into()
 }
 
-/// Returns whether a key has the form of a queue key, as other clients of etcd use it too.
+/// Returns whether `key` has the queue key format `<name>/<lease in hex>`, which other etcd clients also use.
 pub(crate) fn is_queue_key(name: &str, key: &[u8]) -> bool {
     let lease = key.strip_prefix(prefix(name).as_bytes());
     lease.is_some_and(|lease| !lease.is_empty() && lease.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// Returns the read of the first key in the queue.
+/// Builds a request that reads the first key in the queue.
 pub(crate) fn first(name: &str) -> Get {
     Get::prefix(prefix(name)).sort(SortBy::Create, Order::Ascending).limit(1)
 }

@@ -1,23 +1,23 @@
 //! A lock across processes.
 //!
 //! # Guarantees
-//! - There is one holder at a time, in the order of the requests. This includes tasks of one process that share a
+//! - The lock has one holder at a time and is granted in request order, even among tasks that share a
 //!   session.
 //! - The fencing [`token`](Guard::token) of a holder is greater than those of all earlier holders.
-//! - A transaction of [`Guard::txn`] is applied only while the lock is held: the store itself compares the token.
+//! - A transaction from [`Guard::txn`] is applied only while the lock is held: the store itself compares the token.
 //! - The session of a holder detects the loss of the lock before another client can acquire it. If the process dies
 //!   or is disconnected, the lock is released after the TTL of the session.
-//! - If the future of [`Mutex::lock`] is dropped, at any moment, no key remains.
+//! - Dropping the [`Mutex::lock`] future at any point leaves no key behind.
 //!
 //! # Limits
-//! A process that is paused right after a check continues later, although it may have lost the lock. Work that must
-//! not be done twice needs [`Guard::txn`], or a resource that checks the fencing token. The lock alone cannot prevent
-//! it.
+//! A process can be paused right after checking that it holds the lock, and resume after losing it. The lock alone
+//! therefore cannot prevent work from being done twice. For that, use [`Guard::txn`] or a resource that checks the
+//! fencing token.
 //!
 //! # Keys
-//! Each waiter has the key `<name>/<lease in hex>` with an empty value, like Go's `concurrency.Mutex` and `etcdctl
-//! lock`, and waits in one queue with them. All keys below `<name>/` therefore belong to the lock. Any other key
-//! there takes part in the queue, including those of a lock named `<name>/…`.
+//! Each waiter creates the key `<name>/<lease in hex>` with an empty value. Go's `concurrency.Mutex` and `etcdctl lock`
+//! use the same layout, so they share the queue. Every key under `<name>/` counts as a waiter, including the keys of
+//! another lock named `<name>/…`.
 
 use std::future::Future;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, Keys, Order, Put, SortBy, Txn};
 use crate::session::Session;
 
-/// A lock by name. Creating it sends no request.
+/// A handle to a named lock. Creating it sends no request.
 #[derive(Clone, Debug)]
 pub struct Mutex {
     session: Session,
@@ -49,9 +49,9 @@ pub struct Contender {
     pub key: Bytes,
     /// Its description, as set with [`Mutex::owner`].
     pub owner: Bytes,
-    /// Id of the lease of its session.
+    /// Lease id of its session.
     pub lease: i64,
-    /// Revision at which its key was created, which is its position in the queue. For the holder, it is the fencing
+    /// Create revision of its key, which determines its position in the queue. For the holder, this is the fencing
     /// token.
     pub revision: i64,
 }
@@ -79,8 +79,8 @@ impl Mutex {
 
     /// Sets a delay before this client takes over from a holder whose lease has ended; none by default.
     ///
-    /// It gives work without fencing time to stop. There is no delay if the holder unlocked and its session still
-    /// exists, nor for a client that joins the queue after the lease of the holder has ended.
+    /// The delay gives the previous holder time to stop any unfenced work. It is skipped if that holder unlocked and
+    /// its session is still alive, or if its lease had already ended when this client joined the queue.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options.lock_delay = delay;
         self
@@ -95,8 +95,8 @@ impl Mutex {
     /// - [`Conflict`](crate::ErrorKind::Conflict): a key without a lease blocks the lock.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue in the background. If the lock was acquired at that moment, it is
-    /// released.
+    /// Dropping the future removes this waiter from the queue in the background. If the lock had just been acquired, it
+    /// is released.
     pub async fn lock(&self) -> Result<Guard> {
         queue::acquire(&self.session, &self.name, self.options.clone()).await.map(Guard)
     }
@@ -123,7 +123,7 @@ impl Mutex {
             .or_else(Get::new(key.clone()))
             .or_else(keys::first(&self.name));
         let (session, name, value) = (self.session.clone(), self.name.clone(), self.options.value.clone());
-        // Runs on the threads of this crate, so that a caller that drops its future leaves no key behind.
+        // Run on this crate's own runtime, so that no key is left behind if the caller drops the future.
         let taking = async move {
             let lost_before = session.connections().lost_answers();
             let answer = match session.client().commit_idempotent(txn).await {
@@ -136,13 +136,13 @@ impl Mutex {
                     return Err(retry::or_lost(&session, error));
                 }
             };
-            // If this session's key already exists, an earlier attempt put it. Either that attempt belongs to this call
-            // and found the queue empty, or it is a delayed request of an abandoned call. In the second case, the key
-            // may be behind other waiters.
+            // If this session's key already exists, an earlier request created it. An earlier attempt of this call
+            // would have found the queue empty. But a delayed request from an abandoned call may have queued the key
+            // behind other waiters, so check that it is first.
             let read = |n| (!answer.succeeded).then(|| answer.get(n)?.first()).flatten();
             let own = read(0).filter(|kv| kv.lease == session.lease());
             let is_first = own.is_some() && own.map(|kv| &kv.key) == read(1).map(|kv| &kv.key);
-            // The earlier attempt may have had another value.
+            // The earlier attempt may have written a different value.
             let stale = own.filter(|kv| kv.value != value).map(|kv| kv.mod_revision);
             let own = own.map(|kv| kv.create_revision);
             let created = if answer.succeeded { Some(answer.header.revision) } else { own };
@@ -179,8 +179,8 @@ impl Mutex {
     /// Acquires the lock, runs `work`, and unlocks. If the lock is lost, `work` is dropped.
     ///
     /// # Errors
-    /// As for [`Mutex::lock`]; [`NotHeld`](crate::ErrorKind::NotHeld) or
-    /// [`SessionLost`](crate::ErrorKind::SessionLost) also if the lock is lost before `work` is done.
+    /// As for [`Mutex::lock`]. Also fails with [`NotHeld`](crate::ErrorKind::NotHeld) or
+    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the lock is lost before `work` is done.
     ///
     /// # Cancel safety
     /// As for [`Mutex::lock`]; `work` is dropped with the future.
@@ -259,12 +259,13 @@ impl Guard {
         async move { waiter.lost().await }
     }
 
-    /// Unlocks, and waits for the store. Returns false if another client had deleted the key of this holder.
+    /// Unlocks, and waits for the store to confirm. Returns false if another client had already deleted this holder's
+    /// key.
     ///
     /// A newer holder is never affected.
     ///
     /// # Errors
-    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the session was lost before.
+    /// [`SessionLost`](crate::ErrorKind::SessionLost) if the session had already been lost.
     ///
     /// # Cancel safety
     /// If the future is dropped, the lock is released in the background.

@@ -1,4 +1,5 @@
-//! Deletion of orphaned queue keys, put by requests whose answers were lost and which may still arrive.
+//! Deletes orphaned keys from a lock or election queue. A put that never got a response can still reach the store after
+//! the caller has given up, leaving a key that would block the queue.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Txn};
 use crate::session::{Session, WeakSession};
 
-/// How long a request whose answer was lost may still arrive. Longer than a kernel continues to send the data of a
-/// closed socket.
+/// How long an unanswered request is assumed to remain in flight. This is longer than the kernel keeps retransmitting
+/// data from a closed socket.
 const CLEANUP_TIME: Duration = Duration::from_secs(300);
 
-/// Deletes this session's key from the queue, also if it arrives later.
+/// Deletes this session's key from the queue, even if a delayed put only creates it later.
 pub(crate) async fn withdraw(session: &Session, name: &str) {
     let key = key_of(name, session.lease());
     let outcome = delete_own(session, &key).await;
@@ -28,10 +29,10 @@ pub(crate) async fn withdraw(session: &Session, name: &str) {
     tracing::debug!(?outcome, name, "left the queue");
 }
 
-/// Deletes the key if it belongs to this session. Returns the revision up to which the store was read.
+/// Deletes the key if it belongs to this session. Returns the revision at which the store was read.
 ///
-/// Each request names the revision at which the key was created: a delayed one must not delete the key of a later
-/// attempt.
+/// Each delete is conditional on the key's create revision, so that a delayed delete cannot remove a key created by a
+/// later attempt.
 async fn delete_own(session: &Session, key: &Bytes) -> Result<i64> {
     loop {
         let answer = read_key(session, key).await?;
@@ -47,8 +48,8 @@ async fn delete_own(session: &Session, key: &Bytes) -> Result<i64> {
     }
 }
 
-/// Starts to delete orphaned keys of this session that are put after revision `from`. Such a key comes from a request
-/// whose answer was lost, and which the network or a member delayed until after the cleanup.
+/// Starts a background task that deletes any orphaned key this session puts after revision `from`. Such a key appears
+/// when the network or a member delays a put until after the caller has left the queue.
 pub(crate) fn start(session: &Session, name: &str, from: i64) {
     let until = Instant::now() + CLEANUP_TIME;
     if session.begin_orphan_cleanup(name, until) {
@@ -103,7 +104,7 @@ impl OrphanCleanup {
                 }
                 Err(error) => error,
             };
-            // Retries after any error, even a denied permission, because it may be temporary.
+            // Retry after any error, because even a permission error may be temporary.
             tracing::debug!(%error, name = self.name, "orphan cleanup failed, will retry");
             self.client.connections()?;
             backoff.wait().await;
@@ -134,7 +135,7 @@ impl OrphanCleanup {
         Ok(())
     }
 
-    /// Deletes the key if it still exists once no other task of this session is in the queue.
+    /// Waits until no other task in this session is in the queue, then deletes the key if it still exists.
     async fn delete_orphan(&self, kv: &KeyValue) -> Result<()> {
         let Some(gate) = self.session.upgrade().map(|session| session.gate(&self.name)) else {
             return Ok(());
@@ -142,8 +143,9 @@ impl OrphanCleanup {
         if kv.lease != self.lease {
             return Ok(());
         }
-        // Wait for any task of this session in the queue: it adopts an existing key and deletes it later. Do not keep
-        // the session alive meanwhile: after `forget`, the gate stays locked until the session ends.
+        // A task in this session holds the gate while it is in the queue. Wait for it, because it adopts the existing
+        // key and deletes it later. Do not hold a strong session reference while waiting: a lock kept with `forget`
+        // holds the gate until the session ends.
         let _alone = gate.lock_owned().await;
         let Some(session) = self.session.upgrade() else { return Ok(()) };
         let exists = Compare::create_revision(self.key.clone(), Is::Equal, kv.create_revision);

@@ -1,8 +1,8 @@
-//! The queue that locks and elections have in common.
+//! The wait queue behind both locks and elections.
 //!
-//! Each waiter puts a key of its own below the name. The key that was created first holds the lock, and each waiter
-//! waits only for its predecessor. All of this runs on the threads of this crate, so that a caller may drop its future
-//! at any time: a lock that was acquired but not delivered is released, and a key that was put in vain is deleted.
+//! Each waiter puts its own key under `<name>/`. The oldest key holds the lock, and each waiter watches only its
+//! predecessor. All of this runs on this crate's own runtime, so a caller can drop its future at any time. The
+//! background task then deletes the waiter's key, which also releases the lock if it had just been acquired.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl HeldLock {
             return Err(Error::forked());
         }
         let handle = waiter.session.connections().handle.clone();
-        // Runs on the threads of this crate, so that it completes even if the caller drops its future.
+        // Run on this crate's own runtime, so that the delete completes even if the caller drops the future.
         let leaving = handle.spawn(async move {
             let left = waiter.leave().await;
             drop(gate);
@@ -78,7 +78,7 @@ impl Drop for HeldLock {
     }
 }
 
-/// Options of a waiter. Language bindings set them for locks.
+/// Options for a waiter. Public so that language bindings can configure locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaiterOptions {
     /// Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
@@ -132,7 +132,7 @@ async fn wait_for_turn(
             match waited {
                 Some(Ok(())) => Ok(held),
                 Some(Err(error)) => {
-                    // After an error, the caller may rely on the key being deleted.
+                    // Delete the key before returning the error, because the caller may rely on it being gone.
                     let released = held.release().await;
                     tracing::debug!(?released, name, "left the queue after an error");
                     Err(error)
@@ -156,10 +156,10 @@ async fn wait_for_turn(
 /// The result of joining a queue.
 struct Joined {
     waiter: Waiter,
-    /// Whether the waiter is already first in the queue, so that no further request is needed: its key has the right
-    /// value, and the same transaction found no other key.
+    /// Whether the waiter holds the lock without any further request. True if the joining transaction found no other
+    /// key, and the waiter's own key already had the right value.
     is_first: bool,
-    /// Lease of some other key in the queue, if there is one. With a lock delay, it is the first key.
+    /// Lease of some other key in the queue, if there is one. If a lock delay is set, this is the first key's lease.
     other_lease: Option<i64>,
 }
 
@@ -171,8 +171,8 @@ async fn join(
     deliver: &mut oneshot::Sender<Result<HeldLock>>,
 ) -> Result<Option<Joined>> {
     let key = key_of(name, session.lease());
-    // Any other key proves that this waiter must wait. Only a lock delay needs the first key, for which etcd reads the
-    // whole queue on all members.
+    // Finding any other key is enough to show that this waiter must wait. Fetch the oldest key only if the lock delay
+    // needs it, because sorting makes every etcd member read the whole queue.
     let others = match options.lock_delay.is_zero() {
         true => Get::prefix(prefix(name)).limit(2),
         false => first(name),
@@ -188,7 +188,8 @@ async fn join(
     let mut backoff = Backoff::default();
     loop {
         session.check()?;
-        // This request is not cancelled when the caller leaves: it could be applied after the key was cleaned up.
+        // Let this request finish even if the caller has gone. If cancelled, it could still create the key after
+        // cleanup.
         let answer = match session.client().commit_idempotent(txn.clone()).await {
             Ok(answer) => answer,
             Err(error) if is_transient(&error) => {
@@ -227,7 +228,7 @@ async fn join(
             tracing::debug!(?left, name, "existing queue key could not be updated");
             return Err(error);
         }
-        // The key may have been deleted before its value was replaced.
+        // If the value had to be replaced, the key may have been deleted meanwhile, so do not assume it is first.
         return Ok(Some(Joined { waiter, is_first: other_lease.is_none() && has_value, other_lease }));
     }
 }

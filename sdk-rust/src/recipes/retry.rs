@@ -1,4 +1,4 @@
-//! Requests of a session that are retried until the store answers or the session ends.
+//! Retries a session's requests until the store responds or the session ends.
 
 use bytes::Bytes;
 
@@ -12,7 +12,8 @@ pub(super) fn is_transient(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::Ambiguous || error.kind() == ErrorKind::Cancelled
 }
 
-/// Commits a guarded transaction, and repeats it until it is answered or the session ends.
+/// Commits a transaction, retrying until the store responds or the session ends. The transaction's conditions must make
+/// it safe to apply twice.
 pub(super) async fn commit_with_retry(session: &Session, txn: &Txn) -> Result<TxnResponse> {
     let mut backoff = Backoff::default();
     loop {
@@ -25,8 +26,8 @@ pub(super) async fn commit_with_retry(session: &Session, txn: &Txn) -> Result<Tx
     }
 }
 
-/// Reads a key, and retries while the store is unavailable. Fails if the session is lost, because its key is deleted
-/// too.
+/// Reads a key, retrying while the store is unavailable. Gives up if the session is lost, since the session's keys are
+/// deleted along with its lease.
 pub(super) async fn read_key(session: &Session, key: &Bytes) -> Result<GetResponse> {
     let mut backoff = Backoff::default();
     loop {

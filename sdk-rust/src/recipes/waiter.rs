@@ -1,4 +1,4 @@
-//! The key of a waiter in the queue of a lock or an election.
+//! One waiter's entry in a lock or election queue.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(crate) enum Position {
     Deleted,
 }
 
-/// Returns the position, given whether the waiter's key exists and which key was created last before it.
+/// Computes the position from whether the waiter's key exists and from the key just ahead of it, if any.
 pub(crate) fn position(exists: bool, predecessor: Option<&KeyValue>) -> Position {
     match (exists, predecessor) {
         (false, _) => Position::Deleted,
@@ -43,7 +43,7 @@ pub(crate) struct Waiter {
     pub key: Bytes,
     /// Revision at which the key was created: its position in the queue, and later the fencing token.
     pub created: i64,
-    /// Revision up to which the store was read.
+    /// Store revision of this waiter's most recent read.
     pub read_revision: i64,
     /// Whether a request to put the key may still be in flight.
     pub maybe_in_flight: bool,
@@ -81,8 +81,8 @@ impl Waiter {
         Ok(position(answer.succeeded, answer.get(0).and_then(|get| get.first())))
     }
 
-    /// Replaces the value of a key that an earlier attempt of this session put. If the key was deleted or changed
-    /// since, nothing happens; [`Self::wait`] detects a deletion.
+    /// Overwrites the value in a key left by an earlier attempt from this session. Does nothing if the key has since
+    /// been changed or deleted; [`Self::wait`] detects a deletion.
     pub async fn set_value(&mut self, modified: i64, value: &Bytes) -> Result<()> {
         let same = Compare::mod_revision(self.key.clone(), Is::Equal, modified);
         let put = Put::new(&self.key, value).lease(self.session.lease());
@@ -90,8 +90,8 @@ impl Waiter {
         commit_with_retry(&self.session, &txn).await.map(drop)
     }
 
-    /// Returns the reason why the key is missing. If the session is over, the store has deleted the key with the
-    /// lease.
+    /// Returns the error for a missing key: either the session ended and the key was deleted with its lease, or another
+    /// client deleted it.
     fn missing_key(&self) -> Error {
         if let Err(over) = self.session.check() {
             return over;
@@ -113,8 +113,8 @@ impl Waiter {
             if answer.first().is_none_or(|kv| kv.create_revision != waiter.created) {
                 return Ok(());
             }
-            // A watch from the revision at which the key was created would make the store read all changes since
-            // then.
+            // Watch from the revision just read. Starting at the key's create revision would make the store replay
+            // every change since then.
             waiter.read_revision = answer.header.revision;
             let mut watcher = waiter.watch(&waiter.key)?;
             match until_deleted(&mut watcher).await {
@@ -131,8 +131,8 @@ impl Waiter {
 
     /// Waits until this waiter is first in the queue.
     ///
-    /// `predecessor_lease` is the lease of the first key in the queue when this waiter joined it. The lock delay
-    /// applies to that holder even if its key is deleted before this method first reads the queue.
+    /// `predecessor_lease` identifies the lock holder at the time this waiter joined. It is needed to apply the lock
+    /// delay if that holder's key disappears before this method first reads the queue.
     pub async fn wait(&mut self, lock_delay: Duration, mut predecessor_lease: Option<i64>) -> Result<()> {
         let mut own: Option<Watcher> = None;
         let session = self.session.clone();
@@ -145,7 +145,7 @@ impl Waiter {
                     continue;
                 }
                 (Position::First, _) => return session.check(),
-                // Not a queue key: without a lease, it would block the queue for ever.
+                // This is an unrelated key with no lease. It never expires, so it would block the queue forever.
                 (Position::Behind { key, lease: 0 }, _) if !is_queue_key(&self.name, &key) => {
                     return Err(self.blocked_by(&key));
                 }
@@ -176,7 +176,7 @@ impl Waiter {
         }
     }
 
-    /// Waits for the lock delay if the lease of the predecessor has ended, so that its holder can notice the loss.
+    /// If the predecessor's lease has ended, waits out the lock delay to give the predecessor time to notice.
     async fn wait_lock_delay(&self, lock_delay: Duration, lease: i64) -> Result<()> {
         let mut backoff = Backoff::default();
         loop {

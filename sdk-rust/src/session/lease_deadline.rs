@@ -1,8 +1,8 @@
-//! Validity of a lease. Performs no I/O: the caller passes the time.
+//! Tracks whether a session's lease is still valid. Performs no I/O: the caller passes in the current time.
 //!
-//! Invariants: a lost lease stays lost. The deadline is earlier than the expiry in the store, because it counts from
-//! the moment at which the acknowledged keepalive was *sent*. Guards are notified of the loss before observers of the
-//! state.
+//! Three invariants hold. A lost lease stays lost. The local deadline passes before the lease expires in the store,
+//! because it is measured from when the last acknowledged keepalive was *sent*. Lock guards are notified of a loss
+//! before watchers of the session state are.
 
 use std::time::Duration;
 
@@ -41,17 +41,17 @@ impl LostReason {
 pub enum SessionState {
     /// The store acknowledges the keepalives.
     Active,
-    /// There was no keepalive stream for more than 1 s, or no acknowledged keepalive for more than half the TTL. The
-    /// session is still valid, but may soon be lost.
+    /// The keepalive stream has been down for more than 1 s, or no keepalive has been acknowledged for more than half
+    /// the TTL. The session is still valid, but may soon be lost.
     Suspended,
-    /// The session was lost, and with it everything that was held through it.
+    /// The session was lost, along with all its locks and leaderships.
     Lost(LostReason),
     /// The session was closed by this process.
     Closed,
 }
 
 impl SessionState {
-    /// Returns whether this state never changes.
+    /// Returns whether this state is terminal.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Lost(_) | Self::Closed)
     }
@@ -60,18 +60,18 @@ impl SessionState {
 const MARGIN_MIN: Duration = Duration::from_millis(200);
 const DOWN_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the part of the TTL that is reserved for clocks that run at different speeds: 2 %, at least 200 ms.
+/// Returns the safety margin for clock drift: 2% of the TTL, but at least 200 ms.
 fn margin(ttl: Duration) -> Duration {
     MARGIN_MIN.max(ttl / 50)
 }
 
 #[derive(Debug)]
 struct Times {
-    /// Time from which the lease may have expired.
+    /// Earliest time at which the lease could expire.
     deadline: BootInstant,
     /// Send time of the last acknowledged keepalive.
     last_keepalive: BootInstant,
-    /// Time since which there is no keepalive stream.
+    /// When the keepalive stream went down, if it is down.
     down_since: Option<BootInstant>,
 }
 
@@ -100,7 +100,7 @@ impl LeaseDeadline {
         }
     }
 
-    /// Records the answer to a keepalive sent at `sent`: the TTL in seconds, or 0 if the lease does not exist.
+    /// Records the response to a keepalive sent at `sent`. `seconds` is the new TTL, or 0 if the lease does not exist.
     pub fn acknowledged(&self, sent: BootInstant, seconds: i64, now: BootInstant) {
         if seconds <= 0 {
             return self.lose(LostReason::LeaseGone);
@@ -122,7 +122,7 @@ impl LeaseDeadline {
         self.times.lock().down_since.get_or_insert(now);
     }
 
-    /// Updates the state to the time `now`.
+    /// Re-evaluates the state as of `now`.
     pub fn tick(&self, now: BootInstant) {
         let times = self.times.lock();
         let over = now >= times.deadline;
@@ -194,7 +194,7 @@ impl LeaseDeadline {
         }
     }
 
-    /// Returns the time from which the lease may have expired.
+    /// Returns the earliest time at which the lease could expire.
     pub fn instant(&self) -> BootInstant {
         self.times.lock().deadline
     }
@@ -304,7 +304,7 @@ mod tests {
         let lost = deadline.lost.subscribe();
         deadline.lose(LostReason::ClusterReset);
         assert!(states.has_changed().unwrap() && lost.borrow().is_some());
-        // `lose` notifies the guards first. This checks that the first notification is sufficient.
+        // `lose` notifies the guards first, so that notification alone must mark the session as over.
         assert!(deadline.is_over());
     }
 

@@ -2,9 +2,9 @@
 //!
 //! # Guarantees
 //! While [`Session::check`] succeeds, the lease has not expired in the store, and no other client has acquired a lock
-//! held through the session. The session is lost *here* before the lease can expire *there*: its deadline counts from
-//! the moment at which the last acknowledged keepalive was sent, on a clock that includes suspend. A lost session
-//! never becomes valid again.
+//! held through the session. The client declares the session lost before the lease can expire in the store. Its
+//! deadline is measured from when the last acknowledged keepalive was sent, on a clock that keeps running during system
+//! suspend. A lost session never becomes valid again.
 //!
 //! # Limits
 //! A process that is paused between a check and its next step does not notice that time has passed. Work that must
@@ -40,7 +40,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionOptions {
-    /// Time for which the session survives without contact to the store; 15 s by default.
+    /// How long the session survives after losing contact with the store; 15 s by default.
     pub ttl: Option<Duration>,
     /// Allows a TTL of less than 5 s.
     pub allow_short_ttl: bool,
@@ -69,13 +69,14 @@ impl SessionBuilder {
         self
     }
 
-    /// Sets how long the session survives without contact to the store: 15 s by default, from 5 s to 24 hours.
+    /// Sets how long the session survives after losing contact with the store. Must be between 5 s and 24 hours; the
+    /// default is 15 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self
     }
 
-    /// Allows a TTL of less than 5 s. A short interruption of the store or of this machine then ends the session.
+    /// Allows a TTL of less than 5 s. Even a brief store outage or local pause can then end the session.
     pub fn allow_short_ttl(mut self) -> Self {
         self.options.allow_short_ttl = true;
         self
@@ -100,7 +101,7 @@ impl SessionBuilder {
             return Err(Error::invalid(format!("session TTL must be between 1 s and 24 h ttl={ttl:?}")));
         }
         let connections = client.connections()?;
-        // Taken before the first attempt, because it is not known which attempt created the lease.
+        // Read the clock before the first attempt, because any attempt could be the one that creates the lease.
         let sent = BootInstant::now();
         let lease = lease::grant(&connections, ttl, 0).await?;
         let deadline = Arc::new(LeaseDeadline::new(lease.id, lease.ttl, sent));
@@ -124,12 +125,13 @@ struct Inner {
     connections: Arc<Connections>,
     deadline: Arc<LeaseDeadline>,
     kept: Mutex<Option<Kept>>,
-    /// One local mutex per lock name, held by the task that waits for or holds that lock. Tasks of one session have the
-    /// same queue key, so without this mutex they would all hold the lock at once.
+    /// One local mutex ("gate") per lock name, held by the task that waits for or holds that lock. All tasks in a
+    /// session use the same key in the lock's queue, so without the gate they would all hold the lock at once.
     gates: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// The gates of locks and leaderships that are kept until the session ends.
+    /// Gates that stay locked until the session ends, because `forget` was called on their lock or leadership.
     forgotten: Mutex<Vec<OwnedMutexGuard<()>>>,
-    /// Queues in which orphaned keys are deleted, and until when.
+    /// End time of each running orphan cleanup, by queue name. A cleanup deletes queue keys created by delayed
+    /// requests.
     orphan_cleanups: Mutex<HashMap<String, Instant>>,
 }
 
@@ -163,7 +165,7 @@ impl Session {
         self.inner.deadline.lease
     }
 
-    /// Returns how long the session survives without contact to the store.
+    /// Returns how long the session survives after losing contact with the store.
     pub fn ttl(&self) -> Duration {
         self.inner.deadline.ttl
     }
@@ -173,7 +175,7 @@ impl Session {
         &self.inner.client
     }
 
-    /// Returns the last known state, which may be outdated. Use [`Session::check`] to rely on the session.
+    /// Returns the last known state, which may be outdated. Call [`Session::check`] before relying on the session.
     pub fn state(&self) -> SessionState {
         self.inner.deadline.state()
     }
@@ -189,7 +191,7 @@ impl Session {
         self.inner.deadline.check(BootInstant::now())
     }
 
-    /// Returns how long the session is still certain to last if no further keepalive is acknowledged.
+    /// Returns how much longer the session stays valid if no further keepalive is acknowledged.
     pub fn remaining(&self) -> Duration {
         self.inner.deadline.instant().since(BootInstant::now())
     }
@@ -219,7 +221,7 @@ impl Session {
         self.inner.deadline.close();
     }
 
-    /// Ends the session and revokes its lease, which releases everything that is held through it.
+    /// Ends the session and revokes its lease, which releases all its locks and leaderships.
     ///
     /// Waits for the store for up to 5 s. If the store does not answer, the call fails and the lease expires by
     /// itself.
@@ -253,20 +255,20 @@ impl Session {
         WeakSession(Arc::downgrade(&self.inner))
     }
 
-    /// Sets the end of the orphan cleanup for the queue `name`. Returns whether a cleanup task must be started.
+    /// Sets the end time of the orphan cleanup for the queue `name`. Returns whether a cleanup task must be started.
     pub(crate) fn begin_orphan_cleanup(&self, name: &str, until: Instant) -> bool {
         self.inner.orphan_cleanups.lock().insert(name.to_owned(), until).is_none()
     }
 
-    /// Keeps a gate closed until the session ends.
+    /// Keeps a gate locked until the session ends.
     pub(crate) fn keep_gate(&self, gate: OwnedMutexGuard<()>) {
         self.inner.forgotten.lock().push(gate);
     }
 
-    /// Returns the gate that admits one task of this session at a time to the queue of this name.
+    /// Returns the gate for the queue `name`. It lets only one of this session's tasks into that queue at a time.
     pub(crate) fn gate(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut gates = self.inner.gates.lock();
-        // Gates without a waiting task are removed.
+        // Drop gates that no task is using.
         gates.retain(|_, gate| Arc::strong_count(gate) > 1);
         gates.entry(name.to_owned()).or_default().clone()
     }
@@ -308,7 +310,7 @@ impl StateWatch {
     pub async fn next(&mut self) -> Option<SessionState> {
         if self.begun {
             let over = {
-                // The receiver's own `has_changed` fails once the session is dropped.
+                // Call `has_changed` on the borrowed value: the receiver's version fails once the session is dropped.
                 let state = self.states.borrow();
                 state.is_final() && !state.has_changed()
             };

@@ -1,4 +1,4 @@
-//! Options of a call, and the header of answers.
+//! Per-call options, and access to response headers.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use folkmoot_proto::etcdserverpb as pb;
 
 use super::seen::Consistency;
 
-/// Whether a call may be repeated.
+/// Whether a call is safe to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Safety {
     /// The call changes nothing.
     Read,
-    /// A second application does no harm, or is detected.
+    /// Applying the call twice is harmless, or the duplicate is detected.
     Idempotent,
-    /// The call may be repeated only if it was certainly not applied.
+    /// The call can be retried only if it definitely was not applied.
     Once,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Call {
     pub consistency: Consistency,
     /// Overrides the request timeout of the client.
     pub timeout: Option<Duration>,
-    /// Index of the only member that the call may be sent to.
+    /// If set, the call is sent only to the member with this index.
     pub only: Option<usize>,
 }
 

@@ -1,7 +1,7 @@
 //! Builds the rustls configuration from [`Tls`], and rebuilds it when a file changes.
 //!
-//! Certificates are replaced while clients run, and not all files at the same moment. While the files cannot be used,
-//! the last valid configuration stays in use.
+//! Certificates can be rotated while a client runs, and the files do not all change at once. Until the new files are
+//! usable, the client keeps the last valid configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ struct Current {
     config: Arc<ClientConfig>,
     /// Hash of the files that the configuration was made from.
     digest: [u8; 32],
-    /// Reason why the files cannot be used at present, as last logged.
+    /// The last logged error, for as long as the files are unusable.
     complaint: Option<String>,
 }
 
@@ -40,7 +40,8 @@ pub(crate) struct Certificates {
     looking: tokio::sync::Mutex<Option<JoinHandle<()>>>,
 }
 
-/// How long a new connection waits for the files. Its timeout must also cover DNS, TCP and the handshake.
+/// How long a new connection waits for the files to be read. Kept short, because the connect timeout must also cover
+/// DNS, TCP and the handshake.
 const LOOK: Duration = Duration::from_secs(1);
 
 impl Certificates {
@@ -57,7 +58,7 @@ impl Certificates {
     /// Returns the name to expect in the certificate of a member at this host.
     ///
     /// # Errors
-    /// If no certificate can be valid for that name.
+    /// If the name is not a valid DNS name or IP address.
     pub fn name(&self, host: &str) -> Result<ServerName<'static>> {
         // An IPv6 address has brackets in a URL, but none in a certificate.
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -81,8 +82,8 @@ impl Certificates {
         self.current.lock().config.clone()
     }
 
-    /// Reads the files, but only one task at a time: a read from a disk that hangs blocks a thread, and each new
-    /// connection would block another one.
+    /// Re-reads the files, with at most one read in progress. Otherwise, on a hung disk, every new connection would
+    /// block one more thread.
     async fn look(self: &Arc<Self>) -> Result<(), JoinError> {
         let mut looking = self.looking.lock().await;
         if let Some(earlier) = looking.as_mut() {
@@ -131,7 +132,7 @@ impl Tls {
     }
 }
 
-/// Contents of the files at one time; empty where there is none.
+/// A snapshot of the files' contents. A field is empty if that file is not configured.
 struct Texts {
     authorities: Vec<u8>,
     certificate: Vec<u8>,
@@ -210,7 +211,7 @@ fn certificates(pem: &Pem, text: &[u8]) -> Result<Vec<CertificateDer<'static>>> 
 fn authorities(pem: &Pem, text: &[u8]) -> Result<RootCertStore> {
     refuse_without_certificate(pem, text)?;
     let mut roots = RootCertStore::empty();
-    // Some bundles contain outdated certificates that cannot be parsed, beside valid ones.
+    // Some bundles mix valid certificates with outdated ones that cannot be parsed.
     let (taken, _) = roots.add_parsable_certificates(certificates(pem, text)?);
     if taken == 0 {
         let text = format!("no usable CA certificate {}", pem.place());

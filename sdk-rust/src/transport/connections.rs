@@ -39,20 +39,20 @@ const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Connections {
     pid: u32,
-    /// For tasks that must not keep the client alive.
+    /// A weak reference to `self`, for tasks that must not keep the client alive.
     this: Weak<Self>,
     pub handle: Handle,
     pub options: Options,
     dialer: Dialer,
-    /// Connections to members, those of the given endpoints first. Entries are only appended, so that an index keeps
-    /// its meaning for as long as the client exists.
+    /// Connections to members, starting with the configured endpoints. The list is append-only, so indexes stay valid
+    /// for the client's lifetime.
     links: RwLock<Vec<Arc<Link>>>,
     pool: Mutex<Pool>,
     /// Locked before `links` and `pool`.
     roster: Mutex<Roster>,
-    /// Result of the last DNS lookup of the endpoints: an error if no member is available after it.
+    /// Result of the last DNS lookup of the endpoints. It is an error only if the client has no members to use.
     looked: watch::Sender<Option<Result<()>>>,
-    /// Notified to look up the names again.
+    /// Triggers another DNS lookup.
     again: Arc<Notify>,
     pub(super) token: TokenStore,
     pub seen: Seen,
@@ -146,7 +146,7 @@ impl Connections {
         }
     }
 
-    /// Uses exactly the members that the roster selects.
+    /// Updates the pool to match the roster: enables the members that the roster lists and retires all others.
     fn ask(&self, roster: &Roster) {
         let (links, mut pool) = (self.links.read(), self.pool.lock());
         let is_retired = |link: &Link| !roster.wanted().any(|target| *target == link.target);
@@ -157,17 +157,17 @@ impl Connections {
         retired.into_iter().for_each(|index| pool.retire(index, true));
     }
 
-    /// Returns whether an endpoint is a DNS name that stands for members.
+    /// Returns whether any endpoint is a DNS name that expands to a list of members.
     pub fn has_names(&self) -> bool {
         self.options.endpoints.iter().any(Given::is_name)
     }
 
-    /// Returns the members that the given endpoints stand for.
+    /// Returns the members that the configured endpoints resolve to.
     pub fn endpoints(&self) -> Vec<String> {
         self.roster.lock().given().map(|target| target.name.clone()).collect()
     }
 
-    /// Publishes the result of a DNS lookup. A failure counts only if no members are known from before.
+    /// Publishes the result of a DNS lookup. A failure is ignored if the client already has members to use.
     pub fn looked_up(&self, failure: Option<Error>) {
         let failure = failure.filter(|_| !self.roster.lock().has_members());
         self.looked.send_replace(Some(failure.map_or(Ok(()), Err)));
@@ -200,7 +200,7 @@ impl Connections {
         self.again.clone()
     }
 
-    /// Returns whether this is another process than the one that created the client.
+    /// Returns whether this is a forked child of the process that created the client.
     pub fn is_foreign(&self) -> bool {
         self.pid != runtime::pid()
     }
@@ -254,7 +254,7 @@ impl Connections {
         self.pool.lock().succeeded(index);
     }
 
-    /// Returns whether the member is a suspect, which is used last.
+    /// Returns whether the member is suspected of being down, in which case it is tried last.
     pub fn is_suspect(&self, index: usize) -> bool {
         self.pool.lock().is_suspect(index)
     }
@@ -294,7 +294,7 @@ impl Connections {
         refusers.len() >= self.pool.lock().len()
     }
 
-    /// Creates the request of a stream, with this token. Members without a leader reject it.
+    /// Builds a streaming request that carries `token`. A member rejects the request if it has no leader.
     pub fn stream_request<T>(&self, body: T, token: &Used) -> Request<T> {
         let mut request = Request::new(body);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -304,7 +304,7 @@ impl Connections {
         request
     }
 
-    /// Sends a unary call to one member after the other, as far as `call` permits.
+    /// Sends a unary call, retrying on other members if the options in `call` allow it.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request at the member. A write may still be applied.
@@ -329,7 +329,7 @@ impl Connections {
             async move {
                 match tokio::time::timeout(patience, answer).await {
                     Ok(answer) => Ok(answer.map(Response::into_inner)),
-                    // It is not known how far the request got.
+                    // The request may have reached the member, so assume that it was sent.
                     Err(_) => Err(Late { was_sent: true }),
                 }
             }
@@ -337,7 +337,7 @@ impl Connections {
         runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await
     }
 
-    /// As [`Self::unary`], for reads and writes of keys, on [`Link::kv_channel`].
+    /// Like [`Self::unary`], but for KV requests, which use [`Link::kv_channel`].
     pub async fn unary_kv<R>(&self, call: Call, method: Method, message: &impl Message) -> Result<R>
     where
         R: Headed + Message + Default,
@@ -392,7 +392,7 @@ impl Connections {
             let first_attempt = link.mark(kind);
             let waiting = Waiting { connections: self, index, since: Instant::now() };
             let answer = send(link.clone(), token.clone(), patience).await;
-            // Not dropped, because that may record the member as silent. The answer is evaluated below.
+            // Skip the guard's `Drop`, which could mark the member as unresponsive. The outcome is handled below.
             std::mem::forget(waiting);
             let (fault, error) = match answer {
                 Ok(Ok(response)) => {
@@ -423,8 +423,8 @@ impl Connections {
                             self.failed(index);
                             if let Some(refusal) = link.refusal_since(kind, first_attempt) {
                                 let refusal = refusal.with_maybe_applied(is_in_doubt).caused_by(status);
-                                // Another attempt presents the same certificate, but another member may trust its
-                                // issuer.
+                                // Retrying this member would fail the same way, but another member may trust the
+                                // certificate's issuer.
                                 if self.all_refuse(&mut refusers, index) || call.only.is_some() {
                                     return Err(refusal);
                                 }
@@ -489,7 +489,7 @@ impl Connections {
         }
     }
 
-    /// Compares the header of an answer with the state known when the call was sent.
+    /// Checks a response header against what the client had seen before the call, to detect a stale read or a reset.
     pub fn judge(
         &self,
         header: Option<&pb::ResponseHeader>,
@@ -500,8 +500,8 @@ impl Connections {
     }
 }
 
-/// An attempt in progress. Dropping it after [`ATTEMPT_MIN`] records the member as silent, because callers may have a
-/// shorter deadline than this client and drop the call.
+/// Guard for an attempt in progress. If dropped after [`ATTEMPT_MIN`] or longer, it marks the member as unresponsive.
+/// Otherwise a hung member would go unnoticed when callers cancel before the client's own timeout.
 struct Waiting<'a> {
     connections: &'a Connections,
     index: usize,

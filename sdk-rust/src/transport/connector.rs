@@ -60,7 +60,7 @@ impl Connector {
     }
 }
 
-/// Ignores the URI of the request, which has the scheme `http`: tonic rejects `https` unless it encrypts itself.
+/// Ignores the URI of the request, which has the scheme `http`: tonic accepts `https` only when it handles TLS.
 impl Service<Uri> for Connector {
     type Response = TokioIo<Connection>;
     type Error = BoxError;
@@ -105,8 +105,8 @@ impl Service<Uri> for Connector {
 pub(crate) struct Connection {
     tls: TlsStream<TcpStream>,
     attempt: Attempt,
-    /// Whether the member has sent any data. It does so only after the handshake, so later errors do not concern the
-    /// client certificate.
+    /// Whether the member has sent any data. It does so only after the handshake, so later errors cannot be a rejection
+    /// of the client certificate.
     is_heard: bool,
     /// Error of a write, kept until the next read returns it.
     write_error: Option<io::Error>,
@@ -124,8 +124,9 @@ impl fmt::Debug for Connection {
 impl Connection {
     /// Defers a write error to the next read.
     ///
-    /// A member that rejects the client certificate closes the connection, and a write may fail before the alert with
-    /// the reason is read. So the write succeeds, and the next read returns the alert or the error.
+    /// A member that rejects the client certificate sends a TLS alert and closes the connection. A write can fail
+    /// before that alert is read, hiding the real cause. So the write reports success, and the next read returns the
+    /// alert, or else the write error.
     fn put_off<T>(&mut self, written: T, error: io::Error) -> io::Result<T> {
         let has_ended = matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
         if self.is_heard || !has_ended {
@@ -187,11 +188,11 @@ impl AsyncWrite for Connection {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of attempts so far; the first one has the number 1.
+    /// Number of attempts so far. Attempts are numbered from 1.
     latest: u64,
     /// Whether the latest attempt has ended.
     is_over: bool,
-    /// First and last number of the latest series of rejected attempts; 0 if there is none.
+    /// First and last attempt number in the latest run of consecutive rejections; both 0 if there is none.
     refused: (u64, u64),
     /// Alert of the last rejected attempt.
     alert: Option<AlertDescription>,
@@ -199,8 +200,8 @@ struct State {
 
 /// Results of the attempts to connect to one member.
 ///
-/// hyper and h2 do not always return the reason why a connection ended. So these results show which connections a
-/// failed call may have used: if the member rejected all of them in the handshake, it has not received the call.
+/// hyper and h2 do not always report why a connection ended, so the outcomes are recorded here. If the member rejected
+/// the handshake on every connection that a failed call could have used, it never received that call.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts(Mutex<State>);
 
@@ -212,13 +213,13 @@ impl Attempts {
         Attempt { of: self.clone(), number: state.latest }
     }
 
-    /// Returns the number of the first attempt that a call sent now may use.
+    /// Returns the number of the earliest connection attempt that could carry a call sent now.
     pub fn mark(&self) -> u64 {
         let state = self.0.lock();
         if state.latest == 0 || state.is_over { state.latest + 1 } else { state.latest }
     }
 
-    /// Returns the alert of the member if it has rejected all attempts from `mark` on, and there was at least one.
+    /// Returns the member's TLS alert if it rejected attempt `mark` and every attempt since.
     pub fn refusal_since(&self, mark: u64) -> Option<AlertDescription> {
         let state = self.0.lock();
         let (first, last) = state.refused;
@@ -239,7 +240,7 @@ impl Attempt {
         let Some(alert) = refusal(error) else { return };
         let mut state = self.of.0.lock();
         let (first, last) = state.refused;
-        // An attempt may fail twice.
+        // The same attempt can report a failure twice.
         let is_next = last != 0 && (last == self.number || last + 1 == self.number);
         state.refused = (if is_next { first } else { self.number }, self.number);
         state.alert = Some(alert);
@@ -264,7 +265,7 @@ fn refusal(error: &io::Error) -> Option<AlertDescription> {
             | AlertDescription::CertificateRequired
             | AlertDescription::CertificateRevoked
             | AlertDescription::CertificateUnknown
-            // Sent if the issuer has the name of a trusted authority, but another key.
+            // Sent if the issuer has the same name as a trusted CA but a different key.
             | AlertDescription::DecryptError
             | AlertDescription::UnknownCA
             | AlertDescription::UnsupportedCertificate

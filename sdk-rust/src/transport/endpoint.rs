@@ -18,22 +18,21 @@ use super::tls::Tls;
 use super::unary_channel::UnaryChannel;
 use crate::error::{Error, ErrorKind, Result};
 
-/// Interval of HTTP/2 pings while a call is open; watches and keepalives are open calls. Idle connections are not
-/// pinged: servers may close a connection that is pinged while idle, or more often than every 5 s.
+/// Interval between HTTP/2 pings while any call is open, including a watch or keepalive stream. Idle connections are
+/// not pinged, because servers may disconnect a client that pings while idle or more than once every 5 s.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of TCP keepalives, which servers do not restrict, unlike pings. They detect a dead peer, and a connection
-/// that the network has dropped.
+/// Interval between TCP keepalives, which detect dead peers and dropped connections. Unlike HTTP/2 pings, they are not
+/// restricted by servers.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// HTTP/2 flow control window. Larger than the default of 64 KiB, so that a large answer does not wait after each 64
-/// KiB.
+/// HTTP/2 flow control window. With the default size, a large response would stall every 64 KiB.
 pub(super) const WINDOW_BYTES: u32 = 1 << 20;
 
 pub(super) const USER_AGENT: &str = concat!("folkmoot-client/", env!("CARGO_PKG_VERSION"));
 
 const ENCRYPTED: &str = "https://";
 
-/// Port of an endpoint that is a host alone. A URL without a port has that of its scheme.
+/// Default port for an endpoint given as a bare host. A URL without a port uses its scheme's default port instead.
 const PORT: u16 = 2379;
 
 /// An endpoint as given to the builder.
@@ -106,8 +105,8 @@ impl Given {
         }
     }
 
-    /// Returns the target to use before the name was looked up. For a host, this is the host itself. For a service,
-    /// it is the name of its records, which has no address, so that connecting fails.
+    /// Returns the target to use until the DNS lookup completes. For a host, this is the host itself. For a service, it
+    /// is the SRV record name, which has no address, so connecting to it fails.
     pub fn placeholder(&self) -> Target {
         match self {
             Self::Member(url) | Self::Host { url, .. } => Target::at(url),
@@ -189,12 +188,12 @@ pub(crate) struct Link {
     pub channel: Channel,
     /// For reads and writes of keys.
     pub kv_channel: UnaryChannel,
-    /// Attempts of the TLS connections of the two channels; `None` without TLS.
+    /// TLS connection attempts for each of the two channels; `None` without TLS.
     #[cfg(feature = "tls")]
     attempts: Option<[Arc<Attempts>; 2]>,
 }
 
-/// The channel to a member that a call uses.
+/// Selects which of a member's two channels a call uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelKind {
     /// [`Link::channel`].
@@ -204,7 +203,7 @@ pub(crate) enum ChannelKind {
 }
 
 impl Link {
-    /// Returns the mark for [`Link::refusal_since`]. Must be called before the call is sent.
+    /// Returns the connection attempt number to pass to [`Link::refusal_since`]. Call this before sending the request.
     #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
     pub fn mark(&self, kind: ChannelKind) -> u64 {
         #[cfg(feature = "tls")]
@@ -218,8 +217,8 @@ impl Link {
         self.attempts.as_ref().map(|attempts| &*attempts[kind as usize])
     }
 
-    /// Returns the error of a failed call if the member rejected the client certificate. It has not received the call
-    /// then.
+    /// Returns an error if the member has rejected the client certificate on every connection since `mark`. In that
+    /// case, the member never received the call.
     #[cfg_attr(not(feature = "tls"), allow(unused_variables))]
     pub fn refusal_since(&self, kind: ChannelKind, mark: u64) -> Option<Error> {
         #[cfg(feature = "tls")]
@@ -343,8 +342,8 @@ impl Dialer {
 
     /// Returns the endpoint and connector of a TLS connection, or `None` if the URL does not use TLS.
     ///
-    /// The connector applies `connect_timeout` itself: the timeout error of tonic does not show that nothing was
-    /// sent.
+    /// The connector enforces `connect_timeout` itself, because tonic's timeout error does not reveal whether the
+    /// request was sent.
     #[cfg(feature = "tls")]
     fn encrypted(&self, target: &Target) -> Result<Option<(Endpoint, Connector)>> {
         let Some(rest) = target.url.strip_prefix(ENCRYPTED) else { return Ok(None) };
@@ -359,20 +358,20 @@ impl Dialer {
         Ok(Some((self.endpoint(&format!("http://{rest}"), &target.origin)?, connector)))
     }
 
-    /// Returns the connector for TCP, which is also used below TLS.
+    /// Returns the TCP connector, which TLS connections also build on.
     fn tcp(&self) -> HttpConnector {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(KEEPALIVE));
         tcp.set_keepalive_interval(Some(KEEPALIVE));
-        // Divided among the addresses of the host, so that an unreachable one does not use up the whole timeout.
+        // The timeout is split among the host's addresses, so that an unreachable one cannot use all of it.
         tcp.set_connect_timeout(Some(self.connect_timeout));
         tcp
     }
 
-    /// Creates the connections to a member, which are opened when first needed. Must be called within the runtime
-    /// that is to run them.
+    /// Creates the connections to a member, which are opened when first needed. Must be called within the runtime that
+    /// will drive them.
     pub fn link(&self, target: &Target) -> Result<Link> {
         let name = target.name.as_str().into();
         let origin = parse(&target.origin)?;
@@ -408,8 +407,8 @@ impl Dialer {
     }
 }
 
-/// Opens a connection to one member now, with the same settings as those of a client. For the command line, which
-/// contacts members one by one. Not part of the stable API.
+/// Connects to one member immediately, with the same settings that a client uses. Used by the CLI, which contacts
+/// members one by one. Not part of the stable API.
 #[doc(hidden)]
 pub async fn dial(endpoint: &str, tls: Option<&Tls>, connect_timeout: Duration) -> Result<Channel> {
     let url = normalize(endpoint, tls.is_some())?;

@@ -15,8 +15,8 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
 
-/// Maximum number of token renewals per call. One is not always enough: another change of users may invalidate the new
-/// token, and members do not all enable authentication at the same moment.
+/// Maximum number of token renewals per call. One is not always enough: another change to the users may invalidate the
+/// new token, and members do not all enable authentication at the same moment.
 pub(crate) const RENEWALS_MAX: u32 = 5;
 
 impl Connections {
@@ -33,13 +33,13 @@ impl Connections {
         self.token.current()
     }
 
-    /// Returns whether a call was sent without a token although there are credentials. A member then checks the
-    /// permissions of the user that the client certificate names, so a denied call may succeed after a login.
+    /// Returns whether a call was sent without a token even though the client has credentials. The member then
+    /// authorizes the call as the user named in the client certificate, so a denied call may succeed after a login.
     pub(super) fn lacks_login(&self, used: &Used) -> bool {
         used.is_none() && self.options.credentials.is_some()
     }
 
-    /// Returns whether a stream that was opened with this token has failed because of it.
+    /// Returns whether a stream failed because its token, `used`, was missing or rejected.
     pub fn needs_login(&self, status: &Status, used: &Used) -> bool {
         match status::fault(status) {
             Fault::Token => true,
@@ -88,7 +88,8 @@ impl Connections {
                             return Err(error.with_kind(ErrorKind::AuthFailed));
                         }
                         Fault::NotSent | Fault::Broken => self.failed(index),
-                        // A member that answers is healthy, even if too many clients log in at once.
+                        // The member responded, so it is healthy, even if it is too busy with other logins to serve
+                        // this one.
                         Fault::Busy | Fault::Unsure | Fault::Token => self.succeeded(index),
                     }
                     match link.refusal_since(ChannelKind::General, first_attempt) {

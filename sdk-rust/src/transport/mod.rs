@@ -1,8 +1,7 @@
 //! Calls to members: selection of the member, token, timeouts and retries.
 //!
-//! The only property of a call that matters to this layer is its [`Safety`]: a read, a write that may be repeated, or a
-//! write that may not. If the answer to a write of the last kind is lost, the call fails with `Ambiguous` and is not
-//! repeated.
+//! This layer distinguishes calls only by their [`Safety`]: reads, retryable writes and non-retryable writes. If the
+//! response to a non-retryable write is lost, the call fails with `Ambiguous`.
 
 mod call;
 #[cfg(feature = "tls")]

@@ -1,4 +1,4 @@
-//! Periodic DNS lookups of the endpoints that stand for members.
+//! Periodically resolves DNS endpoints into lists of members.
 
 use std::net::SocketAddr;
 use std::sync::Weak;
@@ -66,13 +66,13 @@ async fn look_up(connections: &Connections) {
 /// Resolves DNS names with the settings of the system, which are read again for each lookup.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resolver {
-    /// DNS server that a test uses instead.
+    /// Overrides the system's DNS server in tests.
     #[cfg(all(test, feature = "srv"))]
     pub server: Option<SocketAddr>,
 }
 
 impl Resolver {
-    /// Returns the members that an endpoint stands for, at least one.
+    /// Resolves an endpoint to a non-empty list of members.
     async fn look_up(&self, given: &Given) -> Result<Vec<Target>> {
         let mut targets = match given {
             Given::Member(url) => vec![Target::at(url)],
@@ -106,7 +106,7 @@ impl Resolver {
         Err(Error::internal("this build does not support SRV records"))
     }
 
-    /// Returns the targets of the first priority.
+    /// Returns the most preferred SRV targets: those with the lowest priority value.
     #[cfg(feature = "srv")]
     async fn targets(&self, service: &Service) -> Result<Vec<Target>> {
         use hickory_resolver::proto::rr::RData;

@@ -9,18 +9,18 @@ use super::tls::Tls;
 /// The options that are needed to start a client, and to start it again in a forked child.
 #[derive(Clone)]
 pub(crate) struct Options {
-    /// At least one.
+    /// The configured endpoints; never empty.
     pub endpoints: Vec<Given>,
     pub resolver: Resolver,
     /// Name and password.
     pub credentials: Option<(String, String)>,
     pub tls: Option<Tls>,
     pub connect_timeout: Duration,
-    /// Timeout of calls that do not wait by design.
+    /// Timeout for ordinary requests. Does not apply to calls that are meant to block, such as waiting for a lock.
     pub request_timeout: Duration,
     /// Interval at which the member list is requested.
     pub auto_sync: Option<Duration>,
-    /// Runtime of the caller, if the client is to use it.
+    /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
 }
 

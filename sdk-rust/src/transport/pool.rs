@@ -2,7 +2,7 @@
 //!
 //! A member's health is derived from its recent calls. A member that timed out, or was unreachable three times in a
 //! row, becomes a suspect. Suspects are picked last until they respond again, because a call that cannot be retried
-//! would spend its whole timeout there. The caller of this module probes suspects.
+//! would waste its whole timeout on one. Probing suspects is left to the caller.
 
 const FAILURES_MAX: u32 = 3;
 
@@ -10,13 +10,13 @@ const FAILURES_MAX: u32 = 3;
 struct Slot {
     /// Failures since the last answer.
     failures: u32,
-    /// Whether the member is used last.
+    /// Whether the member is suspected of being down, and so is picked last.
     is_suspect: bool,
     /// Whether the member is not used any more.
     retired: bool,
 }
 
-/// Kind of the failure of a call.
+/// How a call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The connection failed, or could not be opened.
@@ -33,14 +33,14 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Creates the pool. Different values of `turn` spread the load of clients that start at the same time.
+    /// Creates the pool, starting the round robin at `turn`. Varying `turn` spreads out clients that start together.
     pub fn new(count: usize, turn: usize) -> Self {
         assert!(count > 0, "a client has at least one endpoint");
         Self { slots: vec![Slot::default(); count], turn: turn % count }
     }
 
-    /// Returns the next member in round-robin order. Returns a suspect only if there is no healthy member, and `avoid`
-    /// only if no other member is equally healthy.
+    /// Returns the next member in round-robin order. Prefers healthy members to suspects. Among equally healthy
+    /// members, picks `avoid` last.
     pub fn pick(&mut self, avoid: Option<usize>) -> usize {
         let count = self.slots.len();
         let in_turn = (0..count).map(|step| (self.turn + step) % count);
@@ -57,7 +57,7 @@ impl Pool {
         self.slots.iter().filter(|slot| !slot.retired).count()
     }
 
-    /// Returns whether the last call to each member in use failed.
+    /// Returns whether every active member failed its most recent call.
     pub fn all_fail(&self) -> bool {
         self.slots.iter().all(|slot| slot.retired || slot.failures > 0)
     }
@@ -73,12 +73,12 @@ impl Pool {
         self.slots.push(Slot::default());
     }
 
-    /// Stops using a member, or uses it again. The last one stays in use.
+    /// Retires a member or reinstates it. The last active member is never retired.
     pub fn retire(&mut self, index: usize, retired: bool) {
         if !retired || self.len() > 1 {
             let slot = &mut self.slots[index];
             if slot.retired && !retired {
-                // It was not probed in the meantime, so its health is unknown.
+                // It was not probed while retired, so its health is unknown.
                 *slot = Slot::default();
             }
             slot.retired = retired;

@@ -28,7 +28,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
             _ = closing.changed() => return,
         };
         let url = strong.link(index).name.clone();
-        // The answer has cleared the suspicion, or the member is not in use any more.
+        // Stop probing once the member has responded or is no longer in use.
         if !strong.is_suspect(index) {
             if was_reported {
                 tracing::info!(%url, "member responds again");
@@ -47,7 +47,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
     }
 }
 
-/// Sends a linearizable read, because a member that is cut off from the others still answers other requests.
+/// Probes with a linearizable read, because even a partitioned member would answer a request that it serves locally.
 async fn probe(connections: &Connections, index: usize) -> Result<()> {
     let call = Call { only: Some(index), ..Call::read() };
     let message = pb::RangeRequest { key: vec![0].into(), limit: 1, ..Default::default() };

@@ -1,26 +1,27 @@
-//! Selection of the members to use, from those given, found by DNS, and listed by the cluster. Performs no I/O.
+//! Decides which members the client uses. They come from three sources: configured URLs, DNS lookups and the cluster's
+//! member list. Performs no I/O.
 //!
-//! Members given as URLs are always used. Once the cluster has reported its members, that list replaces those found
-//! by DNS, until all members fail.
+//! Configured URLs are always used. Once the cluster has reported its member list, that list replaces the DNS results.
+//! If all members then fail, the DNS results are used again.
 
 use super::endpoint::{Given, Target};
 
 #[derive(Debug)]
 struct Entry {
     is_name: bool,
-    /// Whether members are known. For a DNS name, this is false before the first successful lookup.
+    /// Whether `targets` holds real members. For a DNS name, this is false before the first successful lookup.
     is_known: bool,
-    /// The members. Before the first successful lookup of a DNS name, its placeholder.
+    /// This endpoint's members. For a DNS name, holds a placeholder until the first successful lookup.
     targets: Vec<Target>,
 }
 
 /// Members by their source.
 #[derive(Debug)]
 pub(crate) struct Roster {
-    /// In the order of the endpoints.
+    /// One entry per configured endpoint, in order.
     given: Vec<Entry>,
     listed: Vec<Target>,
-    /// Whether the list replaces the members found by DNS.
+    /// Whether the cluster's member list replaces the members found by DNS.
     trusts_list: bool,
 }
 
@@ -48,8 +49,8 @@ impl Roster {
         self.listed = targets;
     }
 
-    /// Uses the members found by DNS beside the list, until the cluster reports a new list. Returns whether that is a
-    /// change.
+    /// Uses the DNS results alongside the cluster's member list, until the cluster reports a new list. Returns false if
+    /// they were already in use.
     pub fn doubt_list(&mut self) -> bool {
         std::mem::take(&mut self.trusts_list)
     }
@@ -59,12 +60,12 @@ impl Roster {
         self.given.iter().any(|entry| entry.is_known)
     }
 
-    /// Returns the members that the given endpoints stand for.
+    /// Returns the members that the configured endpoints resolve to.
     pub fn given(&self) -> impl Iterator<Item = &Target> {
         self.given.iter().flat_map(|entry| &entry.targets)
     }
 
-    /// Returns the members to use, at least one.
+    /// Returns the members to use. There is always at least one.
     pub fn wanted(&self) -> impl Iterator<Item = &Target> {
         let given = self.given.iter().filter(|entry| !(entry.is_name && self.trusts_list));
         given.flat_map(|entry| &entry.targets).chain(&self.listed)

@@ -1,4 +1,5 @@
-//! The newest state of the store that this client has seen, to detect a store that goes back in time.
+//! Tracks the cluster id and highest revision that this client has seen, to detect stale reads and resets. A reset
+//! means that the store was replaced or restored from a backup.
 
 use std::fmt;
 
@@ -7,18 +8,18 @@ use tokio::sync::watch;
 
 use folkmoot_proto::etcdserverpb::ResponseHeader;
 
-/// Consistency of an answer, which determines what its revision proves.
+/// Consistency level of a response, which determines how its revision is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
-    /// Not older than anything that was acknowledged before.
+    /// The response reflects every previously acknowledged write.
     Linearizable,
     /// From the state of one member, which may be outdated.
     Serializable,
-    /// The revision proves nothing. Only the cluster id is checked.
+    /// The revision carries no ordering guarantee. Only the cluster id is checked.
     Unordered,
 }
 
-/// State known when a call was sent.
+/// A snapshot of what the client had seen when it sent a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     epoch: u64,
@@ -32,7 +33,7 @@ impl Mark {
     }
 }
 
-/// Result of the comparison of an answer with earlier ones.
+/// Result of checking a response against earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Fine,
@@ -76,7 +77,7 @@ impl fmt::Display for Reset {
     }
 }
 
-/// The newest revision seen of one cluster.
+/// The highest revision seen from the current cluster.
 #[derive(Debug)]
 pub(crate) struct Seen {
     state: Mutex<State>,
@@ -92,7 +93,7 @@ impl Default for Seen {
 }
 
 impl Seen {
-    /// Returns the known state. Must be called before a call is sent.
+    /// Captures what the client has seen so far. Call this before sending a request.
     pub fn mark(&self) -> Mark {
         let state = self.state.lock();
         Mark { epoch: *self.epoch.borrow(), revision: state.revision }
@@ -114,7 +115,7 @@ impl Seen {
         let other = state.cluster_id != 0 && state.cluster_id != header.cluster_id;
         let back = consistency == Consistency::Linearizable && header.revision < mark.revision;
         if other || back {
-            // If the call was sent before the last reset, the answer proves nothing about the present store.
+            // A call sent before the last reset may have reached the old store, so it must not trigger another reset.
             if mark.epoch == epoch {
                 let after = State { cluster_id: header.cluster_id, revision: header.revision };
                 let before = State { revision: state.revision.max(mark.revision), ..*state };

@@ -15,11 +15,11 @@ pub(crate) enum Fault {
     NotSent,
     /// The connection failed while the request was in flight or being processed.
     Broken,
-    /// The member could not process the request at this time, and did not start.
+    /// The member is temporarily unable to serve the request, and did not start processing it.
     Busy,
     /// The member could not determine whether the request was applied.
     Unsure,
-    /// The token is missing, invalid or older than the permissions. The request was not applied.
+    /// The token is missing, invalid, or predates a permission change. The request was not applied.
     Token,
     /// The user lacks a permission or does not exist. The request was not applied.
     Denied,
@@ -70,16 +70,16 @@ pub(crate) fn is_token_text(message: &str) -> bool {
     TEXTS.iter().any(|text| message.contains(text))
 }
 
-/// Returns whether the user lacks a permission or, for some calls, does not exist.
+/// Returns whether the status is a permission error. Some calls report this as "user not found".
 fn is_denied(status: &Status) -> bool {
     const TEXTS: [&str; 3] =
         ["etcdserver: user name not found", "auth: permission denied", "auth: user not found"];
     status.code() == Code::PermissionDenied || TEXTS.contains(&status.message())
 }
 
-/// Classifies a status by what the transport does next.
+/// Classifies a status, so that the transport can decide whether and how to retry.
 pub(crate) fn fault(status: &Status) -> Fault {
-    // A status created in this process has a source, one received from a member has none.
+    // A locally generated status has a source error; one received from a member does not.
     if status.source().is_some() {
         return if was_not_sent(status) { Fault::NotSent } else { Fault::Broken };
     }
@@ -176,7 +176,7 @@ mod tests {
             Status::invalid_argument("etcdserver: user name is empty"),
             Status::invalid_argument("etcdserver: revision of auth store is old"),
             Status::unknown("auth: user name is empty"),
-            // Ends a watch stream of Folkmoot.
+            // Folkmoot closes a watch stream with this status.
             Status::unavailable("etcdserver: user name is empty; the login of this watch stream has ended"),
         ] {
             assert_eq!(fault(&status), Fault::Token);

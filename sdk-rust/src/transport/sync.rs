@@ -32,7 +32,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
     }
 }
 
-/// Returns the client URLs of all voting members. Learners reject most requests.
+/// Returns the client URLs of all voting members. Learners are skipped because they reject most requests.
 async fn members(connections: &Connections) -> Result<Vec<String>> {
     let rpc = |channel, request| async move { ClusterClient::new(channel).member_list(request).await };
     let message = pb::MemberListRequest { linearizable: true };

@@ -28,7 +28,7 @@ impl Pem {
         matches!(self, Self::File(_))
     }
 
-    /// Returns the origin of the data, for errors.
+    /// Describes where the data came from, for error messages.
     pub fn place(&self) -> String {
         match self {
             Self::File(path) => format!("path={}", path.display()),
@@ -50,10 +50,10 @@ pub(super) enum Trust {
 
 /// TLS options of a client.
 ///
-/// The files are read when the client is created, which fails if one is missing or invalid. They are checked again
-/// for each new connection, so that replaced certificates apply from the next connection on. While the files cannot
-/// be used, for example because a certificate does not match its key, the last valid ones stay in use and a warning
-/// is logged. Changes of the system's authorities are not detected.
+/// The certificate and key files are read when the client is created, and creation fails if one is missing or invalid.
+/// They are re-read for each new connection, which picks up rotated certificates. If they become unusable, for example
+/// because a certificate does not match its key, the client logs a warning and keeps the last valid set. Changes to the
+/// system trust store are not detected.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
 pub struct Tls {
@@ -64,7 +64,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Trusts the authorities of the system.
+    /// Trusts the system's root certificates.
     pub fn system() -> Self {
         Self::default()
     }

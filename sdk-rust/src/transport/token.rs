@@ -21,7 +21,7 @@ impl TokenStore {
         self.current.load_full()
     }
 
-    /// Returns whether the token has not been replaced since it was used.
+    /// Returns whether `used` is still the current token.
     pub fn is_still(&self, used: &Used) -> bool {
         match (&*self.current.load(), used) {
             (None, None) => true,

@@ -1,12 +1,11 @@
-//! Unary calls for keys and values, sent to one member with `h2`.
+//! Sends unary KV calls to one member directly over `h2`, bypassing tonic.
 //!
 //! A call through tonic needs two tasks, a queue and several buffers, which cost more than the rest of a put (see
-//! `docs/decisions/0012-short-calls.md`). Keys and values therefore have a connection of their own, on which a call
-//! is one HTTP/2 stream. HTTP/2 itself, with its flow control and limits, is left to `h2`.
+//! `docs/decisions/0012-short-calls.md`). KV calls therefore use a dedicated connection, on which each call is one
+//! HTTP/2 stream. HTTP/2 itself, with its flow control and limits, is left to `h2`.
 //!
-//! Errors have the form of tonic's, so that [`status`](super::status) can classify them: they have a source if they
-//! occurred in this process, and none if the member returned them. This module supports no streaming calls, and never
-//! sends a call twice.
+//! Errors follow tonic's conventions, so that [`status`](super::status) can classify them: local errors have a source,
+//! and errors returned by the member do not. This module supports no streaming calls, and never sends a call twice.
 
 use std::error::Error as StdError;
 use std::future::poll_fn;
@@ -46,12 +45,12 @@ type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Box<dyn Socket>, BoxError>
 const PREFIX_BYTES: usize = 5;
 /// Limit of concurrent calls until the member has announced its own. Other clients use the same value.
 const CALLS_AT_FIRST: usize = 100;
-/// Concurrent calls to a member that announces no limit.
+/// Concurrency limit to use if the member announces none.
 const CALLS_MAX: usize = 1 << 20;
-/// Number of cancelled calls that h2 keeps, because they may still be answered. It treats an answer to any other call
-/// as an error of the member, and closes the connection after many of them.
+/// Number of cancelled streams that h2 tracks in case a late response arrives. h2 treats a response on an untracked
+/// stream as a protocol error, and closes the connection after too many.
 const GIVEN_UP_MAX: usize = 100_000;
-/// How long h2 keeps a cancelled call.
+/// How long h2 tracks a cancelled stream.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
 
 /// The methods that are called on this connection.
@@ -79,17 +78,17 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + length);
     buffer.put_u8(0);
-    // Members reject a message of 4 GiB or more because of this length. A truncated length would be misleading.
+    // Saturate the length at 4 GiB, so that the member rejects the message as too large rather than misreading it.
     buffer.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     message.encode(&mut buffer).expect("a buffer that grows has room");
     buffer.freeze()
 }
 
-/// A connection that is open or has ended. Each open call holds a reference to it.
+/// An HTTP/2 connection, which may already have ended. Each open call holds a reference to it.
 struct Wire {
     requests: SendRequest<Bytes>,
-    /// One permit for each concurrent call that the member accepts, so that a waiting call has certainly not been
-    /// sent. Closed when the connection ends.
+    /// One permit for each concurrent call that the member accepts. Excess calls wait here rather than inside h2, so
+    /// they are known not to have been sent. Closed when the connection ends.
     permits: Semaphore,
     /// Total number of permits.
     permit_count: AtomicUsize,
@@ -156,7 +155,7 @@ pub(crate) struct UnaryChannel {
     authority: Authority,
     headers: HeaderMap,
     runtime: Handle,
-    /// The latest connection attempt, shared by all calls that wait for it, with its result.
+    /// The latest connection attempt. All waiting calls share it and its result.
     latest: Mutex<Option<Dialing>>,
 }
 
@@ -167,8 +166,8 @@ impl std::fmt::Debug for UnaryChannel {
 }
 
 impl UnaryChannel {
-    /// Creates it for requests to `origin`. The connector connects to `url` within `timeout`. Must be called within
-    /// the runtime that is to run the connections.
+    /// Creates a channel for requests to `origin`. The connector connects to `url` within `timeout`. Must be called
+    /// within the runtime that will drive the connections.
     pub(super) fn new<C, S>(origin: &Uri, connector: C, url: Uri, timeout: Duration) -> Self
     where
         C: Service<Uri, Response = TokioIo<S>, Error: Into<BoxError>, Future: Send>,
@@ -220,8 +219,8 @@ impl UnaryChannel {
                 let mut requests = wire.requests.clone();
                 poll_fn(|cx| requests.poll_ready(cx)).await?;
                 let (answer, mut body) = requests.send_request(self.request(method, token), false)?;
-                // h2 keeps the data until the flow control of the member permits it. If the stream has ended already,
-                // the answer contains the reason.
+                // h2 buffers the data until flow control allows sending it. If the stream has already ended, the
+                // response future reports the error.
                 let _ = body.send_data(message.clone(), true);
                 Ok::<_, BoxError>((permit, answer))
             };
@@ -275,7 +274,7 @@ impl UnaryChannel {
 
     fn connect(&self) -> Dialing {
         let dialing = (self.dial)();
-        // In a task of its own, because the caller that started it may drop its future.
+        // Connect on a separate task, because the call that triggered the connection may be cancelled.
         let task = self.runtime.spawn(async move {
             let socket = dialing.await?;
             let (requests, connection) = h2::client::Builder::new()
@@ -334,8 +333,8 @@ async fn keep(mut connection: Connection<Box<dyn Socket>, Bytes>, wire: Weak<Wir
     }
 }
 
-/// Waits until the member does not answer a ping. Sends pings only while calls are open or after a call, because
-/// servers object to pings on idle connections.
+/// Returns when a ping times out. Pings only if a call is open or was sent since the last ping, because servers may
+/// close a connection that is pinged while idle.
 async fn silence(mut pings: h2::PingPong, wire: &Weak<Wire>) {
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
@@ -346,7 +345,7 @@ async fn silence(mut pings: h2::PingPong, wire: &Weak<Wire>) {
         }
         match tokio::time::timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
-            // The connection itself returns the reason for its end.
+            // The connection has ended. Let the connection future report why.
             Ok(Err(_)) => std::future::pending().await,
             Err(_) => return,
         }
@@ -364,7 +363,7 @@ fn lost(error: h2::Error) -> Status {
     failed(Arc::new(error))
 }
 
-/// Returns the status of an answer that violates the gRPC protocol. It is not known what the member has done.
+/// Builds the status for a response that violates the gRPC protocol. The request may or may not have been applied.
 fn malformed(what: String) -> Status {
     failed(Arc::new(std::io::Error::new(std::io::ErrorKind::InvalidData, what)))
 }
@@ -381,7 +380,7 @@ fn outcome(mut headers: HeaderMap) -> Option<Result<(), Status>> {
     }
 }
 
-/// Converts an answer without a gRPC status as the gRPC specification requires.
+/// Maps an HTTP status to a gRPC status, as the gRPC spec requires for responses without `grpc-status`.
 fn from_http_status(status: StatusCode) -> Status {
     let code = match status {
         StatusCode::BAD_REQUEST => Code::Internal,

@@ -1,4 +1,4 @@
-//! Position of a watch, and the grouping of its events by revision. Performs no I/O.
+//! Tracks a watch's position and groups its events into one batch per revision. Performs no I/O.
 //!
 //! Invariants: the revisions of batches increase strictly. A batch contains all changes of its revision. A batch that
 //! was delivered is not delivered again, however often the watch is restarted at [`Cursor::next`].
@@ -49,7 +49,7 @@ impl Cursor {
         self.next = revision;
     }
 
-    /// Adds events, and returns the complete batches. `fragment` means that the message continues.
+    /// Adds events, and returns the complete batches. `fragment` means that more fragments of this message follow.
     pub fn on_events(&mut self, events: Vec<mvccpb::Event>, fragment: bool) -> Vec<RawBatch> {
         let mut batches = Vec::new();
         for event in events {
@@ -59,7 +59,7 @@ impl Cursor {
             }
             if self.open.first().is_some_and(|first| revision_of(first) != revision) {
                 self.finish(&mut batches);
-                // Does not occur with a correct member, which sends events in the order of their revisions.
+                // Defensive check: a correct member sends events in revision order.
                 if revision < self.next {
                     continue;
                 }
@@ -146,8 +146,8 @@ mod tests {
     }
 
     proptest! {
-        /// With any fragments, lost connections, overlaps and full queues, each revision is delivered once, complete
-        /// and in order.
+        /// Each revision is delivered exactly once, complete and in order, despite fragmentation, lost connections,
+        /// repeated events and full queues.
         #[test]
         fn w_3_w_4_no_gap_and_no_duplicate(
             sizes in prop::collection::vec(1_usize..5, 1..40),

@@ -1,4 +1,4 @@
-//! Distribution of watches over streams. A stream carries up to 200 watches, and ends when it has none.
+//! Multiplexes watches onto gRPC streams. A stream carries up to 200 watches, and ends when it has none.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,7 +64,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     pub fn resume(&self) {
-        // Fails only if the stream has ended, which has put the reason into the queue.
+        // Sending fails only if the stream has ended, in which case its error is already in the queue.
         let _ = self.commands.send(Command::Resume(self.id));
     }
 
@@ -106,7 +106,7 @@ impl Hub {
     }
 }
 
-/// Starts a watch at revision `next`, on a stream that is below its limit of watches.
+/// Starts a watch at revision `next`, on a stream that has room for it.
 pub(crate) fn subscribe(connections: &Arc<Connections>, spec: Spec, next: i64, queue: Queue) -> Subscription {
     let hub = &connections.hub;
     let id = hub.ids.fetch_add(1, Ordering::Relaxed);
@@ -129,7 +129,8 @@ pub(crate) fn subscribe(connections: &Arc<Connections>, spec: Spec, next: i64, q
         }
     };
     handle.count += 1;
-    // Sent under the lock: a stream that is about to end checks for commands under the same lock.
+    // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
+    // one.
     let _ = handle.commands.send(Command::Open(id, entry));
     Subscription {
         id,

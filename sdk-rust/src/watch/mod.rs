@@ -1,4 +1,4 @@
-//! Watches: all changes of keys, each one once, in order, and grouped by revision.
+//! Watches deliver every change to the watched keys exactly once, in order, grouped by revision.
 
 mod cursor;
 pub(crate) mod hub;
@@ -23,22 +23,23 @@ const BYTES_MAX: usize = 64 << 20;
 /// All changes of the watched keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// Member that sent the batch, and the store's revision at that time, which may be later than that of the batch.
+    /// Member that sent the batch, and the store's revision at that time. That revision may be later than the batch's
+    /// own.
     pub header: Header,
     /// Revision of the changes.
     pub revision: i64,
-    /// The changes, in the order of the transaction.
+    /// The changes, in the order in which the transaction made them.
     ///
-    /// Empty if the store only reports that there were no further changes up to this revision, see
-    /// [`WatchBuilder::progress`].
+    /// Empty for a progress notification, which only confirms that all changes up to this revision have been delivered.
+    /// See [`WatchBuilder::progress`].
     pub events: Vec<Event>,
 }
 
 /// Policy for a consumer that is slower than the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WhenFull {
-    /// Pauses the watch, and continues where it stopped. If the history in between has been compacted by then, the
-    /// watch ends with [`Compacted`](crate::ErrorKind::Compacted).
+    /// Pauses the watch until the consumer catches up, then resumes where it stopped. If the missed history has been
+    /// compacted by then, the watch ends with [`Compacted`](crate::ErrorKind::Compacted).
     #[default]
     Wait,
     /// Ends the watch with [`Overflow`](crate::ErrorKind::Overflow).
@@ -51,7 +52,7 @@ pub enum WhenFull {
 pub struct WatchOptions {
     /// First revision to deliver; `None` starts with the next change.
     pub from_revision: Option<i64>,
-    /// Adds the key and value before each change.
+    /// Includes the previous key and value in each event.
     pub prev: bool,
     /// Leaves out puts.
     pub no_puts: bool,
@@ -61,7 +62,7 @@ pub struct WatchOptions {
     pub progress: bool,
     /// Ends the watch if the consumer is too slow, instead of pausing it.
     pub fail_when_full: bool,
-    /// Largest number of batches, and of their bytes, that are buffered for the consumer.
+    /// Buffer limits for the consumer, as `(batches, bytes)`.
     pub buffer: Option<(usize, usize)>,
 }
 
@@ -107,7 +108,7 @@ impl WatchBuilder {
         self
     }
 
-    /// Adds the key and value before each change, in [`Event::prev`].
+    /// Includes the previous key and value in each event, as [`Event::prev`].
     pub fn prev(mut self) -> Self {
         self.options.prev = true;
         self
@@ -139,13 +140,13 @@ impl WatchBuilder {
 
     /// Sets how much is buffered for the consumer; 1024 batches and 64 MiB by default.
     ///
-    /// A single batch may be larger.
+    /// A single batch is allowed to exceed the byte limit.
     pub fn buffer(mut self, batches: usize, bytes: usize) -> Self {
         self.options.buffer = Some((batches, bytes));
         self
     }
 
-    /// Also delivers whether the watch has a connection to the store.
+    /// Also reports when the watch loses or regains its connection to the store.
     pub(crate) fn heard(mut self) -> Self {
         self.heard = true;
         self
@@ -167,8 +168,8 @@ impl WatchBuilder {
                 return Err(Error::invalid(format!("start revision must be at least 1 revision={revision}")));
             }
             Some(revision) => revision,
-            // Never 0, which means the latest revision: a stream that breaks before its first event would lose its
-            // position.
+            // Use an explicit revision rather than 0 ("latest"). With 0, a stream that broke before its first event
+            // would have no revision to resume from.
             None => self.client.revision(&self.keys).await? + 1,
         };
         self.open_at(next)
@@ -187,7 +188,7 @@ impl WatchBuilder {
 
 /// A running watch: a stream of [`WatchBatch`]es that continues after connection failures.
 ///
-/// The last item is an error with the reason for the end, such as [`Compacted`](crate::ErrorKind::Compacted),
+/// The last item is an error that explains why it ended, such as [`Compacted`](crate::ErrorKind::Compacted),
 /// [`Overflow`](crate::ErrorKind::Overflow), [`ClusterReset`](crate::ErrorKind::ClusterReset) or
 /// [`Closed`](crate::ErrorKind::Closed). Dropping the watcher ends the watch.
 ///
@@ -200,7 +201,7 @@ pub struct Watcher {
     ended: bool,
 }
 
-/// Item of a watch within this crate: a batch, or whether the watch has a connection to the store.
+/// An internal watch item: either a batch or a change in connection status.
 #[derive(Debug)]
 pub(crate) enum Delivery {
     Batch(WatchBatch),

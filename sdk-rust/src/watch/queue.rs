@@ -1,8 +1,8 @@
 //! The queue between a watch and its consumer, bounded in batches and bytes.
 //!
-//! When the queue is full, the watch is cancelled at the member. Once the consumer has taken half of the queue, the
+//! When the queue is full, the watch is cancelled at the member. Once the consumer has drained half of the queue, the
 //! watch starts again where it stopped. So memory is bounded, nothing is lost, and a slow consumer does not delay the
-//! other watches of the stream.
+//! other watches on the same stream.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -17,11 +17,11 @@ use crate::kv::Header;
 /// An item for the consumer.
 #[derive(Clone, Debug)]
 pub(crate) enum Item {
-    /// With the header of the message that contained it.
+    /// A batch of events, with the header of the message that it arrived in.
     Batch(RawBatch, Header),
     /// All changes up to the revision of this header were delivered.
     Progress(Header),
-    /// Whether the watch has a connection to the store. Only if requested.
+    /// Whether the watch is connected to the store. Queued only if the consumer requested connection updates.
     Heard(bool),
 }
 
@@ -31,7 +31,7 @@ struct State {
     bytes: usize,
     /// Whether the watch is paused because the queue was full.
     parked: bool,
-    /// Reason why there are no further items.
+    /// The error that ended the watch.
     end: Option<Error>,
     ended: bool,
     heard: Option<bool>,

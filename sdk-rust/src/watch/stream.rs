@@ -1,7 +1,7 @@
-//! A stream to one member at a time, and its watches.
+//! A gRPC stream that carries many watches, connected to one member at a time.
 //!
-//! After a failure, the stream is opened again at another member, and each watch continues at its position. The error
-//! that ends a single watch is put into its queue.
+//! After a failure, the stream reconnects to another member and each watch resumes where it left off. An error that
+//! affects only one watch is delivered through that watch's queue.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::kv::Header;
 use crate::transport::status::{self, Fault};
 use crate::transport::{Call, Connections, Consistency, Mark, RENEWALS_MAX, Used, Verdict};
 
-/// Time without a message after which the member is sent a progress request.
+/// How long the stream can be silent before the client sends a progress request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Timeout for the response to a progress request.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -32,19 +32,19 @@ struct Watch {
     entry: Entry,
     /// Id of the watch on the current stream; `None` while it is paused or the stream is closed.
     wire: Option<i64>,
-    /// Whether the current stream has delivered an event of this watch. The member must then answer progress
+    /// Whether this watch has received an event on the current stream. Until it has, the member might ignore progress
     /// requests.
     answerable: bool,
-    /// Renewals of the token because of this watch, since a member last accepted it.
+    /// Number of token renewals that this watch has triggered since a member last accepted the watch.
     renewals: u32,
     /// Newest revision that this watch has received, or 0. The store has certainly reached it.
     reached: i64,
-    /// State of the store known when the watch was created on the current stream. Revisions seen later may be newer
-    /// than the answer.
+    /// The store state that the client had seen when it sent this watch's create request. The response is checked
+    /// against this, because revisions seen since then can legitimately be newer than the response.
     asked: Option<Mark>,
 }
 
-/// Action after a message.
+/// The action to take after handling a message.
 enum Next {
     GoOn,
     /// Open the stream again at another member.
@@ -61,7 +61,7 @@ struct Stream {
     closing: watch::Receiver<bool>,
     watches: HashMap<u64, Watch>,
     wires: HashMap<i64, u64>,
-    /// Ids of the create requests without an answer, in order. A rejection does not contain the id.
+    /// Ids of pending create requests, oldest first. A rejection carries no id, so it is matched by order.
     unanswered: VecDeque<i64>,
     next_wire: i64,
     out: Option<mpsc::UnboundedSender<pb::WatchRequest>>,
@@ -69,7 +69,7 @@ struct Stream {
     token: Used,
     backoff: Backoff,
     avoid: Option<usize>,
-    /// Index of the member that the stream is opened at.
+    /// Index of the member that the stream is connected to.
     member: usize,
     /// Whether the member has answered a progress request since the last watch was added.
     answers: bool,
@@ -141,15 +141,15 @@ pub(crate) async fn run(
 }
 
 impl Watch {
-    /// Returns whether the watch is paused until its consumer drains the queue. Its position is then negative, see
-    /// `on_response`.
+    /// Returns whether the watch is paused until its consumer drains the queue. A paused watch stores its position
+    /// negated; see `on_response`.
     fn waits(&self) -> bool {
         self.entry.cursor.next() < 0
     }
 }
 
 impl Stream {
-    /// Opens a connection and uses it until it fails or is not needed. Returns the reason.
+    /// Opens a connection and uses it until it fails or is no longer needed. Returns why it ended.
     async fn connection(&mut self) -> &'static str {
         let (out, orders) = mpsc::unbounded_channel();
         self.out = Some(out);
@@ -206,8 +206,9 @@ impl Stream {
                                 return why;
                             }
                             Next::Renew => {
-                                // Renew even if the current token is already newer than the stream's. Old etcd versions
-                                // report an outdated token as a denied permission, and the next denial ends the watch.
+                                // Renew even if the client already has a newer token than the stream's. That token
+                                // could be outdated too. Old etcd versions report this as "permission denied", and a
+                                // second denial ends the watch.
                                 self.renew(&connections.current_token()).await;
                                 return "token rejected";
                             }
@@ -244,8 +245,8 @@ impl Stream {
         }
     }
 
-    /// Returns whether the member must answer a progress request. It does so only if all watches of the stream have
-    /// started and received all events up to now. Old versions also ignore it for watches that never had an event.
+    /// Returns whether a healthy member is sure to answer a progress request. A member answers only once every watch on
+    /// the stream has started and caught up. Old etcd versions also require every watch to have had an event.
     fn must_answer(&self) -> bool {
         self.answers
             || self.watches.values().filter(|watch| watch.wire.is_some()).all(|watch| watch.answerable)
@@ -260,7 +261,7 @@ impl Stream {
         match status::fault(&status) {
             Fault::NotSent | Fault::Broken => self.connections.failed(index),
             Fault::Refused | Fault::Denied => {
-                // The member would reject it again, for each watch.
+                // Retrying would fail the same way, so end every watch.
                 if matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unimplemented) {
                     let name = self.connections.link(index).name.clone();
                     self.end_all(&status::error(status, &name));
@@ -281,7 +282,7 @@ impl Stream {
 
     fn send(&self, union: RequestUnion) {
         if let Some(out) = &self.out {
-            // Fails only if the stream has ended, which is detected where it is read.
+            // Sending fails only if the stream has ended, which the read loop detects.
             let _ = out.send(pb::WatchRequest { request_union: Some(union) });
         }
     }
@@ -324,7 +325,7 @@ impl Stream {
     fn obey_or_end(&mut self, command: Option<Command>) {
         match command {
             Some(command) => self.obey(command),
-            // The hub keeps a sender for as long as it contains the stream.
+            // The hub holds a sender while this stream is registered, so a closed channel means shutdown.
             None => self.close(),
         }
     }
@@ -332,8 +333,8 @@ impl Stream {
     fn obey(&mut self, command: Command) {
         match command {
             Command::Open(id, entry) => {
-                // The watch starts as connected, because its consumer has just read from the store. If the store does
-                // not answer now, the end of this stream is reported.
+                // Treat a new watch as connected, because its consumer has just read from the store. If the store has
+                // since become unreachable, the consumer is notified when this stream fails.
                 let watch =
                     Watch { entry, wire: None, answerable: false, renewals: 0, reached: 0, asked: None };
                 self.watches.insert(id, watch);
@@ -395,8 +396,8 @@ impl Stream {
     /// Checks with a linearizable read whether the store went back in time.
     ///
     /// Called if a member reports an older revision than this client has seen. Either that member lags behind, or the
-    /// store was restored from a backup and will never send the events that the watches expect. In the second case,
-    /// the evaluation of the answer resets the client.
+    /// store was restored from a backup and will never send the events that the watches expect. In the second case, the
+    /// read's revision is too old as well, which makes the client report a cluster reset.
     fn look(&self, seen: Mark, key: Bytes, range_end: Bytes) {
         let connections = Arc::clone(&self.connections);
         let request = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
@@ -432,7 +433,7 @@ impl Stream {
             self.unanswered.retain(|wire| *wire != response.watch_id);
             let revision = response.header.map_or(0, |header| header.revision);
             if let Some(watch) = self.watch_of(response.watch_id) {
-                // The token was valid. It may be renewed again when it expires.
+                // The token was accepted, so reset the renewal count for the next time it expires.
                 watch.renewals = 0;
                 watch.entry.queue.push_heard(true);
                 if let Some(asked) = watch.asked.filter(|asked| asked.is_after(revision)) {
@@ -443,7 +444,8 @@ impl Stream {
             return Next::GoOn;
         }
         if response.watch_id < 0 {
-            // Old versions may send this answer before earlier events, so it proves only that the member is alive.
+            // Old etcd versions can send this progress response ahead of pending events, so use it only as a sign of
+            // life.
             self.answers = true;
             return Next::GoOn;
         }
@@ -503,7 +505,7 @@ impl Stream {
             self.unanswered.retain(|wire| *wire != response.watch_id);
             response.watch_id
         };
-        // The answer to a cancellation by this client belongs to no watch any more.
+        // Ignore the acknowledgement of our own cancel request: that watch id has already been removed.
         let Some(id) = self.wires.get(&wire).copied() else { return Next::GoOn };
         let Some(watch) = self.watches.get_mut(&id) else { return Next::GoOn };
         let reason = response.cancel_reason;

@@ -1,4 +1,5 @@
-//! Certificates that are rotated, rejected or not verified, with a small store whose TLS settings the test controls.
+//! Tests of certificate rotation, rejection and skipped verification, against a stub store with adjustable TLS
+//! settings.
 
 #![cfg(feature = "tls")]
 
@@ -134,9 +135,10 @@ impl Member {
                 count.fetch_add(1, Ordering::SeqCst);
                 let (acceptor, accepted) = (TlsAcceptor::from(now.borrow().clone()), accepted.clone());
                 tokio::spawn(async move {
-                    // A rejected client has received its alert during the handshake.
+                    // Nothing more to do on failure: the handshake has already sent the client a TLS alert.
                     let Ok(mut tls) = acceptor.accept(tcp).await else { return };
-                    // tonic accepts a plain pipe; its own TLS support would require another build of it.
+                    // Hand tonic a plaintext pipe, because enabling its TLS feature would mean compiling tonic a second
+                    // time.
                     let (mut ours, theirs) = tokio::io::duplex(64 * 1024);
                     if accepted.send(Ok::<_, io::Error>(theirs)).await.is_ok() {
                         let _ = tokio::io::copy_bidirectional(&mut tls, &mut ours).await;
@@ -172,7 +174,7 @@ impl Member {
 
 fn client(address: SocketAddr, tls: Tls) -> Client {
     let endpoint = format!("https://{address}");
-    // Longer than the test waits, so a call that must not be retried has to fail early.
+    // The timeout is longer than the test waits, so the test fails if the client keeps retrying when it should not.
     Client::builder().endpoints([endpoint]).request_timeout(2 * PATIENCE).tls(tls).connect_lazy().unwrap()
 }
 
@@ -206,7 +208,7 @@ async fn a_client_goes_on_with_the_authorities_that_its_file_holds_now() {
     let client = client(through, Tls::from_files(folder.path().join("ca.pem")));
     soon("an answer", client.get("k")).await.unwrap();
 
-    // A file without a certificate does no harm for a while.
+    // If the CA file temporarily holds no certificate, the client keeps using the last valid one.
     replace(folder.path(), "ca.pem", "to be replaced");
     let before = member.connection_count();
     proxy.interrupt().await;
@@ -284,7 +286,7 @@ async fn a_client_that_skips_verification_takes_any_certificate() {
         let strict = impatient(member.address, Tls::from_pem(ours.pem.clone()));
         assert_eq!(strict.get("k").await.expect_err("is strict").kind(), ErrorKind::Unavailable);
         soon("an answer", member.client(Tls::skip_verify()).put("k", "")).await.unwrap();
-        // A client without verification can still present a certificate.
+        // A client that skips server verification can still present a certificate.
         member.turn(Side { version, ..Side::new(&other, "elsewhere.test") }.asks(&ours));
         let (certificate, key) = ours.sign(&["client"]);
         let known = Tls::skip_verify().identity_pem(certificate, key);
@@ -330,7 +332,7 @@ async fn a_handshake_that_never_ends_is_given_up() {
     let error = soon("an end", dialing).await.expect_err("is silent");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("connect_timeout=200ms"), "{error}");
-    // The call retries the handshake until it times out. No attempt counts as possibly applied.
+    // The call retries the handshake until it times out. The put is never sent, so the error is not ambiguous.
     let client = impatient(address, tls);
     let error = soon("an end", client.put("k", "")).await.expect_err("is silent");
     assert_ne!(error.kind(), ErrorKind::Ambiguous, "{error}");

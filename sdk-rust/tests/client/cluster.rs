@@ -1,4 +1,4 @@
-//! Clusters of three members, of which one at a time fails or is replaced.
+//! Tests against three-member clusters in which one member at a time fails or is replaced.
 
 #![allow(clippy::print_stderr)]
 
@@ -30,7 +30,7 @@ async fn s_7_w_3_the_loss_of_the_leader_costs_neither_a_lock_nor_an_event() {
         let writing = tokio::spawn(async move {
             let mut revisions = Vec::new();
             for n in 0..300 {
-                // A write with an unknown result may have been applied; the watch shows it.
+                // A write that returns an error may still be applied, and then appears in the watch.
                 if let Ok(put) = writer.put("k/a", n.to_string()).await {
                     revisions.push(put.header.revision);
                 }
@@ -103,11 +103,11 @@ async fn c_6_a_stream_leaves_a_member_that_has_no_leader() {
         let before = proxy.requests();
         cluster.kill(1);
         cluster.kill(2);
-        // The connection stays open, so only the end of the stream makes the client send another request.
+        // The connection stays open, so a new request proves that the client saw the stream end.
         eventually("another attempt", async || (proxy.requests() > before).then_some(())).await;
         cluster.restart(1);
         let second = eventually("a write", async || direct.put("k", "2").await.ok()).await.header.revision;
-        // Writes with an unknown result may precede the acknowledged one.
+        // Earlier puts that returned an error may have been applied before the acknowledged one.
         loop {
             let batch = soon("the event", watcher.next()).await.unwrap().unwrap();
             assert!(batch.revision > first && batch.revision <= second);
@@ -181,7 +181,7 @@ async fn c_1_all_members_are_replaced_under_a_client_that_was_told_of_one() {
             while soon("the event", watcher.next()).await.unwrap().unwrap().revision < revision {}
             guard.txn().put("d", "").commit().await.expect("the lock is kept");
         }
-        // None of the first members is left.
+        // All the original members have been replaced.
         let old = Client::builder().endpoints(first).request_timeout(Duration::from_secs(1));
         assert!(old.connect().await.is_err());
         assert!(guard.unlock().await.unwrap());

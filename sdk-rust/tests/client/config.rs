@@ -1,4 +1,4 @@
-//! Configuration with real servers.
+//! Tests of the configuration recipe against real servers.
 
 #![cfg(feature = "config")]
 
@@ -72,7 +72,7 @@ on_each! {
             }
             assert_eq!(watch.current().timeout_ms, 600);
         }
-        // This value equals the current one, so the next event is that of the change after it.
+        // Writing the current value again produces no event, so the next event comes from the second put.
         client.put("config/gw/items/timeout_ms", "600").await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         client.put("config/gw/items/timeout_ms", "700").await.unwrap();
@@ -97,7 +97,7 @@ on_each! {
             client.put("config/gw/items/timeout_ms", "bad").await.unwrap();
             let event = soon("a refusal", watch.next()).await.unwrap();
             assert!(matches!(event, ConfigEvent::Rejected(_)), "{event:?}");
-            // Back to the valid value: there is no event, but the rejection is over.
+            // Restoring the valid value clears the rejection without producing an event.
             client.put("config/gw/items/timeout_ms", "1").await.unwrap();
             eventually("the end of the refusal", async || {
                 (taken.load(Ordering::SeqCst) > before).then_some(())
@@ -118,7 +118,7 @@ on_each! {
         let client = server.client().await;
         let config = client.config("gw");
         config.publish().set("timeout_ms", "1").commit().await.unwrap();
-        // Like a validator that calls another service: it rejects 2, panics at 3 and never answers for 4.
+        // Simulates a validator that calls another service. It rejects the value 2, panics on 3 and hangs on 4.
         let check = async |_: Option<Arc<Gateway>>, new: Arc<Gateway>| {
             tokio::task::yield_now().await;
             match new.timeout_ms {

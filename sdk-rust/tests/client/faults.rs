@@ -1,4 +1,4 @@
-//! Members that fail, stores that are replaced, and processes that are paused or forked.
+//! Tests of member failures, store replacement, and paused or forked client processes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ on_each! {
     }
 
     async fn c_2_a_silent_member_costs_one_write_and_is_asked_again_when_it_answers(server) {
-        // An election may take longer than the timeout below.
+        // Wait for a leader first, because the election may take longer than the request timeout below.
         drop(server.client().await);
         let (silent, healthy) = (server.proxy().await, server.proxy().await);
         let client = Client::builder()
@@ -125,8 +125,8 @@ async fn two_proxies(server: &Server) -> ([Proxy; 2], Client) {
     (proxies, client)
 }
 
-/// Waits until one proxy holds the request for this key, and opens the other one for the retry. Returns the index of
-/// the first one, which may hold other requests as well, such as keepalives.
+/// Waits until one proxy is holding back the request for `key`, then unblocks the other proxy so that the retry gets
+/// through. Returns the index of the blocked proxy, which may also be holding back keepalives or other requests.
 async fn lose_the_first(proxies: &[Proxy; 2], before: [usize; 2], key: &str) -> usize {
     let keeps =
         eventually("a request", async || (0..2).find(|n| proxies[*n].holds(before[*n], key.as_bytes())))
@@ -140,7 +140,7 @@ fn hold(proxies: &[Proxy; 2]) -> [usize; 2] {
     [proxies[0].held(), proxies[1].held()]
 }
 
-/// Waits for `count` changes of a queue. Returns for each of them whether it was a put.
+/// Waits for `count` events on a lock's queue. Returns true for each put and false for each delete.
 async fn changes(watcher: &mut folkmoot_client::Watcher, count: usize) -> Vec<bool> {
     let mut seen = Vec::new();
     while seen.len() < count {
@@ -150,7 +150,7 @@ async fn changes(watcher: &mut folkmoot_client::Watcher, count: usize) -> Vec<bo
     seen
 }
 
-/// Locks and unlocks `m` with a retried request, and lets the first request arrive afterwards.
+/// Locks `m` through a retry while the original request is held back, unlocks, and then lets the original arrive.
 async fn late_lock(server: &Server, direct: &Client) -> ([Proxy; 2], Client, Session) {
     let (proxies, client) = two_proxies(server).await;
     let session = client.session().ttl(Duration::from_secs(60)).open().await.unwrap();
@@ -184,8 +184,8 @@ on_each! {
         for proxy in &proxies {
             proxy.interrupt().await;
         }
-        // About half of these requests are keepalives, which Folkmoot rejects. The others are attempts to clean the
-        // queue.
+        // About half of these requests are keepalives, which Folkmoot rejects. The others are attempts to remove
+        // orphaned keys from the lock's queue.
         eventually("attempts", async || (asked() >= before + 6).then_some(())).await;
         server.root().await.auth().disable().await.unwrap();
         let late = format!("m/{:x}", session.lease());
@@ -222,7 +222,7 @@ on_each! {
         assert!(soon("the lock", lock).await.unwrap().unwrap().unlock().await.unwrap());
         let guard = session.mutex("m").lock().await.unwrap();
         proxies[keeps].set(Faults::NONE);
-        // These requests use both proxies, so the held request has arrived by the end.
+        // These requests go through both proxies, so the delayed request has arrived by the time the loop ends.
         for _ in 0..20 {
             guard.txn().put("d", "").commit().await.unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -250,7 +250,8 @@ on_each! {
             assert_eq!(direct.leader("e").await.unwrap().unwrap().value, (n - 1).to_string());
             lead.proclaim(n.to_string()).await.unwrap();
         }
-        // Another client has changed the value: the first attempt adopts its revision, the next one replaces it.
+        // Another client changes the value, so `proclaim` needs two attempts: one to get the new revision, one to
+        // write.
         direct.put_with(Put::new(lead.key(), "x").lease(session.lease())).await.unwrap();
         lead.proclaim("y").await.unwrap();
         assert_eq!(direct.leader("e").await.unwrap().unwrap().value, "y");
@@ -261,20 +262,20 @@ on_each! {
     async fn s_2b_w_7_keepalives_and_watches_leave_a_connection_that_has_become_silent(server) {
         let direct = server.client().await;
         let (proxies, client) = two_proxies(&server).await;
-        // On the same stream, but with keepalives that are seldom due.
+        // This session shares the keepalive stream with the next one, but rarely sends a keepalive.
         let long = client.session().ttl(Duration::from_secs(600)).open().await.unwrap();
         let session = client.session().ttl(Duration::from_secs(9)).open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
         let mut watcher = client.watch("k").open().await.unwrap();
         direct.put("k", "-1").await.unwrap();
         soon("the first event", watcher.next()).await.unwrap().unwrap();
-        // One of the two proxies carries the streams.
+        // Either proxy could be carrying the streams, so block each in turn.
         for (silent, proxy) in proxies.iter().enumerate() {
             proxy.set(Faults::BLACK_HOLE);
             direct.put("k", silent.to_string()).await.unwrap();
             let batch = soon("an event through the other proxy", watcher.next()).await.unwrap().unwrap();
             assert_eq!(batch.events[0].kv.value, silent.to_string());
-            // Longer than the session lasts without keepalives.
+            // Sleep past the TTL, so that the session survives only if keepalives get through.
             tokio::time::sleep(Duration::from_secs(10)).await;
             session.check().expect("kept through the other proxy");
             long.check().expect("kept as well");
@@ -303,7 +304,7 @@ on_each! {
         waits().await;
         guard.unlock().await.unwrap();
         soon("the lock", lock).await.unwrap().unwrap().unlock().await.unwrap();
-        // The short rounds cover a holder that is lost just after the waiter has joined the queue.
+        // The short-delay rounds cover a holder losing its session just after the waiter has joined the queue.
         for delay in [delay].into_iter().chain([Duration::from_millis(300); 10]) {
             let lost = open().await;
             let guard = lost.mutex("m").lock().await.unwrap();
@@ -319,8 +320,8 @@ on_each! {
     }
 }
 
-/// The child process of the test below: holds a lock, reports that, and writes until it is refused. The test pauses
-/// it in between.
+/// Child process for the test below. It acquires a lock, signals the test, and keeps writing until a write is rejected.
+/// The test pauses it while it is writing.
 #[test]
 fn paused_child() {
     let Ok(endpoint) = std::env::var("SDK_TEST_PAUSED") else { return };
@@ -329,7 +330,7 @@ fn paused_child() {
         let session = client.session().ttl(Duration::from_secs(2)).allow_short_ttl().open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
         client.put("child", "holds").await.unwrap();
-        // Write repeatedly, with a check before each write, until one of the two fails.
+        // Keep checking the lock and writing, until either the check or the write fails.
         let error = loop {
             if let Err(error) = guard.check() {
                 break error;
@@ -376,7 +377,7 @@ async fn s_5_s_9_a_paused_process_does_no_harm_when_it_goes_on() {
     }
 }
 
-/// The process of the test below that forks. It has few threads.
+/// Helper process for the test below. It does the fork, because it runs few threads.
 #[test]
 fn forking_child() {
     let Ok(endpoint) = std::env::var("SDK_TEST_FORK") else { return };
@@ -388,7 +389,7 @@ fn forking_child() {
         let watcher = client.watch("k").open().await.unwrap();
         (client, session, guard, watcher)
     });
-    // SAFETY: the child uses nothing of the parent except this crate, and exits without unwinding.
+    // SAFETY: the child uses no inherited state other than this crate's, and exits without unwinding.
     let child = unsafe { libc::fork() };
     if child == 0 {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

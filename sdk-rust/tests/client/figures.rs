@@ -1,6 +1,6 @@
-//! Guarantees with numbers: many cancellations, a long queue, round trips, many subscribers.
+//! Tests of scale and cost: mass cancellation, a long lock queue, round-trip counts and many subscribers.
 
-// Prints measurements, which `cargo test --test client figures -- --nocapture` shows.
+// To see the measurements, run `cargo test --test client figures -- --nocapture`.
 #![allow(clippy::print_stderr)]
 
 use std::collections::BTreeMap;
@@ -15,11 +15,11 @@ use folkmoot_harness::{Faults, Kind, Proxy};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Cancelled attempts to lock, and as many cancelled campaigns.
+/// Number of lock attempts to cancel. The same number of campaigns is cancelled.
 const CANCELS: usize = 1000;
 /// Clients in the long queue.
 const WAITERS: usize = 10_000;
-/// Measured hand-overs in each round.
+/// Number of lock hand-overs measured in each round.
 const HAND_OVERS: u64 = 10;
 const ROUNDS: usize = 5;
 const SUBSCRIBERS: usize = 1000;
@@ -64,12 +64,12 @@ async fn queue(client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> 
     next
 }
 
-/// Returns the bytes per hand-over, and the fencing tokens of the holders in their order.
+/// Returns the network bytes per lock hand-over, and the fencing tokens of the successive holders.
 async fn hand_over(proxy: &Proxy, next: &mut mpsc::UnboundedReceiver<Guard>) -> (u64, Vec<i64>) {
     let mut turns = Vec::new();
     let mut holder = soon("the first holder", next.recv()).await.expect("there is one");
     let mut least = u64::MAX;
-    // The minimum of several rounds, because the last waiters may still be starting their watches.
+    // Take the minimum over several rounds, because the last waiters may still be starting their watches.
     for _ in 0..ROUNDS {
         let before = proxy.carried();
         for _ in 0..HAND_OVERS {
@@ -83,8 +83,8 @@ async fn hand_over(proxy: &Proxy, next: &mut mpsc::UnboundedReceiver<Guard>) -> 
     (least, turns)
 }
 
-/// Returns the unary calls that etcd has received, by method. The counter of answered calls is no use: etcd may
-/// increment it only after the client has the answer.
+/// Returns the unary calls that etcd has received, by method. Counting handled calls would be racy, because etcd can
+/// increment that metric after the client already has the response.
 fn calls_by_method(server: &Server) -> BTreeMap<String, u64> {
     let mut stream = std::net::TcpStream::connect(server.process.settings.client).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
@@ -152,8 +152,8 @@ on_each! {
     async fn m_2_a_hand_over_costs_the_same_in_a_queue_of_ten_thousand(server) {
         let direct = server.client().await;
         let mut costs = Vec::new();
-        // etcd reads its whole history repeatedly for so many watches that start in the past: ten thousand take
-        // minutes and gigabytes.
+        // Use fewer waiters with etcd. It repeatedly rescans its whole history for watches that start at a past
+        // revision, so ten thousand would take minutes and gigabytes of memory.
         let longest = if server.kind == Kind::Etcd { WAITERS / 10 } else { WAITERS };
         for waiters in [100, longest] {
             let proxy = server.proxy().await;
@@ -175,7 +175,7 @@ on_each! {
                     let direct = direct.clone();
                     revoking.spawn(async move { direct.lease_revoke(lease).await });
                 }
-                // Some leases were revoked before, because their holders are done.
+                // Ignore errors: holders that have finished have already revoked their leases.
                 drop(revoking.join_all().await);
                 until_empty(&direct, "queue/").await;
             }

@@ -1,4 +1,4 @@
-//! Keys, transactions, leases and errors with real servers.
+//! Tests of keys, transactions, leases and errors against real servers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Locks and elections with real servers, other clients and sudden failures.
+//! Tests of locks and elections against real servers, including interoperability with other clients and sudden
+//! failures.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ on_each! {
         let client = server.client().await;
         let (one, two) = (session(&client).await, session(&client).await);
         let held = one.mutex("m").lock().await.unwrap();
-        // Simulates the request of a cancelled attempt to lock that arrives late.
+        // Simulate a delayed put from a cancelled lock attempt.
         let late = format!("m/{:x}", two.lease());
         client.put_with(Put::new(&late, "").lease(two.lease())).await.unwrap();
         assert_eq!(two.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -51,7 +52,7 @@ on_each! {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         let session = session(&client).await;
-        // The first one may open connections and streams.
+        // Warm up, because the first lock call may open connections and streams.
         session.mutex("m").lock().await.unwrap().unlock().await.unwrap();
         let before = proxy.requests();
         let guard = session.mutex("m").lock().await.unwrap();
@@ -102,7 +103,7 @@ on_each! {
     async fn c_4_e_2_a_campaign_that_finds_a_key_of_its_session_proclaims_its_own_value(server) {
         let client = server.client().await;
         let session = session(&client).await;
-        // Simulates the request of a cancelled campaign that arrives late.
+        // Simulate a delayed put from a cancelled campaign.
         let late = format!("e/{:x}", session.lease());
         client.put_with(Put::new(&late, "old").lease(session.lease())).await.unwrap();
         let lead = session.election("e").campaign("new").await.unwrap();
@@ -394,7 +395,7 @@ on_each! {
                 session.election("e").run_repeatedly(name, |tenure| {
                     let order = order.clone();
                     async move {
-                        // Fails at the end, when the test has revoked the lease.
+                        // This commit fails once the test revokes the lease at the end.
                         if tenure.txn().put("work", name).commit().await.is_ok() {
                             let _ = order.send((name, tenure.token().revision));
                         }
@@ -431,7 +432,7 @@ on_each! {
         proxy.set(Faults::CUT);
         eventually("the silence", async || (session.state() == SessionState::Suspended).then_some(())).await;
         proxy.set(Faults::NONE);
-        // The leadership was still valid when the work stopped, and is resigned.
+        // The leadership was still valid when the work stopped, so `run` resigns normally.
         soon("the end of the work", work).await.unwrap().unwrap().unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Logins of clients that work while authentication is enabled, and while their tokens become invalid.
+//! Tests that clients keep working when authentication is switched on or their tokens are invalidated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use folkmoot_client::{Error, Keys};
 use futures_util::StreamExt as _;
 
 const CALLERS: usize = 8;
-/// Puts of each caller after authentication was enabled.
+/// Number of puts that each caller makes after authentication is enabled.
 const PUTS: usize = 50;
 
 on_each! {
@@ -47,7 +47,7 @@ on_each! {
             seen += soon("all puts", watcher.next()).await.unwrap().unwrap().events.len();
         }
         assert_eq!(seen, put_count);
-        // Each keepalive adds a third of the TTL, so there are at least two.
+        // Each keepalive extends the deadline by a third of the TTL, so gaining half a TTL takes at least two.
         let deadline = || Instant::now() + session.remaining();
         let before = deadline();
         eventually("keepalives", async || (deadline() > before + ttl / 2).then_some(())).await;
@@ -60,7 +60,7 @@ on_each! {
         anonymous.auth().enable().await.unwrap();
         let (root, client, endpoint) = (server.root().await, server.root().await, server.endpoint());
         let lease = client.lease_grant(Duration::from_secs(60)).await.unwrap();
-        // Tokens end when authentication is disabled.
+        // Disabling authentication invalidates all tokens.
         let end_logins = async || {
             root.auth().disable().await.unwrap();
             root.auth().enable().await.unwrap();

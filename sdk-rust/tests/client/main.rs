@@ -1,4 +1,4 @@
-//! Tests of the client with real servers, Folkmoot and etcd, and bad connections.
+//! Tests the client against real Folkmoot and etcd servers, including over faulty connections.
 
 #[macro_use]
 mod support;

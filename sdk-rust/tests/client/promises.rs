@@ -1,8 +1,8 @@
-//! Guarantees, apart from the recipes, that the clients of all languages share. The tests have the same names in
-//! each.
+//! Tests of the general guarantees that the client makes in every language. Each language uses the same test names.
+//! Recipes such as locks are tested elsewhere.
 //!
-//! `cancel_leaks_nothing`, `fork_child_gets_error` and `no_loop_needed_to_close` are next to similar tests in other
-//! modules; the compiler ensures `types_are_strict`.
+//! `cancel_leaks_nothing`, `fork_child_gets_error` and `no_loop_needed_to_close` live with similar tests in other
+//! modules. Rust needs no `types_are_strict` test, because the compiler enforces it.
 
 use std::sync::Arc;
 use std::time::Duration;

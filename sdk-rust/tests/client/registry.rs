@@ -1,4 +1,4 @@
-//! The registry with real servers.
+//! Tests of the service registry against real servers.
 
 #![allow(clippy::print_stderr)]
 
@@ -56,7 +56,7 @@ on_each! {
         client.lease_revoke(lease).await.unwrap();
         let event = soon("the second session", async {
             loop {
-                // The registration may receive the deletion of its key before the loss of its session.
+                // The registration may see its key deleted before it detects that its session is lost.
                 if let Some(RegistrationEvent::Reregistered { epoch }) = registration.event().await {
                     break epoch;
                 }
@@ -98,7 +98,7 @@ on_each! {
         let registration =
             client.registry("prod").register(instance).ttl(Duration::from_secs(60)).open().await.unwrap();
         let key = "services/prod/gw/one";
-        // Twice, because the second watch starts at the revision of the first read.
+        // Run twice, to also cover the watch that the registration restarts after re-reading its record.
         for _ in 0..2 {
             proxy.set(Faults::CUT);
             eventually("the cut", async || (proxy.connection_count() == 0).then_some(())).await;
@@ -108,8 +108,8 @@ on_each! {
             let revision = direct.put("other", "").await.unwrap().header.revision;
             direct.compact(revision, false).await.unwrap();
             proxy.set(Faults::NONE);
-            // The registration adopts the operator's health when it reads the record. Only health that the process
-            // sets afterwards is written.
+            // When the registration re-reads the record, it adopts the status set by the operator. Keep calling
+            // `set_health`, because only a call made after that point is written.
             eventually("the health", async || {
                 registration.set_health(Health::Up);
                 let kv = direct.get(key).await.unwrap().kvs[0].clone();
@@ -147,7 +147,7 @@ on_each! {
     async fn r_4_an_operator_drains_and_the_process_keeps_it_so(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
-        // The health check reports `Up`, which must not end the draining.
+        // The health check reports `Up`, which must not override `Draining`.
         let mut registration = registry
             .register(Instance::new("gw", "h:1").id("one"))
             .health(async || Health::Up)
@@ -162,7 +162,7 @@ on_each! {
         };
         client.registry("prod").set_health("gw", "one", Health::Draining).await.unwrap();
         health(Health::Draining).await;
-        // The new record must keep the operator's health, although no record written by this process had it.
+        // Re-registering must preserve the status set by the operator, even though this process never wrote it.
         let key = "services/prod/gw/one";
         let lease = client.get(key).await.unwrap().kvs[0].lease;
         client.lease_revoke(lease).await.unwrap();
@@ -172,7 +172,7 @@ on_each! {
         assert_ne!(client.get(key).await.unwrap().kvs[0].lease, lease);
         registry.set_health("gw", "one", Health::Up).await.unwrap();
         health(Health::Up).await;
-        // A health that the process sets later replaces that of the operator.
+        // A later `set_health` call by the process overrides the operator.
         registration.set_health(Health::Degraded);
         health(Health::Degraded).await;
         registration.deregister().await.unwrap();
@@ -255,7 +255,7 @@ on_each! {
         assert_eq!(balancer.pick().unwrap().addr(), "h:1");
         let two = direct.registry("prod").register(Instance::new("gw", "h:2").id("two")).open().await.unwrap();
         one.deregister().await.unwrap();
-        // After the compaction, only the difference can be reported, not each change.
+        // After the compaction, the subscription can report only the net difference.
         let revision = direct.get("x").await.unwrap().header.revision;
         direct.compact(revision, true).await.unwrap();
         assert_eq!(balancer.pick().unwrap().addr(), "h:1");
@@ -282,8 +282,8 @@ on_each! {
         let balancer = client.registry("prod").balancer("gw", Policy::RoundRobin).await.unwrap();
         anonymous.auth().enable().await.unwrap();
         known.get("k").await.unwrap();
-        // Permissions are checked when a watch starts, so it has to start again. More than one request means that it
-        // was rejected.
+        // Permissions are checked when a watch starts, so force it to restart. Repeated requests show that it is being
+        // rejected.
         let before = proxy.requests();
         proxy.interrupt().await;
         eventually("refusals", async || (proxy.requests() >= before + 3).then_some(())).await;
@@ -373,7 +373,7 @@ on_each! {
 fn c_9_a_health_check_that_blocks_its_thread_costs_no_session() {
     for kind in support::kinds() {
         let server = support::Server::start(kind);
-        // Without a runtime of the caller, on which the checks would run.
+        // Run outside tokio, so that there is no caller runtime for the health checks to use.
         futures_executor::block_on(async {
             let client = server.client().await;
             let registry = client.registry("prod");
@@ -382,12 +382,12 @@ fn c_9_a_health_check_that_blocks_its_thread_costs_no_session() {
             let long = session.ttl() * 2;
             let (over, ended) = std::sync::mpsc::channel();
             let mut registrations = Vec::new();
-            // One check for each thread that renews leases.
+            // Register enough blocking health checks to occupy every keepalive thread.
             for id in ["one", "two"] {
                 let over = over.clone();
                 let check = move || {
                     std::thread::sleep(long);
-                    // The receiver is gone when later checks end.
+                    // Later checks finish after the receiver has been dropped.
                     let _ = over.send(());
                     std::future::ready(Health::Up)
                 };

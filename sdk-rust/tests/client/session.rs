@@ -1,4 +1,4 @@
-//! Sessions with real servers, bad connections and long pauses.
+//! Tests of sessions against real servers, with faulty connections and long pauses.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ on_each! {
         client.lease_revoke(session.lease()).await.unwrap();
         let error = tokio::time::timeout(Duration::from_millis(2600), session.lost()).await.expect("in time");
         assert_eq!(error.kind(), ErrorKind::SessionLost);
-        // Guards are notified of the loss before the state changes for observers.
+        // Poll, because the loss is reported just before `state()` changes.
         let lost = SessionState::Lost(LostReason::LeaseGone);
         eventually("the state", async || (session.state() == lost).then_some(())).await;
     }

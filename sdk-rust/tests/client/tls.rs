@@ -101,7 +101,7 @@ async fn c_7_a_client_logs_in_although_its_certificate_names_a_user() {
         let builder = Client::builder().endpoints([server.0.endpoint()]).tls(tls).auth("root", "secret");
         let [writer, admin] = [builder.clone().connect().await.unwrap(), builder.connect().await.unwrap()];
         by_certificate.auth().enable().await.unwrap();
-        // The user that the certificate names does not exist.
+        // The certificate names a user that does not exist.
         assert_eq!(by_certificate.get("k").await.unwrap_err().kind(), ErrorKind::PermissionDenied);
         writer.put("k", "").await.unwrap();
         assert_eq!(admin.auth().users().await.unwrap(), ["root"]);

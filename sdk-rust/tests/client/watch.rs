@@ -1,4 +1,4 @@
-//! Watches with real servers and bad connections.
+//! Tests of watches against real servers, over faulty connections.
 
 use std::time::Duration;
 
@@ -171,7 +171,7 @@ on_each! {
         soon("the first", watcher.next()).await.unwrap().unwrap();
         proxy.set(Faults::BLACK_HOLE);
         direct.put("k", "2").await.unwrap();
-        // The client must notice that its ping is not answered: the proxy never delivers the discarded bytes.
+        // The proxy discards the event for good, so the client recovers only if it detects that its ping timed out.
         let waiting = tokio::spawn(async move { watcher.next().await });
         tokio::time::sleep(Duration::from_secs(17)).await;
         proxy.set(Faults::NONE);

@@ -1,7 +1,7 @@
 //! The `Auth` service: users, roles, permissions and logins.
 //!
-//! Changes are commands in the log, with hashed passwords. Other calls read the published state after a read-index
-//! round; etcd sends them through the log, with the same result.
+//! Changes go through the Raft log, with passwords hashed beforehand. Read-only calls read the applied auth state after
+//! a ReadIndex round. etcd sends those through the log too, but the result is the same.
 
 use std::sync::Arc;
 
@@ -43,14 +43,13 @@ impl Auth {
         }
     }
 
-    /// Returns the current state, if the caller may make the call.
+    /// Checks that the caller is authorized for the call, and returns the current auth state.
     async fn state(&self, method: &str, caller: &Caller, call: &Call<'_>) -> Result<Arc<State>, Status> {
         self.node.read_index().await.map_err(status)?;
         self.node.authenticator().check(method, caller, call).map_err(status)
     }
 
-    /// Returns the hash of a new password in the form in which it is sent and stored: the bcrypt string, encoded as
-    /// base64.
+    /// Hashes a new password into its wire and storage format: a base64-encoded bcrypt string.
     async fn hash(&self, method: &str, caller: &Caller, password: String) -> Result<String, Status> {
         let (authenticator, password) = (self.node.authenticator(), Secret::new(password));
         // Check the permission first: unauthorized clients must not occupy the hashing threads, which logins need.
@@ -70,7 +69,8 @@ impl Auth {
             let state = authenticator.load();
             let hash = match state.password(&user) {
                 Ok(hash) => Some(hash),
-                // Reject longer names at once: no user has one, and counting its failed logins would waste memory.
+                // Reject overlong names at once: no such user exists, and tracking their failed logins would waste
+                // memory.
                 Err(Error::AuthFailed) if user.len() <= USER_NAME_BYTES_MAX => None,
                 Err(error) => return Err(error.into()),
             };
@@ -97,7 +97,7 @@ impl Auth {
     }
 }
 
-/// Implements the changes whose requests enter the log unchanged.
+/// Implements the service, generating the methods that propose their request to the log as is.
 macro_rules! service {
     ($($method:ident($request:ident) -> $response:ident = $kind:ident;)*) => {
         #[tonic::async_trait]
@@ -159,7 +159,7 @@ macro_rules! service {
                 let caller = caller_of(&request);
                 let mut request = request.into_inner();
                 let password = std::mem::take(&mut request.password);
-                // Without a password, etcd stores the hash that the client sent.
+                // If the plaintext password is empty, store the hash that the client sent, as etcd does.
                 if !password.is_empty() {
                     request.hashed_password = self.hash("UserChangePassword", &caller, password).await?;
                 }

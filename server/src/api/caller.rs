@@ -1,15 +1,16 @@
-//! The caller of a request, as the router passes it to the services.
+//! Accessors for the caller identity that the router attaches to each request.
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 use tonic::Request;
 
-/// Returns the caller of a request. A request without one counts as made without credentials.
+/// Returns the caller of a request, or the anonymous caller if none is attached.
 pub fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// Returns the token error of a request that the router passed on, without a caller, despite an invalid token.
+/// Returns why the request's token is invalid, if the router let the request through anyway. Such a request has no
+/// caller attached.
 pub fn refusal_of<T>(request: &Request<T>) -> Option<Error> {
     request.extensions().get().copied()
 }

@@ -64,8 +64,8 @@ impl Cluster {
     }
 }
 
-/// Checks and sorts peer URLs. Like etcd, it accepts only scheme, host and port. URLs that the other members cannot
-/// dial are refused: after the next disconnect, the member would be unreachable.
+/// Checks and sorts peer URLs. Like etcd, it accepts only scheme, host and port. Rejects URLs that peers cannot dial,
+/// because the member would become unreachable after its next disconnect.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     let urls = texts.iter().map(|text| {
         let url = ServiceUrl::parse(text).ok()?.to_string();

@@ -129,7 +129,8 @@ impl election_server::Election for Election {
         let leaders: Self::ObserveStream = Box::pin(unfold(observer, |mut observer| async move {
             observer.next().await.map(|response| (Ok(response), observer))
         }));
-        // As in etcd, errors end the stream without an error status. The exception is a permission that is revoked later.
+        // As in etcd, errors end the stream with an OK status. Only a permission revoked mid-stream is reported as an
+        // error.
         if node.read_index().await.is_err() || check(&node.authenticator().load(), &caller).is_err() {
             return Ok(Response::new(Box::pin(futures_util::stream::empty())));
         }
@@ -153,7 +154,7 @@ struct Observer {
     following: Option<Following>,
 }
 
-/// A watch on the leader's key, and its events that were not returned yet.
+/// A watch on the leader's key, with the events that have yet to be sent to the client.
 struct Following {
     stream: WatchStream,
     news: std::collections::VecDeque<LeaderResponse>,
@@ -197,7 +198,7 @@ impl Observer {
         }
     }
 
-    /// Returns the leader, and waits for one if there is none: the response, the leader's key and the revision.
+    /// Waits until there is a leader. Returns the response to send, the leader's key and the revision.
     async fn find_leader(&self) -> Option<(LeaderResponse, Bytes, i64)> {
         let answer = self.recipe.range(first_under(&self.prefix)).await.ok()?;
         let now = answer.header.map_or(0, |header| header.revision);

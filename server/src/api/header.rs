@@ -4,7 +4,7 @@ use folkmoot_proto::etcdserverpb::ResponseHeader;
 
 use crate::node::NodeHandle;
 
-/// Returns a header with this member's ids and its current term, without a revision.
+/// Returns a header with the cluster id, member id and current term, but no revision.
 pub fn bare_header(node: &NodeHandle) -> ResponseHeader {
     ResponseHeader {
         cluster_id: node.cluster_id().0,

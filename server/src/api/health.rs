@@ -1,4 +1,4 @@
-//! The gRPC health service. The server reports one service, with the empty name, as serving from the start.
+//! The gRPC health service. It supports only the empty service name, which it reports as `SERVING` from startup.
 
 use folkmoot_core::error::Error;
 use folkmoot_proto::health::health_check_response::ServingStatus;

@@ -1,4 +1,4 @@
-//! Checks that apply to all calls, in etcd's order.
+//! Checks that apply to all calls, run in the same order as in etcd.
 
 use folkmoot_core::error::Error;
 use http::HeaderMap;
@@ -19,7 +19,7 @@ const CORRUPT_SERVICES: [&str; 3] = ["/etcdserverpb.Maintenance/", "/etcdserverp
 /// Checks a call by its path and metadata.
 ///
 /// # Errors
-/// The status that the call fails with.
+/// Returns the gRPC status with which to reject the call.
 pub fn check_call(node: &NodeHandle, path: &str, metadata: &HeaderMap) -> Result<(), tonic::Status> {
     if node.status().cluster_version().is_empty() {
         return Err(status(Error::NotCapable));

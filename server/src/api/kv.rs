@@ -78,7 +78,7 @@ impl Kv {
         })
     }
 
-    /// Reads a range for a response of several messages.
+    /// Reads a range and streams the result as several messages.
     pub async fn range_stream(
         &self,
         caller: &Caller,
@@ -95,7 +95,7 @@ impl Kv {
         }))
     }
 
-    /// Checks a range request and waits until it may be read.
+    /// Validates a range request, and waits until this member can serve it at the requested consistency.
     async fn checked_range(&self, request: pb::RangeRequest) -> Result<RangeRequest, Status> {
         let request = codec::kv::range_from_wire(request);
         validate::check_range(&request).map_err(status)?;
@@ -165,7 +165,7 @@ impl Kv {
             measured.succeeded();
             response
         } else {
-            // The decoded form can be much larger than the message.
+            // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
             drop(txn);
             let answer = match self.propose(caller, Kind::Txn, request.encoded).await.map_err(status)? {
                 Reply::Txn(answer) => answer,
@@ -186,7 +186,7 @@ impl Kv {
         if request.physical {
             match result {
                 Ok(_) => self.node.storage().garbage_collected(request.revision).await?,
-                // As in etcd, a refused compaction waits for the running one.
+                // As in etcd, wait for any compaction in progress even though this request was rejected.
                 Err(CallError::Answer(Error::Compacted)) => self.node.storage().garbage_idle().await?,
                 Err(_) => {}
             }
@@ -221,7 +221,7 @@ impl Kv {
         checked
     }
 
-    /// Refuses reads above `--max-range-bytes`, if that is set.
+    /// Rejects reads larger than `--max-range-bytes`, if that is set.
     async fn check_range_bytes(&self, caller: &Caller, reads: &TxnRequest) -> Result<(), CallError> {
         let bytes_max = self.node.limits().range_bytes;
         if bytes_max == 0 {
@@ -240,8 +240,8 @@ impl Kv {
         request: &TxnRequest,
         bytes_max: usize,
     ) -> Result<(), CallError> {
-        // The error must not reveal the size of keys that the caller may not read. Such a transaction is denied when it
-        // is applied.
+        // Skip the check if the caller lacks permission, because a size error would leak information about the keys.
+        // The transaction will be denied when it is applied.
         if !self.node.authenticator().may_use_keys(caller, request) {
             return Ok(());
         }
@@ -262,7 +262,7 @@ impl Kv {
         result.map_err(|failure| self.node.failed(failure))
     }
 
-    /// Reads the values that the response to a write contains.
+    /// Completes the response to a write by loading the values that it returns.
     async fn complete<R: Send + 'static>(
         &self,
         is_light: bool,
@@ -277,7 +277,8 @@ impl Kv {
     }
 }
 
-/// Returns the levels of a transaction: 1 without nested ones. The decoder has bounded the recursion.
+/// Returns a transaction's nesting depth, which is 1 if nothing is nested. The decoder limits the depth, so this
+/// recursion is safe.
 fn depth(txn: &TxnRequest) -> usize {
     let nested = txn.success.iter().chain(&txn.failure).map(|op| match op {
         RequestOp::Txn(inner) => depth(inner),

@@ -60,11 +60,12 @@ async fn keep_alive(
     caller: &Caller,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    // Build the response header first: its revision must not include a revoke that follows the renewal.
+    // Build the header first. Otherwise a successful renewal could report a revision at which the lease is already
+    // revoked.
     let header = header_now(node);
     let ttl = match LeaseId::from_wire(request.id) {
         Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
-        // There is no such lease, but even the response header requires an authenticated user.
+        // No such lease can exist, but still require authentication, because the response header reveals cluster state.
         None => node.authenticator().check_user(caller).map(|()| 0).map_err(status)?,
     };
     Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })

@@ -19,7 +19,7 @@ use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::node::{CallError, NodeHandle};
 use crate::version::{ETCD_VERSION, major_minor, storage_version};
 
-/// gRPC metadata key. If a `Status` request of root has it, the response lists the busiest clients under the same key.
+/// gRPC metadata key. If root sets it on a `Status` request, the response lists the busiest clients under the same key.
 const CLIENTS: &str = "folkmoot-clients-bin";
 
 /// The `Maintenance` service.
@@ -124,7 +124,7 @@ impl Maintenance {
             Ok(DowngradeAction::Enable) => {
                 return Err(Status::unimplemented("folkmoot: downgrading the cluster is not supported yet"));
             }
-            // etcd returns success even if there was no downgrade.
+            // etcd returns success even if no downgrade is in progress.
             Ok(DowngradeAction::Cancel) => {}
             Err(_) => return Err(status(Error::UnknownMethod)),
         }

@@ -1,7 +1,7 @@
 //! The gRPC services of the etcd v3 API, one file each.
 //!
 //! A service checks a request, converts it, passes it to [`crate::node::NodeHandle`] and converts the result back. It
-//! keeps no state between calls and makes no decisions of the state machine.
+//! keeps no state between calls and contains no state machine logic.
 
 mod auth;
 mod caller;

@@ -6,10 +6,10 @@ use folkmoot_core::error::Error;
 use crate::node::{CallError, NodeHandle};
 use crate::upkeep;
 
-/// Bytes that a lease counts against the quota, as in etcd.
+/// Bytes charged against the quota for each lease, as in etcd.
 pub const LEASE_COST_BYTES: u64 = 64;
 
-/// Refuses a request that takes space if there is none left, and raises the `NOSPACE` alarm.
+/// If the quota or disk is exhausted, rejects a request that needs space and raises the `NOSPACE` alarm.
 ///
 /// # Errors
 /// `NoSpace`. As in etcd, this is checked before anything else about the request.
@@ -19,9 +19,9 @@ pub async fn check(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), 
     if cost == 0 || !is_full {
         return Ok(());
     }
-    // The alarm stops the writes of all clients, so only users may raise it.
+    // The alarm blocks writes for all clients, so an unauthenticated caller must not be able to raise it.
     if node.authenticator().check_user(caller).is_ok() {
-        // The response does not depend on the result. The next request retries.
+        // The request is rejected either way. If raising the alarm fails, the next request tries again.
         let _ = Box::pin(upkeep::raise_space_alarm(node)).await;
     }
     Err(Error::NoSpace.into())

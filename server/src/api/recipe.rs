@@ -1,7 +1,7 @@
 //! Common part of the `Lock` and `Election` services: a queue of keys under a prefix, ordered by creation.
 //!
-//! Both use ordinary keys and calls, so they work together with clients that implement the same recipe. As in etcd,
-//! errors of these calls lose their status code.
+//! Both use ordinary keys and calls, so they interoperate with client-side locks and elections. As in etcd, errors from
+//! the underlying calls are returned with the code `UNKNOWN`.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use crate::work::{Client, call_of_stream};
 /// Wire number of the watch filter that drops put events.
 const FILTER_NO_PUT: i32 = 0;
 
-/// The calls that the recipes consist of, on this member and for one caller.
+/// The building blocks of locks and elections: KV, lease and watch calls made on this member on behalf of one caller.
 #[derive(Clone)]
 pub struct Recipe {
     node: NodeHandle,
@@ -37,17 +37,17 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// Creates the recipes on this member, for callers without credentials.
+    /// Creates a `Recipe` that acts as an anonymous caller.
     pub fn new(node: NodeHandle) -> Self {
         Self { kv: Arc::new(Kv::new(node.clone())), node, caller: Caller::Anonymous }
     }
 
-    /// Returns the recipes for the caller of this request.
+    /// Returns a copy that acts as the caller of `request`.
     pub fn of<T>(&self, request: &Request<T>) -> Self {
         Self { caller: caller_of(request), ..self.clone() }
     }
 
-    /// Returns the check whether a caller may read the keys under a prefix.
+    /// Returns a closure that checks whether a caller is allowed to read the keys under `prefix`.
     pub fn read_check(prefix: &Bytes) -> impl Fn(&Auth, &Caller) -> Result<(), Error> + use<> {
         let range = KeyRange::from_wire(prefix.clone(), prefix_end(prefix));
         move |state, caller| state.check(caller, &Call::Watch(&range))
@@ -58,7 +58,8 @@ impl Recipe {
         &self.node
     }
 
-    /// Runs a transaction: `then` if the key was created at this revision (0: if it does not exist), else `otherwise`.
+    /// Runs a transaction that executes `then` if the key's create revision equals `revision`, and `otherwise` if not.
+    /// A `revision` of 0 matches a missing key.
     pub async fn if_created_at(
         &self,
         key: &Bytes,
@@ -78,8 +79,8 @@ impl Recipe {
         self.kv.txn(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
-    /// Adds a key to a queue with [`Self::if_created_at`], unless it exists. The transaction completes even if the
-    /// caller is dropped meanwhile; the new key is then deleted. An existing key is not changed.
+    /// Adds a key to a queue using [`Self::if_created_at`], leaving an existing key unchanged. If this future is
+    /// dropped, the transaction still completes, and any key that it created is then deleted.
     pub async fn join_queue(
         &self,
         key: &Bytes,
@@ -98,7 +99,7 @@ impl Recipe {
 
     /// Reads a range, linearizably.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        // Takes a permit for each read only: a call that waits in the queue must not hold one.
+        // Hold a concurrency permit only during the read, so that calls waiting in the queue do not use up the permits.
         call_of_stream(Client::current(), self.kv.range(&self.caller, request)).await.map_err(code_lost)
     }
 
@@ -108,7 +109,7 @@ impl Recipe {
         self.kv.delete_range(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
-    /// Returns the lease for a key: the client's, or a new one of 60 seconds if the client gave none.
+    /// Returns the lease for a key: the client's, or a new 60-second lease if the client gave none.
     pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
         const TTL_SECONDS: i64 = 60;
         if lease != 0 {
@@ -119,8 +120,8 @@ impl Recipe {
         Ok(id.get())
     }
 
-    /// Waits until no key under the prefix is older than `created`. Watches only the key directly before it in the
-    /// queue, so that a release wakes one waiter.
+    /// Waits until no key under the prefix is older than `created`. Watches only the caller's immediate predecessor, so
+    /// that a release wakes one waiter.
     pub async fn wait_for_turn(&self, prefix: &Bytes, created: i64) -> Result<(), Status> {
         loop {
             let last_before = pb::RangeRequest {
@@ -206,7 +207,7 @@ pub fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Returns the key of a lease in a queue: the prefix and the signed id in hex, without padding.
+/// Returns a lease's queue key: the prefix followed by the lease id in signed, unpadded hex.
 pub fn queue_key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
@@ -232,7 +233,7 @@ pub struct QueueEntry {
 }
 
 impl QueueEntry {
-    /// Creates the entry of an existing key.
+    /// Creates a guard for a key that is already in the queue.
     pub fn new(recipe: Recipe, key: Bytes) -> Self {
         Self { recipe, key: Some(key) }
     }

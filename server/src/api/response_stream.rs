@@ -16,7 +16,7 @@ use crate::node::NodeHandle;
 /// Responses of a streaming call.
 pub type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Requests of one stream that are processed concurrently. Further ones wait in the client.
+/// Maximum number of requests processed concurrently per stream. Beyond this, the client gets backpressure.
 const UNDER_WAY_MAX: usize = 4096;
 
 /// Answers the requests of a stream in order and processes up to [`UNDER_WAY_MAX`] of them concurrently, so that many
@@ -35,8 +35,8 @@ where
     Box::pin(unfold(call, |mut call| async move { call.next().await.map(|response| (response, call)) }))
 }
 
-/// Ends a stream with an error as soon as `check` denies it to the caller. `check` runs before each response, and after
-/// each change of users, roles or permissions.
+/// Ends a stream with an error as soon as `check` rejects the caller. `check` runs before each response, and after each
+/// change to users, roles or permissions.
 pub fn while_permitted<A: Send + 'static>(
     node: &NodeHandle,
     caller: &Caller,
@@ -61,7 +61,7 @@ struct Call<Q, F, W: Future> {
     answer: F,
     stopping: watch::Receiver<bool>,
     under_way: FuturesOrdered<W>,
-    /// Set once no more requests are read: the result to return after the last response.
+    /// The stream's final result, returned after the last response. Set when the server stops reading requests.
     end: Option<Result<(), Status>>,
     /// Whether an error was returned, which ends the stream.
     failed: bool,

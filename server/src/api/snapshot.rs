@@ -40,7 +40,8 @@ pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     Ok((hash.map_err(|failure| node.failed(failure))?, revision))
 }
 
-/// Returns the checksum of the history up to a revision. It is this member's state, which may lag behind the leader's.
+/// Returns the checksum of the history up to a revision. It covers this member's local state, which may lag behind the
+/// leader's.
 pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallError> {
     let start = Instant::now();
     let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
@@ -71,7 +72,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     let (metrics, start) = (&node.shared().metrics.engine, Instant::now());
     let _running = metrics.defragmenting.enter();
     let rewrite = in_background(Length::Long, move || {
-        // Held until the engine is done, even if the call ends before.
+        // Hold the guard until the engine finishes, even if the call is cancelled first.
         let _turn = turn;
         engine.compact_all()
     });
@@ -84,12 +85,12 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     }
 }
 
-/// Returns the store as a stream of bytes: a backup archive of all rows at one moment after the call, followed by its
-/// SHA-256. Waits for a permit if too many copies exist.
+/// Streams a backup archive of the store, followed by its SHA-256. The archive is a consistent copy taken after the
+/// call starts. If too many such copies already exist, waits for a permit first.
 pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     take_turn().await;
     let permit = node.copies().permit().await;
-    // All acknowledged writes are queued for the engine, and written before this returns.
+    // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
     let engine = node.storage().run(Arc::clone).await.map_err(status)?;
     let path = node.data_dir().temp_path("snapshot");
     let member_id = node.member_id();
@@ -99,7 +100,7 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
     let waited_for = Arc::downgrade(&waiting);
     let archive = in_background(Length::Long, move || {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        // The unlinked file is removed when the stream ends, even if the process dies.
+        // Unlink the file now, so that its space is freed when the stream ends or the process dies.
         std::fs::remove_file(&path)?;
         let summary = archive(&engine, Careful::new(&file, waited_for, expected_bytes)?, member_id)?;
         Ok::<_, SnapshotError>((file, permit, summary))
@@ -164,8 +165,8 @@ fn archive(
     Ok(write_archive(&view, &mut BufWriter::with_capacity(WRITE_BUFFER_BYTES, file), &header)?)
 }
 
-/// A file for a copy of the store. Writing fails once the call has ended, or if the disk would have less
-/// free space than the member needs.
+/// Writes a copy of the store to a file. Fails if the RPC has been cancelled, or if writing would leave the member too
+/// little free disk space.
 struct Careful<'a> {
     file: &'a File,
     waited_for: Weak<()>,

@@ -17,7 +17,7 @@ pub fn status(error: impl Into<CallError>) -> Status {
     }
 }
 
-/// Returns a status as the `cancel_reason` of a watch, in the form in which Go prints it.
+/// Formats a status the way Go prints it, for use as a watch's `cancel_reason`.
 pub fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
@@ -28,7 +28,7 @@ impl From<CallError> for Status {
     }
 }
 
-/// Converts an error that occurred while the messages of a stream were read.
+/// Rewrites an error from reading a request stream to match etcd's wording.
 pub fn stream_status(failure: Status) -> Status {
     crate::http::in_etcds_words(&failure).unwrap_or(failure)
 }

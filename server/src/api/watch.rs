@@ -1,7 +1,7 @@
 //! The `Watch` service: one [`WatchStream`] for each call.
 //!
-//! Events are encoded once for all watchers that receive the same ones. A response consists of its own small fields,
-//! followed by the shared bytes of the `events` field.
+//! Events are encoded once and shared by all watchers that receive them. Each response consists of a few per-watcher
+//! fields, followed by the shared bytes of the `events` field.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -31,7 +31,7 @@ const EVENTS_FIELD: u32 = 11;
 const BUFFER_BYTES: usize = 1024;
 /// Bytes collected before they are passed to the transport.
 const YIELD_BYTES: usize = 32 * 1024;
-/// Requests read from one client before other tasks run.
+/// Maximum number of requests to read from one client before yielding to other tasks.
 const REQUESTS_PER_TURN: usize = 64;
 
 /// The `Watch` service.
@@ -65,14 +65,14 @@ impl StreamingService<pb::WatchRequest> for Watch {
     }
 }
 
-/// A frame of the hub and its response header.
+/// One message from the watch hub, which distributes events to streams, together with its response header.
 pub struct Framed {
     frame: WatchFrame,
     header: Option<pb::ResponseHeader>,
 }
 
-/// Responses of one stream. Polling them also reads the client's requests, so a client that does not read responses
-/// cannot send more and more requests.
+/// The response side of a watch stream. Requests are read only while this is polled, so a client that stops reading
+/// responses cannot keep piling up requests.
 pub struct Responses {
     stream: WatchStream,
     access: WatchAccess,
@@ -105,7 +105,7 @@ impl Responses {
     fn follow(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                // Copies, so that a watch does not keep the whole buffer of its request in memory.
+                // Copy the keys, so that the watch does not pin the whole request buffer in memory.
                 let [key, range_end] =
                     [&create.key, &create.range_end].map(|key| Bytes::copy_from_slice(key));
                 let denied = self.access.request(&key, &range_end);

@@ -1,8 +1,8 @@
-//! Permissions of the watches on one stream.
+//! Enforces read permissions for the watches on one stream.
 //!
-//! The permission for a watch is checked when it is requested and when it is created, and again after each change of
-//! users, roles or permissions, before its next event. Watches without it are cancelled. If the caller itself is no
-//! longer valid, the stream ends, and the client logs in anew.
+//! A watch's permission is checked when the watch is requested and again when it is created. After any change to users,
+//! roles or permissions, it is rechecked before the next event is sent. A watch that fails the check is cancelled. If
+//! the caller's login is no longer valid, the whole stream ends and the client logs in again.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::pin::Pin;
@@ -30,22 +30,22 @@ pub struct WatchAccess {
     /// The connection, for the audit log.
     client: Option<Arc<Client>>,
     caller: Caller,
-    /// Error of the token with which the stream was opened.
+    /// Why the stream's token was rejected, if the stream was opened with an invalid one.
     refusal: Option<Error>,
     /// Wakes the stream after a change of users, roles or permissions.
     changes: Changes<()>,
-    /// Version of users, roles and permissions at the last check of all watches.
+    /// The auth state version at which all watches were last checked.
     version: u64,
-    /// Ranges of requests that were not answered yet, in order.
+    /// Key ranges of pending create requests, oldest first.
     requested: VecDeque<KeyRange>,
     /// Range of each watch.
     watched: HashMap<i64, KeyRange>,
-    /// Watches that were cancelled because the permission was revoked, and whose last frame is still to come.
+    /// Watches that were cancelled because the permission was revoked, and whose cancel response is still pending.
     revoked: HashSet<i64>,
 }
 
 impl WatchAccess {
-    /// Creates the permissions of the stream that this request opens.
+    /// Creates the access state for the stream that `request` opens.
     pub fn new<T>(node: NodeHandle, request: &Request<T>) -> Self {
         let changes = Changes::from_changes(node.authenticator().changes());
         Self {
@@ -61,9 +61,9 @@ impl WatchAccess {
         }
     }
 
-    /// Checks a request to create a watch. Returns the reason for which it is refused, in etcd's words.
+    /// Checks a request to create a watch. If it is denied, returns the cancel reason that etcd would send.
     pub fn request(&mut self, key: &Bytes, range_end: &Bytes) -> Option<String> {
-        // The same range as that of the watch: an empty key stands for the first one.
+        // Interpret the range as the watch itself does: an empty key means the smallest key.
         let first = Bytes::from_static(b"\0");
         let range = KeyRange::from_wire(if key.is_empty() { first } else { key.clone() }, range_end.clone());
         let authenticator = self.node.authenticator();
@@ -73,18 +73,19 @@ impl WatchAccess {
                 authenticator.check("Watch", &self.caller, &Call::Watch(&range)).err()
             }),
         };
-        // Anonymous watches need no later check: their stream ends if authentication is enabled.
+        // Anonymous watches need no later check: their stream ends when authentication is switched on.
         if matches!(self.caller, Caller::User(_)) {
             self.requested.push_back(range);
         }
         Some(cancel_reason(&status(error?)))
     }
 
-    /// Cancels the watches whose permission was revoked. Call it after taking a frame and before [`Self::pass`], so
-    /// that it sees every permission change that was applied before the frame's events.
+    /// Cancels the watches whose permission was revoked. Call this after taking a frame (a watch response) from
+    /// `stream` and before [`Self::pass`]. That order ensures that no event written after a revocation reaches the
+    /// client.
     ///
     /// # Errors
-    /// The caller is no longer valid. The status makes clients open a new stream.
+    /// Fails if the caller's login is no longer valid, with a status that makes clients open a new stream.
     pub fn follow_changes(&mut self, cx: &mut Context<'_>, stream: &WatchStream) -> Result<(), Status> {
         while let Poll::Ready(Some(())) = Pin::new(&mut self.changes).poll_next(cx) {}
         let authenticator = self.node.authenticator();

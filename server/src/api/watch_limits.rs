@@ -1,4 +1,4 @@
-//! Counts the watches of one stream against the limits of its connection and of the member.
+//! Enforces the per-connection and per-member watch limits for one stream. Each watch holds a permit.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use crate::work::{Usage, WatchPermit, current_usage};
 /// The permits of one stream's watches.
 pub struct WatchPermits {
     usage: Arc<Usage>,
-    /// One entry for each request that the hub has not answered yet, in order; `None` if it is rejected.
+    /// One entry per pending create request, oldest first; `None` if the request is being rejected.
     requested: VecDeque<Option<WatchPermit>>,
     by_watch_id: HashMap<i64, WatchPermit>,
 }
 
 impl WatchPermits {
-    /// Creates the permits of the running call.
+    /// Creates an empty set of permits, charged to the current call's connection.
     pub fn new() -> Self {
         Self { usage: current_usage(), requested: VecDeque::new(), by_watch_id: HashMap::new() }
     }
 
-    /// Counts a request to create a watch. Returns the reason to reject it: `denied`, or an exceeded limit.
+    /// Acquires a permit for a new watch. Returns a rejection reason if `denied` is set or a limit is exceeded.
     pub fn request(&mut self, node: &NodeHandle, key_bytes: usize, denied: Option<String>) -> Option<String> {
         if denied.is_some() {
             self.requested.push_back(None);
@@ -38,7 +38,7 @@ impl WatchPermits {
         Some(cancel_reason(&status(CallError::Limited(limit, value))))
     }
 
-    /// Returns whether the client has taken enough responses to send further requests.
+    /// Returns false while too many create requests are pending, which happens if the client is not reading responses.
     pub fn accepts_requests(&self) -> bool {
         const UNANSWERED_MAX: usize = 256;
         self.requested.len() < UNANSWERED_MAX
@@ -51,7 +51,7 @@ impl WatchPermits {
                 self.by_watch_id.insert(frame.watch_id, permit);
             }
         } else if frame.canceled && frame.compact_revision == 0 {
-            // As in etcd, a watch that a compaction has ended stays in the hub until its client cancels it.
+            // As in etcd, a compacted watch stays registered until the client cancels it, so it keeps its permit.
             self.by_watch_id.remove(&frame.watch_id);
         }
     }

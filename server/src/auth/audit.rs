@@ -1,8 +1,8 @@
-//! The audit log: one JSON line for each decision about a request.
+//! The audit log: one JSON line for each authorization decision.
 //!
-//! A line contains the caller (user, certificate, address), the method, the keys, users or roles that it concerns, and
-//! the outcome with the revision; never a value, a password or a token. Lines are written by a thread of their own. If
-//! the disk is too slow for them, requests do not wait: lines are dropped, and the next line reports how many.
+//! A line records the caller (user, certificate, address), the method, the target (keys, users or roles), the outcome
+//! and the revision. It never contains a value, password or token. A dedicated thread writes the lines, so requests
+//! never wait for the disk. If the disk cannot keep up, lines are dropped, and the next line reports how many.
 
 use std::io;
 use std::path::Path;
@@ -29,9 +29,9 @@ use crate::work::Client;
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Lines that are written at once.
+/// Maximum number of lines per write.
 const LINES_PER_WRITE: usize = 1000;
-/// Older files that are kept, of 100 MiB each.
+/// Number of rotated files to keep, at 100 MiB each.
 const OLD_FILES_MAX: usize = 9;
 /// Maximum number of a transaction's keys that a line lists.
 const KEYS_MAX: usize = 16;
@@ -42,7 +42,7 @@ const TEXT_BYTES_MAX: usize = 256;
 pub struct Audit {
     lines: Sender<String>,
     counters: Arc<Counters>,
-    /// Limits lines about denials without a login, which could otherwise push all other lines out of the files.
+    /// Rate-limits lines about denied anonymous requests, which could otherwise rotate everything else out of the log.
     anonymous: LogThrottle,
 }
 
@@ -50,7 +50,7 @@ pub struct Audit {
 struct Counters {
     /// Bytes of the lines that wait to be written.
     waiting_bytes: AtomicUsize,
-    /// Lines that were dropped since the last one.
+    /// Number of dropped lines that have not been reported yet.
     dropped: AtomicU64,
 }
 
@@ -71,7 +71,7 @@ impl Decision {
         Self { method: method.into(), about: Map::new(), error: None, is_uncertain: false, revision: None }
     }
 
-    /// Describes a request by its method and call.
+    /// Describes a request by its method name and the target of `call`, such as its keys.
     pub fn of_call(method: impl Into<String>, call: &Call<'_>) -> Self {
         let decision = Self::new(method);
         match call {
@@ -158,7 +158,7 @@ impl Decision {
         Self { is_uncertain, error: Some(status.message().to_owned()), ..self }
     }
 
-    /// Adds the outcome: the revision, 0 if there is none, or the error.
+    /// Adds the outcome: either an error or a revision. Revision 0 means that there is none to record.
     pub fn with_outcome(self, outcome: Result<i64, String>) -> Self {
         match outcome {
             Ok(revision) => Self { revision: Some(revision).filter(|revision| *revision != 0), ..self },
@@ -167,7 +167,7 @@ impl Decision {
     }
 }
 
-/// Returns the revision in the reply to a command, if it has one before its values are read.
+/// Returns the revision of a reply, if it is available without loading the reply's values.
 pub fn revision_of(reply: &Reply) -> Option<i64> {
     Some(match reply {
         Reply::Put(put) => put.revision,
@@ -221,10 +221,10 @@ fn show(bytes: &[u8]) -> String {
 }
 
 impl Audit {
-    /// Opens the file, or creates it for this user only.
+    /// Opens the audit log, creating it with owner-only permissions if necessary.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Returns any I/O error.
     pub fn open(path: &Path) -> io::Result<Self> {
         let rotation = LogRotation { max_backups: Some(OLD_FILES_MAX), ..LogRotation::default() };
         let file = RotatedFile::open(path, rotation)?;

@@ -1,11 +1,11 @@
-//! JSON Web Tokens (RFC 7519) signed by one algorithm, which the settings name.
+//! JSON Web Tokens (RFC 7519), signed with a single configured algorithm.
 //!
-//! The algorithm in a token's header must be the configured one, so that neither `none` nor a public key used as a
-//! secret can pass. Members need no common state to accept a token, and accept it after a restart.
+//! The algorithm in a token's header must match the configured one. This blocks tokens forged with `none`, or with a
+//! public key as the HMAC secret. Members need no shared state to verify a token, so tokens survive restarts.
 //!
-//! A thread reads the key files again, so that neither a rotation nor the removal of a key needs a restart or a request.
-//! The `kid` of a token is a hash of its key, so all members derive the same one whatever the file is named. A token of
-//! another issuer, with an unknown `kid` or none, is checked against all keys.
+//! A background thread reloads the key files periodically, so keys can be rotated or removed without a restart. A
+//! token's `kid` is a hash of its key, so all members derive the same `kid` regardless of file names. A token from
+//! another issuer may have an unknown or missing `kid`, and is then checked against every key.
 //!
 //! The format is implemented here, because the common JWT libraries would add a second cryptography implementation.
 //! Signing and verification use rustls and ring.
@@ -87,7 +87,7 @@ impl Algorithm {
         }
     }
 
-    /// Returns how rustls names the algorithm, and how a signature is verified; `None` for secrets.
+    /// Returns the rustls signature scheme and the verification algorithm; `None` for HMAC algorithms.
     fn of_key_pair(self) -> Option<(SignatureScheme, &'static dyn SignatureVerificationAlgorithm)> {
         Some(match self {
             Self::Rs256 => (SignatureScheme::RSA_PKCS1_SHA256, verify::RSA_PKCS1_2048_8192_SHA256),
@@ -118,7 +118,7 @@ impl Algorithm {
 pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
-    /// Value of the claim `cluster`, which keeps a token out of other clusters that have the same key.
+    /// Value of the `cluster` claim, which stops other clusters that share the key from accepting the token.
     cluster: String,
     keys: Arc<RwLock<Arc<Keys>>>,
     /// Dropping this stops the thread that reloads the keys.
@@ -145,7 +145,7 @@ enum Verifier {
 }
 
 impl Jwt {
-    /// Reads the keys, and starts the thread that reads them again.
+    /// Reads the keys, and starts the thread that reloads them periodically.
     ///
     /// # Errors
     /// A file cannot be read, or its key does not fit the algorithm. Later errors are logged, and the last valid keys
@@ -181,7 +181,7 @@ impl Jwt {
         Self { cluster: cluster.to_string(), ..self }
     }
 
-    /// Returns whether [`Self::verify`] can skip the signature of this token.
+    /// Returns whether this token is cached as verified, so that [`Self::verify`] can skip the signature check.
     pub fn remembers(&self, token: &str) -> bool {
         self.keys.read().verified.read().contains_key(token)
     }
@@ -232,7 +232,7 @@ fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
     let name = claims.get("username")?.as_str()?;
     let number = |name: &str| {
         let value = claims.get(name)?;
-        // Go's issuers write large numbers with an exponent.
+        // Issuers written in Go may encode large numbers in exponent notation.
         value.as_u64().or_else(|| value.as_f64().filter(|value| *value >= 0.0).map(|value| value as u64))
     };
     let is_valid = number("exp")? > now && number("nbf").is_none_or(|start| start <= now);
@@ -369,7 +369,7 @@ fn to_asn1(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
         body.extend(pad.then_some(0));
         body.extend(number);
     }
-    // Both numbers together are shorter than 128 bytes.
+    // The body is shorter than 128 bytes, so its length fits ASN.1's one-byte form.
     let mut sequence = vec![0x30, body.len() as u8];
     sequence.append(&mut body);
     Some(sequence)

@@ -1,12 +1,12 @@
 //! Credentials of clients: tokens, passwords and certificates.
 //!
-//! [`Authenticator::caller`] returns the [`Caller`] of a request. It does not decide what the caller may do: the core
-//! does that, for writes when they are applied ([`folkmoot_core::auth`]). Reads run on the state that this member
-//! publishes, so [`Authenticator::read`] checks their permissions, with the same function.
+//! [`Authenticator::caller`] identifies the [`Caller`] of a request, but does not authorize it. Writes are authorized
+//! by the state machine when it applies them ([`folkmoot_core::auth`]). Reads bypass the Raft log, so
+//! [`Authenticator::read`] runs the same permission check for them.
 //!
 //! Invariants:
 //! - A request without valid credentials is never attributed to a user or to the member itself.
-//! - Passwords and tokens are neither logged nor stored. The log contains bcrypt hashes of passwords and SHA-256 hashes
+//! - Passwords and tokens are never logged or stored. The Raft log holds bcrypt hashes of passwords and SHA-256 hashes
 //!   of tokens.
 //! - Passwords are hashed on a few threads, with a bounded queue: logins do not delay other calls.
 
@@ -46,7 +46,7 @@ use tokens::Tokens;
 const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// Metadata that a gateway in another process adds to its requests.
 const GATEWAY_HEADER: &str = "grpcgateway-accept";
-/// Length of a simple token: 190 random bits.
+/// Length of a simple token in characters, which gives 190 bits of randomness.
 const TOKEN_CHARS: usize = 32;
 
 /// SHA-256 of a simple token.
@@ -86,7 +86,7 @@ impl Authenticator {
     /// Creates the authenticator of a member.
     ///
     /// # Errors
-    /// A file of `--auth-token` or the audit log cannot be used.
+    /// Fails if the audit log or a key file named in `--auth-token` cannot be used.
     pub fn new(auth: AuthReader, cluster: ClusterId, config: &Config) -> Result<Self, AuthTokenError> {
         let provider = match parse(&config.auth_token)? {
             TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
@@ -128,28 +128,28 @@ impl Authenticator {
         self.audit.as_ref()
     }
 
-    /// Wakes the watch streams, which cancel watches without a permission.
+    /// Wakes the watch streams, so that they cancel any watch whose permission was revoked.
     pub fn changed(&self) {
         self.changes.send_replace(());
     }
 
-    /// Returns a signal for each change of users, roles or permissions.
+    /// Returns a receiver that is notified of each change to users, roles or permissions.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Stores a login that was applied.
+    /// Registers a simple token once its login entry has been applied.
     pub fn logged_in(&self, token_hash: TokenHash, identity: Identity) {
         if let Provider::Simple(tokens) = &self.provider {
             tokens.insert(token_hash, identity);
         }
     }
 
-    /// Returns the caller of a request on the running call's connection. While authentication is disabled, credentials
-    /// are ignored.
+    /// Identifies the caller from the request's token or the current connection's client certificate. While
+    /// authentication is disabled, credentials are ignored.
     ///
     /// # Errors
-    /// `InvalidAuthToken`. An unknown token may need a read-index round, whose errors are returned, too.
+    /// `InvalidAuthToken`, or an error from the ReadIndex round that an unknown token may trigger.
     pub async fn caller(
         &self,
         node: &NodeHandle,
@@ -191,7 +191,7 @@ impl Authenticator {
         let identity = match tokens.find(&hash) {
             Some(identity) => identity,
             None => {
-                // The login may have been accepted by another member, whose log entry this one has not applied yet.
+                // The client may have logged in on another member, and this member may not have applied that entry yet.
                 node.read_index().await?;
                 tokens.find(&hash).ok_or(Error::InvalidAuthToken)?
             }
@@ -218,7 +218,7 @@ impl Authenticator {
         }
     }
 
-    /// Returns a number that differs after each change of users, roles or permissions.
+    /// Returns a version number that changes whenever users, roles or permissions change.
     pub fn version(&self) -> u64 {
         self.auth.version()
     }
@@ -231,7 +231,7 @@ impl Authenticator {
         self.auth.check(caller, &Call::LeaseGrant)
     }
 
-    /// Checks whether a caller may make a call that does not concern leases, and records the decision. Returns the auth
+    /// Authorizes a call and records the decision in the audit log. Not for calls that involve leases. Returns the auth
     /// state that the decision was based on.
     ///
     /// # Errors
@@ -245,8 +245,8 @@ impl Authenticator {
         result.map(|()| state)
     }
 
-    /// Like [`Self::check`], before expensive work for a command. Records only a denial, because the command is recorded
-    /// with its outcome.
+    /// Like [`Self::check`], but meant as a pre-check before expensive work on a command. Only a denial is audited
+    /// here, because an allowed command is audited later with its outcome.
     ///
     /// # Errors
     /// Those of [`Auth::check`].
@@ -258,8 +258,8 @@ impl Authenticator {
         result
     }
 
-    /// Returns whether a caller may read and write all keys that a transaction names, leases aside. Decides nothing: the
-    /// core does, when it applies the transaction.
+    /// Returns whether the caller has access to every key that a transaction names, ignoring leases. This is advisory:
+    /// the state machine makes the binding decision when it applies the transaction.
     pub fn may_use_keys(&self, caller: &Caller, request: &TxnRequest) -> bool {
         let without_keys = |_: LeaseId, _: &[u8]| None;
         !self.is_enabled()
@@ -331,7 +331,7 @@ impl Authenticator {
 /// Returns the token in the metadata of a request.
 fn token_of(headers: &HeaderMap) -> Option<&str> {
     let value = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name))?;
-    // A value that is not text is an invalid token, not a request without one.
+    // Treat a non-text value as an invalid token rather than a missing one.
     let text = value.to_str().unwrap_or("\0");
     Some(text.strip_prefix("Bearer ").unwrap_or(text))
 }

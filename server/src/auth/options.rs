@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::jwt::Algorithm;
 use crate::config::parse_duration;
 
-/// Time for which a signed token is valid without the option `ttl`.
+/// Lifetime of a signed token if the `ttl` option is not set.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Reason why credentials cannot be checked as configured.
+/// An error in the authentication or audit log configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthTokenError {
     /// The value of `--auth-token` is invalid.
@@ -29,7 +29,7 @@ pub enum AuthTokenError {
         /// The reason.
         reason: String,
     },
-    /// The system refused a thread.
+    /// The thread that reloads the keys could not be spawned.
     #[error("cannot start a thread that reads the keys of --auth-token: {0}")]
     Thread(#[source] io::Error),
     /// The audit log cannot be written.
@@ -59,7 +59,7 @@ pub struct JwtOptions {
     pub public_key: Option<PathBuf>,
     /// `priv-key`: file with the private key, or with the secret of an HMAC.
     pub private_key: Option<PathBuf>,
-    /// `keys`: directory with more keys to verify tokens, each in a file of its own.
+    /// `keys`: directory of additional verification keys, one per file.
     pub more_keys: Option<PathBuf>,
     /// `ttl`: time for which a token is valid.
     pub ttl: Duration,
@@ -68,7 +68,7 @@ pub struct JwtOptions {
 /// Checks a value of `--auth-token` without reading any file.
 ///
 /// # Errors
-/// `Options`.
+/// [`AuthTokenError::Options`] if the value is invalid.
 pub fn check_auth_token(value: &str) -> Result<(), AuthTokenError> {
     parse(value).map(drop)
 }

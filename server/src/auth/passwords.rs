@@ -1,8 +1,8 @@
-//! Passwords: bcrypt hashes, on a few threads and with a bounded queue.
+//! Hashes and verifies passwords with bcrypt, using a few threads and a bounded queue.
 //!
-//! A password that was checked once is recognised by a keyed hash in memory, because after the restart of a member a
-//! whole fleet logs in anew. Wrong passwords always cost a bcrypt hash, and after a few of them the same user and
-//! address have to wait.
+//! Verified passwords are cached in memory as keyed hashes, because a whole fleet of clients logs in again when a
+//! member restarts. A wrong password always costs a full bcrypt hash. After a few failures, logins for that user from
+//! that address are temporarily blocked.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -20,14 +20,14 @@ use zeroize::Zeroizing;
 use crate::config::ClientLimits;
 use crate::observe::metrics::{Limit, limited};
 
-/// Longest wait for a thread. After it, the client gets an error in time to try another member.
+/// Maximum wait for a hashing thread. Short enough that the client still has time to try another member.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// Checked passwords that are remembered.
+/// Capacity of the cache of verified passwords.
 const KNOWN_MAX: usize = 50_000;
-/// Multiple of `--max-login-failures` that one address may reach with all user names together.
+/// One address is allowed this many times `--max-login-failures`, summed over all user names.
 const ADDRESS_FACTOR: usize = 10;
-/// Multiple of `--max-login-failures` after which remembered passwords are no longer looked up. Without this bound, a
-/// client that shares its address with the real user could guess at the speed of SHA-256.
+/// After this many times `--max-login-failures` cache misses, a client can no longer use the password cache. Otherwise
+/// an attacker who shares the real user's address could guess at the speed of SHA-256 rather than bcrypt.
 const KNOWN_FACTOR: usize = 100;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of sources for which failed logins are tracked.
@@ -38,7 +38,7 @@ const SOURCES_MAX: usize = 10_000;
 pub struct Secret(Arc<Zeroizing<String>>);
 
 impl Secret {
-    /// Takes over a password.
+    /// Takes ownership of a password.
     pub fn new(password: String) -> Self {
         Self(Arc::new(Zeroizing::new(password)))
     }
@@ -55,7 +55,7 @@ pub struct Passwords {
     cost: u32,
     threads: Arc<Semaphore>,
     queue: Arc<Semaphore>,
-    /// Random key of [`Self::known`].
+    /// Random key for the password fingerprints in [`Self::known`].
     key: [u8; 32],
     known: Arc<Mutex<HashSet<Known>>>,
     failures: Arc<Failures>,
@@ -83,7 +83,7 @@ impl Passwords {
     /// Returns the bcrypt hash of a new password.
     ///
     /// # Errors
-    /// `PasswordTooLong` above 72 bytes, `TooManyRequests` if too many passwords wait.
+    /// `PasswordTooLong` if the password exceeds 72 bytes, or `TooManyRequests` if the hashing queue is full.
     pub async fn hash(&self, password: Secret) -> Result<String, Error> {
         const BYTES_MAX: usize = 72;
         if password.0.len() > BYTES_MAX {
@@ -94,10 +94,11 @@ impl Passwords {
     }
 
     /// Checks the password of a login from `address`. `hash` is `None` for a user that does not exist; the check then
-    /// takes as long as for others.
+    /// takes as long as for a real user.
     ///
     /// # Errors
-    /// `AuthFailed` if the password is wrong. `TooManyRequests` after too many failures, or if too many passwords wait.
+    /// `AuthFailed` if the password is wrong. `TooManyRequests` after too many failures, or if the hashing queue is
+    /// full.
     pub async fn check(
         &self,
         user: &str,
@@ -105,7 +106,7 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
-        // One machine can use all addresses of an IPv6 network with 64 bits.
+        // Group IPv6 addresses by /64, because a single machine can use a whole /64.
         let address = address.map(|address| match address.to_canonical() {
             IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
             address => address,
@@ -138,7 +139,7 @@ impl Passwords {
                     false
                 }
             };
-            // Count the result on this thread: the hash has cost CPU time even if the client cancels its call.
+            // Record the result on this thread, so that the attempt counts even if the client cancels its call.
             failures.add(source, is_right);
             let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
             let mut known = known.lock();
@@ -158,14 +159,15 @@ impl Passwords {
         let thread = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.threads).acquire_owned()).await;
         let thread = thread.map_err(|_| too_many(Limit::PendingLogins))?.map_err(|_| Error::Stopped)?;
         let work = tokio::task::spawn_blocking(move || {
-            // Held until the end, even if the call was cancelled.
+            // Hold the permits until the work finishes, even if the call is cancelled.
             let _held = (place, thread);
             work()
         });
         work.await.map_err(|_| Error::Stopped)
     }
 
-    /// Returns a hash of the password that only this process can compute. It changes with the stored hash.
+    /// Returns a hash of the password that only this process can compute. It also covers the stored bcrypt hash, so a
+    /// password change invalidates it.
     fn fingerprint(&self, user: &str, password: &Secret, hash: &PasswordHash) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(self.key);
@@ -177,7 +179,7 @@ impl Passwords {
     }
 }
 
-/// Source of wrong passwords: an address, and a user; `None` for all users together.
+/// The address and user that failed logins are counted under. A user of `None` holds the total for the address.
 type Source = (Option<IpAddr>, Option<String>);
 
 /// Fingerprint of a correct password, and the address that has sent it; `None` stands for any address.
@@ -188,7 +190,7 @@ type Known = ([u8; 32], Option<Option<IpAddr>>);
 struct Counts {
     /// Passwords that were hashed and found wrong.
     wrong: usize,
-    /// Passwords that were not among the remembered ones.
+    /// Attempts that missed the password cache.
     lookups: usize,
 }
 
@@ -203,7 +205,7 @@ impl Failures {
         recent.map(|(counts, _)| counts).unwrap_or_default()
     }
 
-    /// Counts a wrong password. A correct one resets the counts of its user.
+    /// Records a login attempt. A wrong password adds to the failure counts; a correct one clears those of `source`.
     fn add(&self, source: Source, is_right: bool) {
         if is_right {
             self.0.lock().remove(&source);
@@ -219,7 +221,7 @@ impl Failures {
         if failures.len() >= SOURCES_MAX {
             failures.retain(|_, (counts, since)| counts.wrong > 0 && since.elapsed() < FAILURES_WITHIN);
             if failures.len() >= SOURCES_MAX / 2 {
-                // The queue for hashes still limits the attempts.
+                // Dropping the counts is acceptable, because the hashing queue still limits the rate of attempts.
                 failures.clear();
             }
         }
@@ -232,7 +234,7 @@ impl Failures {
     }
 }
 
-/// Counts a refused password, and returns the error for it.
+/// Records that a request hit `limit`, and returns `TooManyRequests`.
 fn too_many(limit: Limit) -> Error {
     limited(limit);
     Error::TooManyRequests

@@ -1,7 +1,7 @@
 //! Simple tokens: random strings, whose hashes each member keeps in memory.
 //!
-//! A login is a log entry, so every member accepts the token. It expires on a member that receives no request with it
-//! for the time to live, and is lost when the member restarts, as in etcd. Clients then log in anew.
+//! Logins go through the Raft log, so every member accepts the token. As in etcd, a member drops a token when it
+//! restarts, or when the token goes unused on that member for a full TTL. The client then logs in again.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::TokenHash;
 
-/// Capacity of one table. If there are more logins than this within one TTL, tokens expire early.
+/// Capacity of each of the two token tables. If there are more logins than this within one TTL, tokens expire early.
 const TOKENS_MAX: usize = 500_000;
 
 /// The valid tokens of this member.
@@ -20,8 +20,8 @@ pub struct Tokens {
     tables: Mutex<Tables>,
 }
 
-/// Two tables, so that expired tokens are removed without a search: when the recent one is old or full, it replaces the
-/// older one.
+/// Two generations of tokens, so that expired ones can be dropped without a scan. When `recent` fills up or ages out,
+/// it replaces `older`.
 struct Tables {
     recent: HashMap<TokenHash, Entry>,
     older: HashMap<TokenHash, Entry>,

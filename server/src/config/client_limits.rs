@@ -6,44 +6,48 @@ use folkmoot_core::limits;
 
 use super::validate::{ConfigError, refuse};
 
-/// Largest value of `--max-pending-bytes`: half of the core's limit, so that small commands are always accepted.
+/// Upper bound for `--max-pending-bytes`. It is half of the core's own limit, which leaves room for small commands.
 const PENDING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX / 2;
 
-/// Limits for clients that etcd does not have. Each member applies its own, before a request enters the log.
+/// Client limits that have no equivalent in etcd. Each member enforces them locally, before a request enters the log.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
     /// `--max-memory-bytes`: resident memory above which connections are closed. 0 means 80 % of the memory of the
     /// machine or cgroup.
     pub memory_bytes: u64,
-    /// `--max-connections`. 0 derives it from the limits of open files and memory.
+    /// `--max-connections`. 0 derives it from the open-file and memory limits.
     pub connections: usize,
     /// `--max-connections-per-address`. 0 means no limit.
     pub connections_per_address: usize,
     /// `--max-connection-rate`: connections that one listener accepts per second. 0 means no limit.
     pub connection_rate: usize,
-    /// `--request-header-timeout`: time for the first bytes of a connection, and for HTTP/2 headers that have begun.
+    /// `--request-header-timeout`: time allowed for a new connection to send its first bytes, and for a client to
+    /// finish HTTP/2 headers that it has started.
     pub header_timeout: Duration,
-    /// `--request-idle-timeout`: longest pause in the body of a request, and time for the next HTTP/1 headers.
+    /// `--request-idle-timeout`: longest allowed pause within a request body. On HTTP/1, it also limits the wait for
+    /// the next request's headers.
     pub idle_timeout: Duration,
     /// `--max-header-bytes`: size of the headers of a request.
     pub header_bytes: usize,
-    /// `--max-stream-resets`: unanswered calls that a connection may cancel within ten seconds.
+    /// `--max-stream-resets`: how many in-flight calls a connection may cancel within ten seconds.
     pub stream_resets: usize,
-    /// `--grpc-keepalive-min-time`: shortest interval of pings on an idle connection. Zero allows any interval.
+    /// `--grpc-keepalive-min-time`: minimum interval between client pings on an idle connection. Zero allows any
+    /// interval.
     pub ping_interval: Duration,
     /// `--max-txn-depth`: levels of nested transactions.
     pub txn_depth: usize,
-    /// `--max-range-bytes`: estimated size of the response to a range. 0 means no limit.
+    /// `--max-range-bytes`: maximum estimated size of a range response. 0 means no limit.
     pub range_bytes: usize,
-    /// `--max-unread-bytes`: responses that all clients together may leave unread. One connection gets a quarter.
+    /// `--max-unread-bytes`: total size of the responses that clients have not read yet. A single connection can use a
+    /// quarter of this.
     pub unread_bytes: usize,
     /// `--max-watches`.
     pub watches: usize,
     /// `--max-watches-per-connection`.
     pub watches_per_connection: usize,
-    /// `--watch-buffer-bytes`: unsent events of one watch stream.
+    /// `--watch-buffer-bytes`: bytes of unsent events buffered per watch stream.
     pub watch_buffer_bytes: usize,
-    /// `--max-watch-buffer-bytes`: unsent events of all watch streams.
+    /// `--max-watch-buffer-bytes`: bytes of unsent events buffered across all watch streams.
     pub watch_buffers_bytes: usize,
     /// `--max-leases`.
     pub leases: usize,
@@ -57,9 +61,9 @@ pub struct ClientLimits {
     pub pending_logins: usize,
     /// `--password-hash-threads`. 0 means one per two processors, at most four.
     pub password_threads: usize,
-    /// `--max-pending-proposals`: writes of clients that wait to be applied.
+    /// `--max-pending-proposals`: number of client writes waiting to be applied.
     pub pending_proposals: usize,
-    /// `--max-pending-bytes`: size of the writes above 4 KiB that wait to be applied.
+    /// `--max-pending-bytes`: total size of the writes waiting to be applied, counting only those larger than 4 KiB.
     pub pending_bytes: usize,
 }
 

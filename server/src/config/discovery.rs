@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Place where the members of a new cluster find each other: an etcd v3 store, or DNS.
+/// Settings for how a new cluster's members find each other: through a separate etcd v3 store, or through DNS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Discovery {
     /// `--discovery-token`: names the new cluster in the store. It also becomes the cluster token.
     pub token: String,
-    /// `--discovery-endpoints`: members of the store. Empty for no discovery by a store.
+    /// `--discovery-endpoints`: endpoints of the discovery store. Empty disables store-based discovery.
     pub endpoints: Vec<String>,
     /// `--discovery-dial-timeout`: timeout of one connection attempt.
     pub dial_timeout: Duration,
@@ -28,7 +28,7 @@ pub struct Discovery {
     pub user: String,
     /// `--discovery-password`.
     pub password: String,
-    /// `--discovery-srv`: domain with SRV records of the members. Empty for no discovery by DNS.
+    /// `--discovery-srv`: domain whose SRV records list the members. Empty disables DNS discovery.
     pub srv: String,
     /// `--discovery-srv-name`: suffix of the service in the SRV records.
     pub srv_name: String,

@@ -30,7 +30,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
             };
         rest = &rest[unit_bytes..];
     }
-    // Go's durations, and so etcd's, end at about 292 years.
+    // Match etcd, where Go limits a duration to about 292 years.
     (nanos <= i64::MAX as f64).then(|| Duration::from_nanos(nanos.round() as u64))
 }
 

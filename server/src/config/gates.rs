@@ -45,14 +45,14 @@ const GATES: [(Gate, &str, Stage, bool); 9] = [
     (Gate::FastLeaseKeepAlive, "FastLeaseKeepAlive", Stage::Beta, true),
     (Gate::PriorityRequest, "PriorityRequest", Stage::Alpha, false),
 ];
-/// Names that set all gates of a stage, except those set by their own name.
+/// Group names that set every gate of a stage at once. A gate that is set individually keeps its own value.
 const STAGES: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
 
 /// The gates that were set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FeatureGates {
     set: BTreeMap<Gate, bool>,
-    /// Gates that were set by the flag that they had before etcd 3.6, with the name of that flag.
+    /// Gates set through a legacy (pre-3.6) etcd flag, with that flag's name.
     former: BTreeMap<Gate, (&'static str, bool)>,
 }
 
@@ -60,7 +60,7 @@ impl FeatureGates {
     /// Parses `Name=true,Name=false`.
     ///
     /// # Errors
-    /// An unknown gate or an invalid value, in etcd's words.
+    /// Returns etcd's error message for an unknown gate or an invalid value.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut named = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -79,7 +79,7 @@ impl FeatureGates {
                 set.insert(*gate, on);
             } else if let Some((_, stage)) = STAGES.iter().find(|(known, _)| *known == name) {
                 for (gate, ..) in GATES.iter().filter(|(.., of, _)| of == stage) {
-                    // Stage names sort before gate names, so gates set by their own name override them.
+                    // Stage names sort before gate names, so an individual setting is applied later and wins.
                     set.insert(*gate, on);
                 }
             } else {
@@ -89,7 +89,7 @@ impl FeatureGates {
         Ok(Self { set, former: BTreeMap::new() })
     }
 
-    /// Sets the gates to those of `text`, and keeps those that were set by [`Self::set_by_former_flag`].
+    /// Replaces the gates with those parsed from `text`. Gates set by [`Self::set_by_former_flag`] are kept.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -98,20 +98,20 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Sets a gate by the flag that it had before etcd 3.6, such as `experimental-initial-corrupt-check`.
+    /// Sets a gate through its legacy (pre-3.6) etcd flag, such as `experimental-initial-corrupt-check`.
     pub fn set_by_former_flag(&mut self, flag: &'static str, gate: Gate, on: bool) {
         self.former.insert(gate, (flag, on));
     }
 
-    /// Returns the value set for a gate, by its own name, its stage or its former flag; `None` if it was not set.
+    /// Returns a gate's configured value, whether set by name, by stage or by legacy flag; `None` if it was not set.
     pub fn given(&self, gate: Gate) -> Option<bool> {
         self.set.get(&gate).copied().or_else(|| self.former.get(&gate).map(|(_, on)| *on))
     }
 
-    /// Checks that no gate was set both by its name and by its former flag.
+    /// Checks that no gate was set both by its name and by its legacy flag.
     ///
     /// # Errors
-    /// Names the flags, in etcd's words.
+    /// Returns etcd's error message, which names the conflicting flags.
     pub(super) fn check_spellings(&self) -> Result<(), String> {
         let twice =
             GATES.iter().find(|(gate, ..)| self.set.contains_key(gate) && self.former.contains_key(gate));
@@ -123,8 +123,8 @@ impl FeatureGates {
         ))
     }
 
-    /// Returns all gates and the names of stages in alphabetical order, each with its stage and whether it is enabled. A
-    /// stage counts as disabled, as in etcd: only its gates are set.
+    /// Returns `(name, stage, enabled)` for every gate, sorted by name. As in etcd, the list includes `AllAlpha` and
+    /// `AllBeta`, which always show as disabled.
     pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
         let stage_name = |stage: Stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
         let gates = GATES.iter().map(|(gate, name, stage, _)| (*name, stage_name(*stage), self.is_on(*gate)));

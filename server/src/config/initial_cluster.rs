@@ -1,5 +1,5 @@
-//! Members of the initial cluster, from `--initial-cluster`. The checks run in etcd's order and return its error
-//! messages.
+//! Members of the initial cluster, from `--initial-cluster`. The checks run in the same order as etcd's and return the
+//! same error messages.
 //!
 //! Unlike etcd, this does not resolve host names: a member's own URLs must be the same in `--initial-cluster` and
 //! `--initial-advertise-peer-urls`.
@@ -63,7 +63,7 @@ impl InitialCluster {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// Checks that the cluster contains the member `own_name` and, if it is new, that the member's URLs match.
+    /// Checks that the cluster contains the member `own_name` and, for a new cluster, that the member's URLs match.
     fn check(
         &self,
         own_name: &str,
@@ -73,7 +73,7 @@ impl InitialCluster {
         let own = self.member(own_name).ok_or_else(|| {
             ConfigError(format!("couldn't find local name {own_name:?} in the initial cluster configuration"))
         })?;
-        // The cluster already stores the URLs of a joining member.
+        // Skip this check for a joining member, whose URLs the cluster already stores.
         if state == ClusterState::New {
             check_own_urls(own, advertise_peer)?;
         }
@@ -86,10 +86,10 @@ impl InitialCluster {
 }
 
 impl Settings {
-    /// Returns the members of the cluster that this member founds or joins, including itself.
+    /// Returns the members of the cluster that this member bootstraps or joins, including itself.
     ///
-    /// Only for a member without data. A member with data reads its cluster from there, and may start
-    /// with outdated flags, as in etcd.
+    /// Call this only for a member with no data yet. As in etcd, a member with data reads its membership from disk, so
+    /// its flags are allowed to be outdated.
     ///
     /// # Errors
     /// `--initial-cluster` is invalid or does not match this member.
@@ -109,8 +109,8 @@ impl Settings {
         Ok(cluster)
     }
 
-    /// Returns how this member registers itself for the discovery of a cluster with this token: its id in hexadecimal,
-    /// and its entry in the initial cluster.
+    /// Returns the pair that this member registers with the discovery service under `token`: its id in hexadecimal, and
+    /// its `--initial-cluster` entry.
     ///
     /// # Errors
     /// Does not fail for validated settings.
@@ -219,7 +219,7 @@ mod tests {
             initial_advertise_peer_urls: urls(&["http://127.0.0.1:15380"]),
             ..Config::default()
         };
-        // As etcd 3.7 registers it.
+        // The expected values are those that etcd 3.7 registers.
         let (id, entry) = config.validate().expect("is good").registration("tok").expect("is good");
         assert_eq!((id.as_str(), entry.as_str()), ("bc1cbc6bdd6bce8e", "a=http://127.0.0.1:15380"));
     }

@@ -1,10 +1,10 @@
-//! Checks of the listeners: their kinds, and the certificates that they need.
+//! Validates the listener URLs and the certificates that they require.
 
 use super::validate::refuse;
 use super::{Config, ConfigError, ServiceUrl, Settings};
 
 impl Settings {
-    /// Returns the URLs of all listeners that use the certificates for clients.
+    /// Returns the URLs of all listeners that use the client-facing TLS settings.
     pub fn urls_for_clients(&self) -> Vec<ServiceUrl> {
         [self.listen_client.as_slice(), &self.listen_client_http, &self.listen_metrics].concat()
     }

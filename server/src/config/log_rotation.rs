@@ -1,4 +1,4 @@
-//! `--log-rotation-config-json`.
+//! Parses the log rotation settings in `--log-rotation-config-json`.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl LogRotation {
     /// Parses the JSON object, such as `{"maxsize": 100, "maxage": 0}`. Keys that are missing have their defaults.
     ///
     /// # Errors
-    /// Names the key and what is allowed.
+    /// Returns a message that names the invalid key and its allowed values.
     pub fn parse(text: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
         let object = value.as_object().ok_or("expected a JSON object")?;

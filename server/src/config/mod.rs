@@ -72,25 +72,25 @@ pub struct Config {
     pub name: String,
     /// `--data-dir`: directory of all data.
     pub data_dir: PathBuf,
-    /// `--wal-dir`: directory for the write-ahead log, which then lies in a folder named by the member id. `None` for
-    /// the data directory.
+    /// `--wal-dir`: directory for the write-ahead log, which goes in a subdirectory named after the member id. `None`
+    /// keeps the log in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// `--listen-client-urls`: listeners for clients. Port 0 selects a free port.
+    /// `--listen-client-urls`: client listeners. Port 0 selects a free port.
     pub listen_client_urls: Vec<String>,
     /// `--advertise-client-urls`: URLs published to clients. Empty if not given.
     pub advertise_client_urls: Vec<String>,
-    /// `--listen-peer-urls`: listeners for other members.
+    /// `--listen-peer-urls`: peer listeners.
     pub listen_peer_urls: Vec<String>,
     /// `--initial-advertise-peer-urls`: URLs published to other members. Empty if not given.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// `--initial-cluster`: `name=url,name=url`. A repeated name adds another URL. Empty for this member alone.
+    /// `--initial-cluster`: `name=url,name=url`. A repeated name adds another URL. Empty means a single-member cluster.
     pub initial_cluster: String,
-    /// `--initial-cluster-token`: salt of the member and cluster ids of a new cluster.
+    /// `--initial-cluster-token`: salt used to derive the member and cluster ids of a new cluster.
     pub initial_cluster_token: String,
     /// `--initial-cluster-state`: `new` or `existing`.
     pub initial_cluster_state: String,
     /// `--discovery-*`: where to find the members of a new cluster. The binary turns this into `initial_cluster` before
-    /// the start; the server itself refuses to create a cluster while discovery is unresolved.
+    /// starting the server. The server itself refuses to create a cluster while discovery is unresolved.
     pub discovery: Discovery,
     /// `--heartbeat-interval`, in milliseconds.
     pub heartbeat_ms: u64,
@@ -100,7 +100,7 @@ pub struct Config {
     pub initial_election_tick_advance: bool,
     /// `--pre-vote`: has no effect, accepted for compatibility. Members always use pre-vote.
     pub pre_vote: bool,
-    /// `--strict-reconfig-check`: refuse membership changes that would cost the quorum.
+    /// `--strict-reconfig-check`: refuse membership changes that would cause a loss of quorum.
     pub strict_reconfig_check: bool,
     /// `--max-learners`: largest number of learners.
     pub max_learners: usize,
@@ -108,17 +108,17 @@ pub struct Config {
     pub snapshot_count: u64,
     /// `--snapshot-catchup-entries`: log entries kept for followers that lag behind.
     pub snapshot_catchup_entries: u64,
-    /// `--feature-gates`, and the flags that some gates had before etcd 3.6.
+    /// `--feature-gates`, plus the equivalent legacy flags from before etcd 3.6.
     pub feature_gates: FeatureGates,
-    /// `--auto-repair`: replace a store that is found corrupt by the leader's state.
+    /// `--auto-repair`: if this member's store is found to be corrupt, replace it with the leader's state.
     pub auto_repair: bool,
     /// `--corrupt-check-time`: interval at which the leader compares the stored keys of all members. Zero disables it.
     pub corrupt_check_time: Duration,
-    /// `--compact-hash-check-time`: shortest interval of the same check after compactions.
+    /// `--compact-hash-check-time`: minimum interval between the corruption checks that follow compactions.
     pub compact_hash_check_time: Duration,
-    /// `--quota-backend-bytes`: quota in bytes. 0 means 2 GiB, a negative value no quota.
+    /// `--quota-backend-bytes`: quota in bytes. 0 means 2 GiB, and a negative value disables the quota.
     pub quota_backend_bytes: i64,
-    /// `--max-txn-ops`: most operations in a transaction.
+    /// `--max-txn-ops`: maximum number of operations in a transaction.
     pub max_txn_ops: usize,
     /// `--max-request-bytes`: largest client request.
     pub max_request_bytes: usize,
@@ -168,10 +168,10 @@ pub struct Config {
     pub auth_token_ttl: Duration,
     /// `--bcrypt-cost`: cost of password hashes, 4 to 31.
     pub bcrypt_cost: u32,
-    /// `--audit-log`: file for one line per decision about a request. `None` for no audit log.
+    /// `--audit-log`: file that records one line per authorization decision. `None` disables the audit log.
     pub audit_log: Option<PathBuf>,
-    /// `--listen-client-http-urls`: listeners for plain HTTP requests only. If there is one, `listen_client_urls` serve
-    /// only gRPC.
+    /// `--listen-client-http-urls`: client listeners for non-gRPC HTTP requests. If any are set, `listen_client_urls`
+    /// serve only gRPC.
     pub listen_client_http_urls: Vec<String>,
     /// `--listen-metrics-urls`: more listeners for metrics and health checks.
     pub listen_metrics_urls: Vec<String>,
@@ -187,9 +187,9 @@ pub struct Config {
     pub cors: Vec<String>,
     /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all.
     pub host_whitelist: Vec<String>,
-    /// `--memory-mlock`: keep the memory of the process in RAM. The binary does this before the start.
+    /// `--memory-mlock`: keep the memory of the process in RAM. The binary does this before starting the server.
     pub memory_mlock: bool,
-    /// `--force-new-cluster`: remove all other members at the start. For clusters that have lost their quorum for good.
+    /// `--force-new-cluster`: remove all other members at startup. For clusters that have lost their quorum for good.
     pub force_new_cluster: bool,
     /// `--unsafe-no-fsync`: never sync the log. A crash of the machine may lose acknowledged writes; for tests only.
     pub unsafe_no_fsync: bool,
@@ -290,10 +290,10 @@ impl Config {
     }
 }
 
-/// Whether a member without data founds a cluster or joins one.
+/// Whether a member without data bootstraps a cluster or joins one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterState {
-    /// It founds a new cluster with the other initial members.
+    /// It bootstraps a new cluster with the other initial members.
     New,
     /// It joins a cluster that it was added to.
     Existing,
@@ -304,7 +304,7 @@ pub enum ClusterState {
 pub enum AutoCompaction {
     /// No automatic compaction.
     Off,
-    /// Keeps the history of this period.
+    /// Keeps history for this long.
     Periodic(Duration),
     /// Keeps this number of revisions.
     Revision(i64),
@@ -315,21 +315,21 @@ pub enum AutoCompaction {
 pub struct Settings {
     /// The settings as given.
     pub config: Config,
-    /// Listeners for clients.
+    /// Client listeners.
     pub listen_client: Vec<ServiceUrl>,
-    /// Listeners for plain HTTP requests of clients. If there is one, `listen_client` serves only gRPC.
+    /// Client listeners for non-gRPC HTTP requests. If any are set, `listen_client` serves only gRPC.
     pub listen_client_http: Vec<ServiceUrl>,
     /// Listeners for metrics and health checks.
     pub listen_metrics: Vec<ServiceUrl>,
-    /// URLs published to clients. If empty, those of the listeners are published.
+    /// URLs published to clients. If empty, the listeners' URLs are published.
     pub advertise_client: Vec<String>,
-    /// Listeners for other members.
+    /// Peer listeners.
     pub listen_peer: Vec<ServiceUrl>,
     /// URLs published to other members.
     pub advertise_peer: Vec<String>,
     /// Whether the initial cluster is new. Relevant only for a member without data.
     pub cluster_state: ClusterState,
-    /// Whether the store is compared with other members' before this member serves.
+    /// Whether this member compares its store with its peers' stores before it starts serving.
     pub initial_corrupt_check: bool,
     /// Policy of automatic compaction.
     pub auto_compaction: AutoCompaction,
@@ -337,8 +337,8 @@ pub struct Settings {
     pub quota_bytes: Option<u64>,
     /// A log entry that takes at least this long to apply is logged as slow.
     pub warning_apply_duration: Duration,
-    /// Time until the server gives up a request that its cluster does not answer: 5 seconds plus two
-    /// election timeouts, as in etcd.
+    /// How long the server waits for the cluster before it times out a request: 5 seconds plus two election timeouts,
+    /// as in etcd.
     pub request_timeout: Duration,
     /// Number of threads that serve clients.
     pub runtime_threads: usize,

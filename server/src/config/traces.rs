@@ -9,13 +9,13 @@ use super::validate::{ConfigError, refuse};
 pub struct Tracing {
     /// Whether traces are exported.
     pub enabled: bool,
-    /// Host and port of a collector for OTLP over gRPC, without TLS.
+    /// Host and port of the OTLP collector, which is reached over plaintext gRPC.
     pub address: String,
     /// The attribute `service.name`.
     pub service_name: String,
     /// The attribute `service.instance.id`; empty for none.
     pub instance_id: String,
-    /// Sampled requests per million, of those without a `traceparent` header.
+    /// Number of requests sampled per million. Applies only to requests without a `traceparent` header.
     pub sampling_rate: u32,
 }
 
@@ -32,7 +32,7 @@ impl Default for Tracing {
 }
 
 impl Tracing {
-    /// Checks the settings if they are used.
+    /// Validates the settings if tracing is enabled.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let Self { enabled: true, address, sampling_rate, .. } = self else { return Ok(()) };
         if *sampling_rate > 1_000_000 {

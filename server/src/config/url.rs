@@ -32,7 +32,7 @@ impl Scheme {
 pub struct ServiceUrl {
     /// Transport.
     pub scheme: Scheme,
-    /// Host name, or IP address without brackets; for Unix sockets the path.
+    /// Host name, IP address (without brackets), or Unix socket path.
     pub host: String,
     /// TCP port; 0 for Unix sockets.
     pub port: u16,
@@ -95,8 +95,8 @@ impl ServiceUrl {
         }
     }
 
-    /// Returns the address to bind: an IP address, 127.0.0.1 for `localhost`, 0.0.0.0 for an empty
-    /// host. `None` for other host names.
+    /// Returns the IP address to bind. `localhost` maps to 127.0.0.1, and an empty host to 0.0.0.0. Returns `None` for
+    /// any other host name.
     pub fn bind_ip(&self) -> Option<IpAddr> {
         match self.host.as_str() {
             "localhost" => Some(IpAddr::from([127, 0, 0, 1])),

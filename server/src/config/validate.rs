@@ -1,4 +1,4 @@
-//! Validates the settings, in etcd's order and with its error messages.
+//! Validates the settings in the same order as etcd, and with the same error messages.
 
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ impl Config {
         let flag = "--advertise-client-urls";
         if self.advertise_client_urls.is_empty() {
             let free_port = |text: &String| ServiceUrl::parse(text).is_ok_and(|url| url.port == 0);
-            // With port 0, the operator cannot know the URL to advertise.
+            // Port 0 is exempt, because the operator cannot know in advance which URL to advertise.
             if self.listen_client_urls != [LISTEN_CLIENT_URL_DEFAULT]
                 && !self.listen_client_urls.iter().all(free_port)
             {
@@ -259,8 +259,8 @@ fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError>
         .collect()
 }
 
-/// Returns two threads per processor, at most 16. While the reads of one thread wait for other members, another
-/// thread works. With more threads than the core thread can keep busy, batches would only get smaller.
+/// Returns two threads per processor, so that one can work while the other's reads wait on peers. The cap is 16,
+/// because the single core (Raft) thread cannot keep more busy, and extra threads would only shrink the batches.
 fn runtime_threads_default() -> usize {
     2 * std::thread::available_parallelism().map_or(1, usize::from).min(8)
 }
@@ -276,7 +276,7 @@ mod tests {
         first_start(&config).expect_err("is refused").0
     }
 
-    /// Checks the settings as for a member without data.
+    /// Validates the settings as on a member's first start.
     fn first_start(config: &Config) -> Result<InitialCluster, ConfigError> {
         config.validate()?.initial_cluster()
     }
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn the_first_check_that_fails_is_named_in_etcds_order() {
-        // Corrected one by one, so that each error shows in turn.
+        // Start with several invalid settings and fix them one by one, so that each error appears in turn.
         let mut config = Config {
             listen_peer_urls: vec!["http://example.com:1".into()],
             initial_advertise_peer_urls: vec!["http://:2380".into()],
@@ -418,7 +418,7 @@ mod tests {
         starts(&config, "enabling feature gate LeaseCheckpointPersist requires");
         config.feature_gates = good.feature_gates;
         starts(&config, "couldn't find local name");
-        // A member with data starts with any initial cluster.
+        // A member that already has data starts regardless of `--initial-cluster`.
         config.validate().unwrap();
         config.initial_cluster = good.initial_cluster;
         first_start(&config).unwrap();

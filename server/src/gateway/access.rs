@@ -1,6 +1,6 @@
-//! Access from browsers: allowed origins, and the check of the `Host` header against DNS rebinding.
+//! Browser access rules: CORS origins, and a `Host` header check that prevents DNS rebinding.
 //!
-//! These rules apply to all plain HTTP requests, not only to those of the gateway.
+//! These rules apply to every non-gRPC request, not just to JSON gateway requests.
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
@@ -16,22 +16,22 @@ const ANY: &str = "*";
 pub struct AccessRules {
     /// Whether the gateway is enabled.
     gateway: bool,
-    /// Allowed origins. Empty for all.
+    /// Allowed origins. An empty list allows any origin.
     origins: Vec<String>,
-    /// Accepted values of `Host`. Empty for all.
+    /// Accepted values of `Host`. An empty list allows any host.
     hosts: Vec<String>,
 }
 
-/// The connection of a request.
+/// Security properties of the connection that a request arrived on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Security {
     /// Whether it uses TLS.
     pub tls: bool,
-    /// Whether a certificate with a common name would log the client in, if it used gRPC.
+    /// Whether the client certificate's common name would authenticate this client on a gRPC call.
     pub certificate_login: bool,
 }
 
-/// Origin that may read a response; `None` if the browser must not pass it on.
+/// The origin that CORS allows to read the response; `None` if the request's origin is not allowed.
 pub struct AllowedOrigin(Option<HeaderValue>);
 
 impl AccessRules {
@@ -52,7 +52,7 @@ impl AccessRules {
     /// Checks a request.
     ///
     /// # Errors
-    /// The response, if the request is rejected or needs no further service.
+    /// Returns the response to send if the request is rejected or is fully handled here, like a CORS preflight.
     pub fn check<B>(
         &self,
         request: &Request<B>,

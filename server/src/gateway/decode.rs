@@ -1,7 +1,7 @@
 //! Converts requests directly from JSON to protobuf, with no intermediate tree. Rules and error messages are etcd's.
 //!
-//! The rules are those of proto3 JSON, with these additions of etcd: unknown fields and unknown names of enum values are
-//! ignored, and numbers in quotes may have an exponent. The syntax was checked by [`super::scan`].
+//! The mapping is proto3 JSON with etcd's relaxations: unknown fields and unknown enum names are ignored, and quoted
+//! numbers can have an exponent. The input has already been syntax-checked by [`super::scan`].
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -33,12 +33,12 @@ const fn decoders(alphabet: &Alphabet) -> [GeneralPurpose; 2] {
     [GeneralPurpose::new(alphabet, padded), GeneralPurpose::new(alphabet, bare)]
 }
 
-/// Converts a request to a gRPC message with its prefix. `text` is one JSON value without blanks around it.
+/// Converts a request to a length-prefixed gRPC message. `text` is one JSON value with no surrounding whitespace.
 ///
 /// # Errors
-/// The status that etcd returns if the value does not have the form of the message.
+/// The status that etcd returns if the value does not match the message type.
 pub fn decode(message: MessageId, text: &[u8]) -> Result<Bytes, Status> {
-    // Most of a request is base64.
+    // Most of a request is base64, which decodes to three quarters of its length.
     let mut out = Vec::with_capacity(PREFIX_BYTES + text.len() * 3 / 4);
     out.resize(PREFIX_BYTES, 0);
     let mut decoder = Decoder { text, at: 0, out };
@@ -153,8 +153,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads a number, boolean or enum, and returns it as protobuf encodes it; `None` for the unknown name of an enum
-    /// value.
+    /// Reads a number, boolean or enum and returns its protobuf varint value; `None` for an unknown enum name.
     fn number(&mut self, field: &Field) -> Result<Option<u64>, Status> {
         let quoted = self.peek() == b'"';
         let value_at = self.at;
@@ -198,7 +197,7 @@ impl<'a> Decoder<'a> {
         encode_varint(length as u64, &mut self.out);
     }
 
-    /// Writes a field whose length is known only afterwards.
+    /// Writes a length-delimited field, filling in the length after `write` has produced the content.
     fn delimited(
         &mut self,
         number: u32,
@@ -214,7 +213,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Skips blanks and returns the next byte; 0 at the end.
+    /// Skips whitespace and returns the next byte; 0 at the end.
     fn peek(&mut self) -> u8 {
         while let Some(byte) = self.text.get(self.at) {
             if !matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
@@ -289,7 +288,7 @@ impl<'a> Decoder<'a> {
         unescaped.map_err(|_| self.syntax_error(start, &format!("invalid escape code {text} in string")))
     }
 
-    /// Returns where a string is, with its quotes, and whether it contains escape codes.
+    /// Returns the byte range of a string, including its quotes, and whether it contains escape sequences.
     fn string_at(&self, start: usize) -> (Range<usize>, bool) {
         let (mut at, mut escaped) = (start + 1, false);
         while let Some(next) = memchr2(b'"', b'\\', &self.text[at..]) {
@@ -301,7 +300,7 @@ impl<'a> Decoder<'a> {
         (start..self.text.len(), escaped)
     }
 
-    /// Returns the text of a token for an error.
+    /// Returns the text of a token for use in an error message.
     fn token(&self, at: usize) -> Cow<'a, str> {
         let range = match self.text.get(at) {
             Some(b'"') => self.string_at(at).0,

@@ -1,7 +1,8 @@
 //! Converts responses directly from protobuf to JSON, one field at a time, with no intermediate tree.
 //!
-//! The form is that of etcd: names from the `.proto` file, 64-bit numbers as strings, no fields with default values.
-//! Only this server's own messages are converted, so all elements of a list follow one another.
+//! The output matches etcd's: field names come from the `.proto` file, 64-bit numbers are strings, and default values
+//! are omitted. The elements of a repeated field are assumed to be contiguous on the wire, which holds because this
+//! server encoded the message.
 
 use std::io::Write as _;
 
@@ -59,7 +60,7 @@ impl Encoder {
     /// Converts the next field, and removes it from `wire`.
     ///
     /// # Errors
-    /// `INTERNAL` if the message does not have the form that its type describes.
+    /// `INTERNAL` if the message does not match its schema.
     pub fn step(&mut self, wire: &mut Bytes, out: &mut Vec<u8>) -> Result<Step, Status> {
         let Some(level) = self.levels.last_mut() else { return Ok(Step::Ended) };
         if self.at == level.end {
@@ -91,7 +92,7 @@ impl Encoder {
             (Kind::Bytes, _) => put_base64(content, out),
             (Kind::String, _) => {
                 let text = std::str::from_utf8(content).map_err(|_| malformed())?;
-                // Only a writer can fail, and a vector does not.
+                // This cannot fail, because writing to a `Vec` always succeeds.
                 serde_json::to_writer(&mut *out, text).map_err(|_| malformed())?;
             }
             (_, WireType::Varint) => put_number(field.kind, value, out),

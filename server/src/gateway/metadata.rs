@@ -1,4 +1,4 @@
-//! Request headers: those that become metadata of the gRPC call, and the timeout.
+//! Converts the HTTP headers of a gateway request to gRPC metadata and a timeout.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tonic::Status;
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// HTTP headers with this prefix become gRPC metadata, with the prefix removed.
 const PREFIX: &str = "grpc-metadata-";
-/// Metadata of gRPC itself, which clients cannot set.
+/// Metadata keys reserved by gRPC, which clients are not allowed to set.
 const RESERVED: [&str; 8] = [
     "content-type",
     "grpc-encoding",
@@ -28,11 +28,11 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
         let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
-        // In etcd, the gateway sets `grpcgateway-*`. Here, `FromGateway` marks its calls.
+        // Drop `grpcgateway-*` too. etcd marks gateway calls with those keys, but this server uses `FromGateway`.
         if RESERVED.contains(&key) || key.starts_with("grpcgateway-") {
             continue;
         }
-        // Other values are not valid in gRPC, and are left out, as in etcd.
+        // As in etcd, drop values that are not printable ASCII, because gRPC does not allow them.
         if value.to_str().is_ok()
             && let Ok(key) = HeaderName::from_bytes(key.as_bytes())
         {
@@ -71,7 +71,7 @@ fn parse(text: &str) -> Option<i64> {
     Some(amount.parse::<i64>().ok()?.saturating_mul(unit_nanos))
 }
 
-/// Sets the timeout of a gRPC call. gRPC allows up to eight digits, so a long time is rounded up.
+/// Sets the timeout of a gRPC call. gRPC allows up to eight digits, so a long timeout is rounded up to a coarser unit.
 pub fn set_timeout(metadata: &mut HeaderMap, timeout: Duration) {
     let nanos = timeout.as_nanos();
     let units = [("n", 1), ("u", 1_000), ("m", 1_000_000), ("S", 1_000_000_000), ("M", 60_000_000_000)];

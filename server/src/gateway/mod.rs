@@ -1,8 +1,8 @@
 //! etcd's gateway: the API as JSON over HTTP, on the same port as gRPC.
 //!
-//! A request becomes the gRPC request that a client would send ([`open`]), passes the same checks, limits and services,
-//! and its gRPC response becomes JSON ([`Call::close`]). Both directions are converted as the bytes arrive, so that
-//! neither an endless body nor a slow reader uses much memory.
+//! [`open`] converts an HTTP request to the equivalent gRPC request, which goes through the usual checks, limits and
+//! services. [`Call::close`] converts the gRPC response to JSON. Both conversions are streaming, so neither an endless
+//! body nor a slow reader uses much memory.
 //!
 //! | file | content |
 //! |---|---|
@@ -40,7 +40,7 @@ pub use websocket::{WebSocket, accept as accept_websocket, is_upgrade};
 use crate::http::{RequestBody, ResponseBody};
 use crate::observe::metrics;
 
-/// Extension of requests that come from the gateway. The certificate of such a client does not log it in.
+/// A request extension that marks calls from the gateway. Client certificates do not authenticate these calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FromGateway;
 
@@ -51,10 +51,10 @@ pub struct Call {
     deadline: Option<Instant>,
 }
 
-/// Converts a request with a path of the gateway to a gRPC request, whose messages may have up to `limit` bytes.
+/// Converts a gateway request to a gRPC request. Each message is limited to `limit` bytes.
 ///
 /// # Errors
-/// The response, if the path, the HTTP method or the timeout is invalid.
+/// Returns the error response to send if the path, the HTTP method or the timeout is invalid.
 pub fn open(
     request: Request<JsonBody>,
     limit: usize,

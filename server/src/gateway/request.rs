@@ -1,4 +1,4 @@
-//! Request bodies: JSON values that become gRPC messages as they arrive.
+//! Converts a JSON request body to gRPC messages as it arrives.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -22,7 +22,7 @@ const TEXT_PER_BYTE: usize = 2;
 pub enum JsonBody {
     /// The body of an HTTP request.
     Http(Incoming),
-    /// Messages of a WebSocket, which ends when the sender is dropped.
+    /// WebSocket messages. The body ends when the sender is dropped.
     Messages(mpsc::Receiver<Bytes>),
 }
 
@@ -50,7 +50,8 @@ impl JsonRequest {
         (self.read_bytes, self.values.begun.len() + converted)
     }
 
-    /// Returns whether the client may pause for any time: it may send several messages, or uses a WebSocket.
+    /// Returns whether this is a client-streaming call or a WebSocket, where the client is allowed to idle
+    /// indefinitely.
     pub fn is_stream(&self) -> bool {
         self.method.client_streams || matches!(self.body, JsonBody::Messages(_))
     }
@@ -59,8 +60,8 @@ impl JsonRequest {
         self.body.poll_data(cx).map_ok(|data| data.inspect(|data| self.read_bytes += data.len()))
     }
 
-    /// Reads one message from the first value. The rest of the body is read and ignored, as in etcd. Otherwise the
-    /// connection would close, and the client might not receive the response.
+    /// Converts the first JSON value to the call's only message. As in etcd, the rest of the body is read and
+    /// discarded. Leaving it unread would close the connection, possibly before the client receives the response.
     fn poll_only(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         while !self.ended {
             let data = ready!(self.poll_data(cx))?;
@@ -132,7 +133,7 @@ impl JsonBody {
         Poll::Ready(Ok(None))
     }
 
-    /// Accepts no more messages, so that the socket does not wait for this side.
+    /// Closes the message channel, so that the WebSocket reader does not block on it.
     fn close(&mut self) {
         if let Self::Messages(messages) = self {
             messages.close();
@@ -167,7 +168,7 @@ struct Values {
 }
 
 impl Values {
-    /// Returns the next complete value, without blanks around it.
+    /// Returns the next complete value, without surrounding whitespace.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for invalid syntax, `RESOURCE_EXHAUSTED` for a value above the limit.
@@ -193,7 +194,7 @@ impl Values {
         Ok(length.map(|_| self.begun.split().freeze()))
     }
 
-    /// Returns the value that the end of the body completes; empty if there is none.
+    /// Called at the end of the body. Returns the final buffered value, or empty bytes if there is none.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the value is not complete.

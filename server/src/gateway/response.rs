@@ -1,4 +1,4 @@
-//! Responses: gRPC messages that become JSON while they are sent.
+//! Converts gRPC responses to JSON as they are sent.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use crate::http::{PREFIX_BYTES, ResponseBody};
 use crate::observe::metrics::Call;
 use crate::work::held_until_sent;
 
-/// JSON is produced in parts of about this size, when the client takes them. A longer key or value is not divided.
+/// JSON is produced on demand, in chunks of about this size. A single key or value is never split.
 const PART_BYTES: usize = 64 << 10;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -68,7 +68,7 @@ pub fn error(status: &Status) -> Response<ResponseBody> {
 
 fn error_text(status: &Status) -> String {
     let (code, message) = (status.code() as i32, status.message());
-    // Fields with default values are left out, as in messages.
+    // Omit an empty message, as proto3 JSON does for any default value.
     match message.is_empty() {
         true => format!("{{\"code\":{code}}}"),
         false => format!("{{\"code\":{code},\"message\":{}}}", serde_json::Value::from(message)),
@@ -78,7 +78,7 @@ fn error_text(status: &Status) -> String {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // Not registered, but used for requests that the client has closed.
+        // 499 is the non-standard but conventional status for "client closed request".
         Code::Cancelled => StatusCode::from_u16(499).expect("a valid number"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
@@ -97,16 +97,16 @@ fn http_status(code: Code) -> StatusCode {
 pub struct JsonResponse {
     source: ResponseBody,
     method: &'static Method,
-    /// Ends a stream.
+    /// Timer that ends a streaming call at its deadline.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// The first part, if it was taken before the response began.
+    /// The first chunk of JSON, if it was read ahead to determine the HTTP status.
     first: Option<Bytes>,
     /// Received bytes that have not been converted.
     wire: Bytes,
     /// The message that is being converted.
     message: Option<Encoder>,
     ended: bool,
-    /// Counts a watch or keepalive stream as running.
+    /// Metrics guard that counts a watch or keepalive stream as active until dropped.
     pub counted: Option<Call>,
 }
 

@@ -70,7 +70,7 @@ pub fn gateway_path(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-/// Returns the method that a path, without its prefix, calls.
+/// Returns the gRPC method for a path whose `/v3/` prefix has been stripped.
 pub fn method_at(path: &str) -> Option<&'static Method> {
     METHODS.get(path).copied()
 }

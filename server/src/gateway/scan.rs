@@ -1,7 +1,7 @@
-//! Finds the end of a JSON value in text that arrives in parts, and rejects invalid syntax in etcd's words.
+//! Finds the end of a JSON value in chunked input, and rejects invalid syntax with etcd's error messages.
 //!
-//! A request body can hold several values, one after the other, without a separator. Later steps rely on the syntax
-//! that was checked here.
+//! A request body can hold several values, one after the other, without a separator. The decoder assumes that this
+//! module has validated the syntax.
 
 use memchr::memchr2;
 
@@ -31,7 +31,7 @@ enum Place {
     Text,
     /// After a backslash in a string.
     Escape,
-    /// In an escape code, before this number of hexadecimal digits.
+    /// In a `\u` escape, with this many hex digits still to come.
     Hex(u8),
     /// In `true`, `false` or `null`, with the number of bytes read.
     Word(&'static str, usize),
@@ -88,7 +88,7 @@ enum Open {
     Member,
 }
 
-/// Position within a value that arrives in parts. The default is the start.
+/// Incremental scanner state. The default state is the start of a value.
 #[derive(Default)]
 pub struct Scanner {
     place: Place,
@@ -96,8 +96,8 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Reads more of a value. Returns the number of bytes up to its end, and starts over; `None` if it continues after
-    /// `text`.
+    /// Scans the next chunk. If the value ends within `text`, returns its end offset and resets the scanner. Otherwise
+    /// returns `None`.
     ///
     /// # Errors
     /// The description of the first invalid character.
@@ -134,8 +134,8 @@ impl Scanner {
         self.open.is_empty() && matches!(self.place, Place::Number(digits) if digits.complete())
     }
 
-    /// Moves over one byte outside of the plain text of a string. Returns false if the byte follows a number that it
-    /// ended, and has to be read again.
+    /// Consumes one byte, except for ordinary string characters, which `scan` skips in bulk. Returns false if the byte
+    /// only terminated a number and must be processed again.
     fn step(&mut self, byte: u8) -> Result<bool, &'static str> {
         let blank = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         match self.place {
@@ -223,7 +223,7 @@ impl Scanner {
 }
 
 fn control_character(text: &[u8]) -> Option<u8> {
-    // Without an early exit the compiler uses vector instructions.
+    // `fold` has no early exit, which lets the compiler vectorize the loop.
     let any = text.iter().fold(false, |any, byte| any | (*byte < b' '));
     if any { text.iter().copied().find(|byte| *byte < b' ') } else { None }
 }

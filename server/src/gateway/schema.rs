@@ -15,7 +15,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 
 /// Methods and messages of the API.
 pub struct Schema {
-    /// By their full names, `/package.Service/Method`.
+    /// Keyed by full name, `/package.Service/Method`.
     methods: HashMap<String, Method>,
     messages: Vec<Message>,
     enums: Vec<Enum>,
@@ -23,7 +23,7 @@ pub struct Schema {
 
 /// A gRPC method.
 pub struct Method {
-    /// Its full name as the address of a request.
+    /// The method's full name, as a request URI.
     pub uri: Uri,
     /// Message that the client sends.
     pub request: MessageId,
@@ -136,7 +136,7 @@ impl EnumId {
 }
 
 impl Message {
-    /// Returns the field with a name, in either spelling, and its index.
+    /// Looks up a field by its proto name or its JSON name. Returns its index and the field.
     pub fn field_named(&self, name: &str) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.name == name || field.json_name == name)
     }
@@ -148,7 +148,7 @@ impl Message {
 }
 
 impl Kind {
-    /// Returns the name of the type in error texts.
+    /// Returns the type's name as it appears in error messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Bool => "bool",
@@ -163,14 +163,14 @@ impl Kind {
         }
     }
 
-    /// Returns whether a value is encoded as one number.
+    /// Returns whether a value is encoded as a varint.
     pub fn is_number(self) -> bool {
         !matches!(self, Self::String | Self::Bytes | Self::Message(_))
     }
 }
 
 impl Schema {
-    /// Panics if the descriptors refer to missing types. They are generated together, and every test reads them.
+    /// Builds the schema. Panics if a descriptor refers to a missing type, which the tests would catch at once.
     fn read(set: &FileDescriptorSet) -> Self {
         let mut types = Types::default();
         for file in &set.file {

@@ -1,5 +1,6 @@
-//! Tests of the conversion. `prost-reflect`, which implements proto3 JSON independently, is the reference for all
-//! messages. Bodies and errors where etcd goes its own way were recorded from etcd 3.7.4.
+//! Tests of the conversion between JSON and protobuf. Every message type is checked against `prost-reflect`, an
+//! independent proto3 JSON implementation. Where etcd deviates from the spec, the expected bodies and errors were
+//! recorded from etcd 3.7.4.
 
 use std::pin::Pin;
 
@@ -218,7 +219,7 @@ proptest! {
     }
 }
 
-/// Returns the messages of a request body, without their prefixes, and the error after them.
+/// Converts a request body. Returns the gRPC messages without length prefixes, and the error that ended it, if any.
 async fn messages(path: &str, body: &[u8], frame_bytes: usize, limit: usize) -> (Vec<Bytes>, Option<Status>) {
     let (sender, receiver) = mpsc::channel(body.len() + 1);
     for part in body.chunks(frame_bytes) {

@@ -1,7 +1,7 @@
 //! WebSockets: each message is a JSON value, in both directions. Browsers use them for watches and keepalives.
 //!
-//! [`accept`] upgrades an HTTP request, and the connection then serves the WebSocket. As in etcd, only the token of the
-//! HTTP request is passed on, as `Sec-WebSocket-Protocol: Bearer, <token>`.
+//! [`accept`] upgrades an HTTP request, and the connection then serves the WebSocket. As in etcd, the auth token is the
+//! only metadata forwarded to the gRPC call. Clients send it as `Sec-WebSocket-Protocol: Bearer, <token>`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +24,7 @@ use crate::http::{ResponseBody, plain_text};
 /// Appended to the client's key in the answer to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// An accepted WebSocket, whose connection still has to change its protocol.
+/// An accepted WebSocket whose HTTP connection has not been upgraded yet.
 pub struct WebSocket {
     upgrade: OnUpgrade,
     path: http::Uri,
@@ -40,10 +40,10 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
     lists(header::CONNECTION, "upgrade") && lists(header::UPGRADE, "websocket")
 }
 
-/// Accepts a WebSocket. Returns the response, and the socket to serve after it.
+/// Accepts a WebSocket. Returns the handshake response, and the socket to serve once that is sent.
 ///
 /// # Errors
-/// The response, if the handshake is invalid.
+/// Returns the error response to send if the handshake is invalid.
 pub fn accept(
     mut request: Request<Incoming>,
 ) -> Result<(Response<ResponseBody>, WebSocket), Box<Response<ResponseBody>>> {
@@ -108,13 +108,13 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
         let data = match message {
             Message::Text(_) | Message::Binary(_) => message.into_data(),
             Message::Close(_) => return,
-            // The library buffers a reply to each ping without a limit, so they are read slowly.
+            // Throttle pings, because the WebSocket library buffers its pong replies without limit.
             _ => {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
         };
-        // Fails if the call accepts no more requests. Its responses go on.
+        // Sending fails once the call stops accepting requests. Keep the socket open, because responses may follow.
         let _ = sender.send(data).await;
     }
 }

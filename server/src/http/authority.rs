@@ -5,15 +5,16 @@
 //! of 3.5.0 send `#initially=[127.0.0.1:2379]`. The h2 crate resets such a request as malformed. [`AnyAuthority`]
 //! sits between the socket and h2 and replaces an invalid value by a valid one.
 //!
-//! It parses frames only up to the first HEADERS frame if that has a valid `:authority`, as nearly all clients send.
-//! From there on, the connection passes through at no cost. If the value is invalid, the whole connection is parsed:
-//! the client's HPACK encoder sends the value again whenever newer fields have evicted it from the dynamic table.
+//! Nearly all clients send a valid `:authority` in their first HEADERS frame. Parsing then stops, and the rest of the
+//! connection passes through at no cost. If the value is invalid, parsing continues for the whole connection, because
+//! the client resends the value whenever it has been evicted from the HPACK dynamic table.
 //!
 //! Everything else is passed on unchanged for h2 to handle: HTTP/1.1, a broken frame, a frame above the size limit,
 //! an empty value, a value that continues in a CONTINUATION frame.
 //!
-//! Invariants: a replacement has the length of the original, so that the dynamic tables of both sides stay equal (RFC
-//! 7541, section 4.1) and no table is needed here; at most one HEADERS frame is held back, and nothing else.
+//! A replacement always has the same length as the original. That keeps the client's and server's dynamic tables in
+//! sync (RFC 7541, section 4.1), so this module needs no table of its own. It never buffers more than one HEADERS
+//! frame.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -31,7 +32,7 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const FRAME_HEADER_BYTES: usize = 9;
 /// Largest payload that a client may send: HTTP/2's initial value, which the server does not change.
 const FRAME_PAYLOAD_BYTES_MAX: usize = 16 << 10;
-/// Type of a HEADERS frame. The flags below shift its field block.
+/// Frame type of HEADERS. The two flags below change where its field block starts.
 pub(super) const HEADERS: u8 = 1;
 const FLAG_PADDED: u8 = 0x8;
 const FLAG_PRIORITY: u8 = 0x20;
@@ -93,10 +94,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
-    /// Returns false before the first write. h2 calls this once at the start to choose a threshold: smaller payloads
-    /// are copied into its buffer, larger ones are written separately. The threshold is 1,024 bytes without vectored
-    /// writes and 256 with them, and the higher one batches more small responses into one write. Afterwards, vectored
-    /// writes let h2 send a large payload together with its frame header.
+    /// Reports no vectored write support until the first write, so that h2 batches more small responses. At startup, h2
+    /// calls this to decide which payloads to copy into its write buffer: those under 1,024 bytes without vectored
+    /// writes, but only those under 256 with them. Later calls get the real answer, so that h2 can send a large payload
+    /// and its frame header in one write.
     fn is_write_vectored(&self) -> bool {
         self.written && self.stream.is_write_vectored()
     }
@@ -115,7 +116,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
 enum Position {
     /// In the preface, of which this many bytes have arrived.
     Preface(usize),
-    /// At the start of a frame, or in a part of one that is held back.
+    /// At the start of a frame, or partway through one that is being buffered.
     Frame,
     /// In a frame that is passed on, with this many bytes left.
     Payload(usize),
@@ -239,7 +240,7 @@ impl Incoming {
     }
 }
 
-/// Returns the payload length of a frame. Its whole header must be there.
+/// Returns the payload length of a frame. `frame` must contain the complete header.
 pub(super) fn payload_length(frame: &[u8]) -> usize {
     usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2])
 }
@@ -262,7 +263,7 @@ fn repaired(frame: &[u8]) -> Option<Vec<u8>> {
     Some(repaired)
 }
 
-/// Returns the position of the fields in a HEADERS frame; `None` if its flags require more bytes than it has.
+/// Returns the position of the fields in a HEADERS frame; `None` if the frame is too short for its flags.
 fn fields_of(frame: &[u8]) -> Option<Range<usize>> {
     let flags = frame[4];
     let mut start = FRAME_HEADER_BYTES;
@@ -321,7 +322,7 @@ mod tests {
         written
     }
 
-    /// `:authority` by its index, added to the dynamic table.
+    /// Encodes an `:authority` field with an indexed name, and has it added to the dynamic table.
     fn named(name: &[u8]) -> Vec<u8> {
         [&[0x41], string(name).as_slice()].concat()
     }
@@ -348,8 +349,8 @@ mod tests {
         (read, before_end)
     }
 
-    /// Returns the authorities of the calls that h2 accepts from a client that sends `sent`, through a
-    /// pipe of `pipe_bytes`.
+    /// Sends `sent` through a pipe with a capacity of `pipe_bytes`, and returns the `:authority` of each call that h2
+    /// accepts.
     async fn names_served(sent: &[u8], pipe_bytes: usize) -> Vec<String> {
         let (client, server) = duplex(pipe_bytes);
         served(sent, client, AnyAuthority::new(server)).await
@@ -360,8 +361,8 @@ mod tests {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let (mut answers, mut requests) = split(client);
-        // h2 drops calls that are not accepted yet when the client disconnects, so a last call makes the server close
-        // first. A broken frame makes it close earlier, so errors are ignored here.
+        // If the client disconnected first, h2 would drop any calls not yet accepted. So send a final call that makes
+        // the server close. Ignore I/O errors, because a malformed frame makes it close earlier.
         let last = call(127, &[CALL, b"\x01\x04last"]);
         let send = async {
             let _ = requests.write_all(&[sent, &last].concat()).await;
@@ -419,7 +420,7 @@ mod tests {
             spelt,
             spelt_in_code,
         ] {
-            // After a change of the dynamic table's size to 4000 bytes.
+            // The block starts by resizing the dynamic table to 4000 bytes.
             let sent = connection(&[call(1, &[b"\x3f\x81\x1f", CALL, &field])]);
             assert_eq!(names_served(&sent, 1 << 16).await, ["-initially--127.0.0.1-2379-"], "{field:x?}");
         }
@@ -436,7 +437,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_that_left_the_dynamic_table_may_come_again() {
-        // The last field of a call fills the dynamic table, either beside the authority or completely.
+        // A filler field either fills the rest of the dynamic table, or is large enough to evict the authority.
         let filler = |bytes| [&[0x40, 1, b'x'], string(&vec![b'x'; bytes]).as_slice()].concat();
         let beside_the_name = 4096 - (32 + 10 + URL.len()) - (32 + 1);
         let sent = connection(&[
@@ -470,7 +471,7 @@ mod tests {
         let coded = [CALL, &[0x41], &huffman(URL), &full[bad.len()..]].concat();
         for frame in [
             call(1, &[CALL, &named(b"")]),
-            // The replacement is plain text, which would make the frame too long.
+            // The replacement is not Huffman-coded, which would make the frame too long.
             frame(HEADERS, END_STREAM_AND_HEADERS, 1, &[coded.as_slice(), b"\x00\x01y\x01y"].concat()),
             frame(HEADERS, END_STREAM_AND_HEADERS, 1, &[full.as_slice(), b"x"].concat()),
             frame(HEADERS, END_STREAM_AND_HEADERS | FLAG_PADDED, 1, &[&[250], bad.as_slice()].concat()),

@@ -23,8 +23,8 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 pub enum ResponseBody {
     /// One length-prefixed gRPC message, then the trailer for OK.
     Message(Bytes),
-    /// One message in pieces, then the trailer for OK. An error resets the stream: clients take a status after half a
-    /// message for a server fault and do not retry.
+    /// One message sent in pieces, then the OK trailer. An error resets the stream rather than sending a status,
+    /// because clients treat a status after a partial message as a server bug and do not retry.
     Pieces(Pieces),
     /// Several messages, then the trailer with the status.
     Messages(Pieces),
@@ -34,7 +34,7 @@ pub enum ResponseBody {
     End,
     /// A plain HTTP body.
     Plain(Bytes),
-    /// A gRPC response that becomes JSON.
+    /// A gRPC response converted to JSON.
     Json(Box<JsonResponse>),
     /// A response produced by tonic.
     Tonic(tonic::body::Body),
@@ -49,7 +49,7 @@ pub struct NeedsLeader {
 }
 
 impl ResponseBody {
-    /// Returns `body`, which ends early with the status of `lost` once that resolves.
+    /// Wraps `body` so that it ends early if `lost` resolves, with the status that `lost` returns.
     pub fn until(body: tonic::body::Body, lost: impl Future<Output = Status> + Send + 'static) -> Self {
         Self::NeedsLeader(Box::new(NeedsLeader { body, lost: Box::pin(lost) }))
     }

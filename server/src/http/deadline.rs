@@ -1,7 +1,8 @@
-//! The header `grpc-timeout`: time that the client will wait (gRPC over HTTP/2, "Requests").
+//! Parses the `grpc-timeout` header, which says how long the client will wait (gRPC over HTTP/2, "Requests").
 //!
-//! When the time is up, the call is dropped together with whatever it waits for: a lock request, for example, leaves
-//! the queue. For a streaming call the timeout covers the start only; the client ends the stream.
+//! When the timeout expires, the call is cancelled along with anything that it is waiting for. A lock request, for
+//! example, leaves the lock's queue. For a streaming call, the server applies the timeout only to opening the stream,
+//! and relies on the client to end it.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tonic::Status;
 /// Returns the timeout of a call; `None` if the client set none.
 ///
 /// # Errors
-/// The header is not one to eight digits and a unit.
+/// Fails unless the header consists of one to eight digits followed by a unit.
 pub fn time_left(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let parsed = value.to_str().ok().and_then(parse);

@@ -1,10 +1,10 @@
-//! Keeps a client that sends without pause from delaying the other connections of its runtime.
+//! Stops a client that sends continuously from starving the other connections on the same runtime.
 //!
-//! h2 reads from a connection as long as there are bytes, and seventy bytes are enough for a call. [`Fair`] limits
+//! h2 reads from a connection for as long as data is available, and a call can be as small as 70 bytes. [`Fair`] limits
 //! the bytes read each time the connection's task is polled; then the task yields to the others.
 //!
-//! A round over a thousand such connections would still take seconds. So a connection whose poll was expensive joins a
-//! queue, from which only one is polled per round of the runtime.
+//! Even so, polling a thousand such connections in turn would take seconds. After an expensive poll, a connection
+//! therefore joins a queue, which releases only one connection per scheduler round.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const TURN_BYTES: usize = 16 << 10;
-/// Duration from which on a poll is expensive, however few bytes it has read.
+/// A poll that takes at least this long counts as expensive, however few bytes it read.
 const TURN_TIME: Duration = Duration::from_micros(500);
 
 thread_local! {

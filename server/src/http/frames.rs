@@ -1,5 +1,5 @@
-//! Limits on HTTP/2 frames that the h2 crate does not have: floods of pings, settings and resets, and headers that
-//! never end.
+//! Protects against HTTP/2 abuse that the h2 crate does not limit: floods of pings, settings or resets, and headers
+//! that never end.
 //!
 //! [`FrameLimits`] reads the header of each frame on its way to h2, and changes nothing. A connection over a limit
 //! fails with an I/O error. On HTTP/1 connections, it only counts bytes.
@@ -32,7 +32,7 @@ const FLAG_END_HEADERS: u8 = 0x4;
 
 /// Size of the reply to a ping. The reply to a SETTINGS frame is smaller.
 const PING_REPLY_BYTES: u64 = 17;
-/// Early pings in a row that are tolerated. etcd tolerates two.
+/// Number of consecutive too-frequent pings to tolerate. etcd tolerates two.
 const EARLY_PINGS_MAX: u64 = 100;
 /// Period in which the resets of a connection are counted.
 const RESETS_WITHIN: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ struct Frames {
     resets: Streak,
 }
 
-/// Frames of one kind since `since`, and the value that a counter of [`Usage`] had at the first of them.
+/// A run of frames of one kind. `counter` is a snapshot of the relevant [`Usage`] counter at the start of the run.
 #[derive(Clone, Copy)]
 struct Streak {
     count: u64,
@@ -97,7 +97,7 @@ impl<S> FrameLimits<S> {
 }
 
 impl Frames {
-    /// Follows the next bytes from the client.
+    /// Inspects the next bytes from the client.
     fn read(&mut self, mut bytes: &[u8]) -> Result<(), Limit> {
         self.usage.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
         if let Some(expected @ [_, ..]) = self.preface {
@@ -132,7 +132,7 @@ impl Frames {
     fn frame_begins(&mut self) -> Result<(), Limit> {
         self.payload_bytes = payload_length(&self.header);
         match self.header[3] {
-            // Frames of unknown types stay in memory, too, if they share a buffer with unread data.
+            // Count unknown frame types too: they stay in memory if they share a buffer with unread data.
             DATA | UNKNOWN_TYPES.. => {
                 self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize)
             }
@@ -144,8 +144,8 @@ impl Frames {
         Ok(())
     }
 
-    /// gRPC clients measure the bandwidth with a ping after each response. So a ping is early only if the server has
-    /// sent nothing but replies to pings since the last one.
+    /// Counts a ping against the flood limit. gRPC clients ping after each response to measure bandwidth, so a ping
+    /// counts as too early only if the server has sent nothing but ping replies since the previous one.
     fn count_ping(&mut self) -> Result<(), Limit> {
         let (now, sent) = (Instant::now(), self.usage.sent_bytes.load(Relaxed));
         let Streak { count, since, counter } = self.pings;
@@ -157,7 +157,8 @@ impl Frames {
         if self.pings.count > EARLY_PINGS_MAX { Err(Limit::Pings) } else { Ok(()) }
     }
 
-    /// Some clients reset each stream after its response, so every answered call allows one more reset.
+    /// Counts a stream reset against the limit. Some clients reset each stream after its response, so every answered
+    /// call allows one more reset.
     fn count_reset(&mut self) -> Result<(), Limit> {
         let (now, answered) = (Instant::now(), self.usage.answered.load(Relaxed));
         if now - self.resets.since >= RESETS_WITHIN {

@@ -10,7 +10,7 @@ use std::ops::Range;
 const AUTHORITY_INDEX: usize = 1;
 
 /// Finds the first `:authority` with a literal value. Returns the position of the value, including its length prefix,
-/// and the decoded value; `None` also if the block is malformed.
+/// and the decoded value. Returns `None` if there is no such field or the block is malformed.
 pub(super) fn find_authority(block: &[u8]) -> Option<(Range<usize>, Vec<u8>)> {
     let mut reader = FieldReader { block, at: 0 };
     loop {
@@ -107,9 +107,9 @@ pub(super) fn put_string(block: &mut Vec<u8>, text: &[u8]) {
     block.extend_from_slice(text);
 }
 
-/// HPACK's Huffman code (RFC 7541, appendix B): for each code length in bits, the bytes with such a code. The code is
-/// canonical: each code is the one before it plus one, with zeros appended where the length grows. The last code of
-/// 30 bits, all ones, stands for no byte.
+/// HPACK's Huffman table (RFC 7541, appendix B), as pairs of a code length in bits and the symbols with that length.
+/// The code is canonical: each code is the previous one plus one, shifted left when the length grows. The final 30-bit
+/// code, all ones, is EOS and is not listed.
 const HUFFMAN: [(u32, &[u8]); 21] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -146,7 +146,7 @@ const HUFFMAN: [(u32, &[u8]); 21] = [
     (30, b"\x0a\x0d\x16"),
 ];
 
-/// Decodes HPACK's Huffman code; `None` for bits that are neither code nor padding.
+/// Decodes HPACK's Huffman code; `None` if the input has an invalid code or invalid padding.
 fn huffman_decoded(coded: &[u8]) -> Option<Vec<u8>> {
     let end = coded.len() * 8;
     let mut decoded = Vec::with_capacity(coded.len() * 8 / 5);
@@ -172,7 +172,7 @@ fn next_32_bits(coded: &[u8], at: usize) -> u32 {
     ((u64::from(high) << 8 | u64::from(bytes[4])) >> (8 - at % 8)) as u32
 }
 
-/// Returns the length of the code that the bits start with, and its byte.
+/// Decodes the symbol at the start of `bits`. Returns its code length and the decoded byte.
 fn huffman_symbol(bits: u32) -> Option<(usize, u8)> {
     let (mut first, mut first_length) = (0, 0);
     for (length, symbols) in HUFFMAN {

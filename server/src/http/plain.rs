@@ -1,4 +1,4 @@
-//! Plain HTTP endpoints: metrics, health checks and version, as etcd's tools, Prometheus and orchestrators request them.
+//! Plain HTTP endpoints for metrics, health checks and the version, used by etcd tools, Prometheus and orchestrators.
 
 use bytes::Bytes;
 use folkmoot_core::cluster::AlarmKind;
@@ -13,7 +13,7 @@ use crate::version::{ETCD_VERSION, storage_version};
 
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// Answers a request that is not gRPC, on a listener for clients.
+/// Handles a non-gRPC request on a client listener.
 pub async fn answer(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
     if let Some(name) =
         uri.path().strip_prefix("/debug/pprof/").filter(|_| node.settings().config.enable_pprof)
@@ -27,8 +27,8 @@ pub async fn answer(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<R
     }
 }
 
-/// Answers a request for metrics or for a health check. Any other path is unknown. Listeners for metrics serve nothing
-/// else.
+/// Handles a metrics or health check request, and returns 404 for any other path. This is all that a metrics listener
+/// serves.
 pub async fn monitor(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
     let path = uri.path();
     let slash = path.char_indices().skip(1).find(|(_, c)| *c == '/').map_or(path.len(), |(at, _)| at);
@@ -63,7 +63,7 @@ fn not_allowed() -> Response<ResponseBody> {
 fn version(node: &NodeHandle) -> Response<ResponseBody> {
     let cluster = node.status().cluster_version();
     let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
-    // Formatted by hand in etcd's field order: that of serde_json depends on features which other crates enable.
+    // Format by hand to match etcd's field order. serde_json's order depends on which features other crates enable.
     let body = format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
         json!(ETCD_VERSION),
@@ -114,7 +114,7 @@ async fn read(node: &NodeHandle, linearizable: bool) -> Result<(), String> {
     if node.status().corrupt() {
         return Err(Error::Corrupt.to_string());
     }
-    // The published state is in memory, so a serializable read cannot fail otherwise.
+    // Nothing else can make a serializable read fail, because the state that it needs is in memory.
     Ok(())
 }
 
@@ -147,7 +147,7 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
         (true, false) => text(StatusCode::OK, "ok\n".into()),
         (false, _) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n")),
     };
-    // As in etcd, also on success.
+    // etcd sets this header even on success.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     response
 }

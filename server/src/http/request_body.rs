@@ -21,19 +21,18 @@ use crate::work::{Charge, charge_call, current_usage};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// Messages below this size are covered by the estimate for an open call.
+/// Smaller messages are not charged to the connection's memory usage, because the fixed per-call estimate covers them.
 const CHARGED_BYTES_MIN: usize = 4 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Request body as services read it.
-/// Its largest message counts as memory of the connection.
+/// A request body as the services see it. The size of its largest message is charged to the connection's memory usage.
 pub struct RequestBody {
     source: Source,
     charge: Charge,
-    /// Longest pause of the client; `None` for a stream of requests.
+    /// How long the client is allowed to stall mid-body; `None` for a streaming request, which has no limit.
     idle_timeout: Option<Duration>,
-    /// End of the current pause.
+    /// Timer that fires when the current stall exceeds `idle_timeout`.
     idle_until: Option<Pin<Box<Sleep>>>,
 }
 
@@ -47,8 +46,8 @@ enum Source {
 }
 
 impl RequestBody {
-    /// Wraps the body of a request. Its messages may not exceed `limit` bytes, neither compressed nor decompressed.
-    /// Counts them in `metrics`.
+    /// Wraps a request body and counts its messages in `metrics`. Each message must fit in `limit` bytes, both before
+    /// and after decompression.
     pub fn of(
         request: Request<Incoming>,
         limit: usize,
@@ -102,7 +101,8 @@ impl RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        // The decoded message outlives the body, for example while the call waits for a lock.
+        // Move the memory charge to the call, because the decoded message outlives the body, for example while the call
+        // waits for a lock.
         if self.charge.bytes() > 0 {
             charge_call(self.charge.bytes());
         }
@@ -171,7 +171,8 @@ impl<B> Unpacked<B> {
         let framed = self.buffer.split_to(PREFIX_BYTES + length).freeze();
         match flag {
             1 => unpack(&framed[PREFIX_BYTES..], self.limit).map(Some),
-            // Not compressed, or an invalid flag, which the reader of the message refuses.
+            // Pass the message through. It is either uncompressed or has an invalid flag, which the decoder will
+            // reject.
             _ => Ok(Some(framed)),
         }
     }
@@ -199,7 +200,7 @@ where
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
-                // The reader of the message refuses an incomplete one.
+                // At the end of the body, pass on any partial message, so that the decoder rejects it.
                 None if self.buffer.is_empty() => return Poll::Ready(None),
                 None => return Poll::Ready(Some(Ok(Frame::data(self.buffer.split().freeze())))),
             }

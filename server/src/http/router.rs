@@ -41,7 +41,7 @@ use crate::work::{self, Client, Length, OngoingCall, Usage, in_background};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Responses from this size on are encoded on a blocking thread.
+/// Responses of at least this size are encoded on a blocking thread.
 const LARGE_ANSWER_BYTES: usize = 1 << 20;
 
 /// The services of one runtime. Cheap to clone.
@@ -72,7 +72,7 @@ struct Services {
 }
 
 impl Router {
-    /// Creates the services on this runtime's handle.
+    /// Creates the services, using this runtime's node handle.
     pub fn new(node: NodeHandle) -> Self {
         let config = &node.settings().config;
         let limit = config.max_request_bytes + folkmoot_core::limits::REQUEST_OVERHEAD_BYTES;
@@ -104,7 +104,7 @@ impl Router {
         }
     }
 
-    /// Returns the same services for another connection, whose listener answers only some requests.
+    /// Returns a router for a new connection that shares these services. `serves` limits which requests it accepts.
     pub fn for_client(&self, client: Arc<Client>, serves: Serves) -> Self {
         Self { services: Arc::clone(&self.services), client, serves, websocket: Arc::default() }
     }
@@ -114,10 +114,11 @@ impl Router {
         self.client.usage()
     }
 
-    /// Serves the WebSocket that the connection has become, if any.
+    /// If the connection was upgraded to a WebSocket, serves it.
     pub async fn serve_websocket(&self) {
         let Some(websocket) = self.websocket.lock().take() else { return };
-        // The library for WebSockets buffers a whole message, and does not report its size.
+        // Charge for the largest possible message: the WebSocket library buffers a whole one without reporting its
+        // size.
         let _counted = (self.usage().begin_call(), self.usage().charge(self.services.receive_bytes_max));
         let answer = |request| self.services.answer_json(request);
         let serve = websocket.serve(self.services.receive_bytes_max, answer);
@@ -148,7 +149,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
                 services.answer(RequestBody::of(request, limit, idle_timeout, services.node.metrics())).await
             } else if serves == Serves::Metrics {
-                // As in etcd, skip the CORS and `Host` checks: Prometheus may use any name of the machine.
+                // As in etcd, skip the CORS and `Host` checks: Prometheus may scrape this machine under any host name.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
             } else {
                 Box::pin(services.answer_plain(request, &websocket)).await
@@ -184,7 +185,7 @@ impl Services {
         })
     }
 
-    /// Describes the running call's connection for the access rules of plain requests.
+    /// Returns the current connection's TLS properties, which the access rules for non-gRPC requests need.
     fn security(&self) -> Security {
         let client = Client::current();
         let certificate = client.as_ref().and_then(|client| client.certificate());
@@ -196,7 +197,7 @@ impl Services {
         }
     }
 
-    /// Answers a request with a path of the gateway.
+    /// Handles a JSON gateway request.
     async fn answer_json(&self, request: Request<JsonBody>) -> Response<ResponseBody> {
         match gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout) {
             Ok((call, request)) => {
@@ -254,7 +255,8 @@ impl Services {
             }
             _ => {
                 request.extensions_mut().insert(caller);
-                // Boxed, like other rare paths, because every call allocates and copies the whole future.
+                // Box this rarely used path to keep the enclosing future small, because every call allocates and copies
+                // that future.
                 Box::pin(self.by_tonic(request)).await
             }
         }
@@ -304,7 +306,7 @@ impl Services {
         }
     }
 
-    /// Like [`Self::unary`], but encodes a long response while it is sent.
+    /// Like [`Self::unary`], but encodes a long response incrementally as it is sent.
     async fn range(&self, caller: &Caller, request: Request<RequestBody>) -> Response<ResponseBody> {
         let mut body = request.into_body();
         let answer = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
@@ -356,7 +358,7 @@ impl Services {
         })
     }
 
-    /// Waits until this member has had no leader for a while, and returns the status for it.
+    /// Waits until this member has had no leader for a while, then returns a `NoLeader` status.
     fn leader_lost(&self) -> impl Future<Output = Status> + Send + 'static {
         let mut leaderless = self.node.leaderless();
         let election = Duration::from_millis(self.node.settings().config.election_ms);

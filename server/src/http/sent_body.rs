@@ -1,4 +1,4 @@
-//! The body of a response on its way to the client: counts its unsent bytes as memory of the connection.
+//! Wraps a response body to charge its unsent bytes to the connection's memory usage.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use super::body::ResponseBody;
 use crate::observe::request::RequestReport;
 use crate::work::{Charge, OpenCall};
 
-/// A response that begins with fewer bytes than this is covered by the estimate for an open call.
+/// Responses are not charged until they reach this size, because the fixed per-call estimate covers smaller ones.
 const FREE_BYTES: usize = 4 << 10;
 
-/// A response body that keeps its call open.
+/// A response body whose call counts as open until the body is dropped.
 pub struct SentBody {
     body: ResponseBody,
     call: OpenCall,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
-    /// Written when this body and all its bytes have been dropped.
+    /// The report on this request, which is written once this body and all its bytes have been dropped.
     report: Option<Arc<RequestReport>>,
 }
 
@@ -51,7 +51,7 @@ impl SentBody {
     }
 }
 
-/// Bytes that the transport drops when it has written them.
+/// Response bytes bundled with their memory charge, which is released when the transport has written and dropped them.
 struct Unsent {
     bytes: Bytes,
     _charge: Charge,

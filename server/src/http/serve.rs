@@ -22,7 +22,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that a client may send on one connection before the server reads them.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// Bytes with which every HTTP/2 connection begins. An HTTP/1 request is longer, too.
+/// Bytes that a new connection must send in time: the length of the HTTP/2 preface. HTTP/1 requests are longer.
 const FIRST_BYTES: u64 = 24;
 
 /// HTTP/2 settings for all connections.
@@ -34,7 +34,7 @@ pub struct ServeOptions {
     pub keepalive_interval: Option<Duration>,
     /// Time that the client has to answer a ping.
     pub keepalive_timeout: Duration,
-    /// Limits of headers, pings and resets.
+    /// Limits on headers, pings and resets.
     pub limits: ClientLimits,
 }
 
@@ -62,15 +62,15 @@ impl Connection {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_streams(self.options.max_concurrent_streams)
-            // Limits calls that a client opens and resets before they are accepted (rapid reset, CVE-2023-44487). The
-            // limit equals the stream limit, because a client may cancel all its open calls while this process is
+            // Limit the calls that a client resets before the server accepts them (rapid reset, CVE-2023-44487). Use
+            // the stream limit, because a well-behaved client may cancel all its open calls while this process is
             // paused.
             .max_pending_accept_reset_streams(self.options.max_concurrent_streams as usize)
             .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
             .keep_alive_interval(self.options.keepalive_interval)
             .keep_alive_timeout(self.options.keepalive_timeout)
             .auto_date_header(false);
-        // hyper's timeout includes the pause before a request.
+        // Use the idle timeout here, because hyper's header timeout also covers the idle time before a request.
         builder
             .http1()
             .timer(TokioTimer::new())
@@ -109,7 +109,7 @@ impl Connection {
     }
 }
 
-/// Returns if the first bytes do not arrive in time.
+/// Completes only if the client has not sent its first bytes within `timeout`.
 async fn silence(usage: &Usage, timeout: Duration) {
     tokio::time::sleep(timeout).await;
     if usage.received_bytes.load(Relaxed) >= FIRST_BYTES {

@@ -1,4 +1,4 @@
-//! Requests that a listener answers.
+//! Which kinds of requests a listener serves.
 
 use http::Response;
 use tonic::Status;
@@ -21,7 +21,7 @@ pub enum Serves {
 }
 
 impl Serves {
-    /// Returns etcd's name of the traffic in logs.
+    /// Returns the label that etcd's logs use for this kind of traffic.
     pub fn traffic(self) -> &'static str {
         match self {
             Self::Everything => "grpc+http",
@@ -30,7 +30,7 @@ impl Serves {
         }
     }
 
-    /// Returns the response to a kind of request that the listener does not answer; `None` for all others.
+    /// Returns an error response if the listener does not serve this kind of request, or `None` if it does.
     pub fn refuse(self, is_grpc: bool) -> Option<Response<ResponseBody>> {
         match (self, is_grpc) {
             (Self::Everything, _) | (Self::Grpc, true) | (Self::Http | Self::Metrics, false) => None,

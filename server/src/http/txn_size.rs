@@ -1,10 +1,10 @@
-//! Counts the operations of a transaction before it is decoded. An empty operation takes two bytes on the wire and a
-//! hundred times as many in memory.
+//! Counts a transaction's operations before decoding it, so that a small request cannot exhaust memory. An empty
+//! operation takes two bytes on the wire but a hundred times as many once decoded.
 
 use folkmoot_core::limits::TXN_DEPTH_MAX;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Multiple of `--max-txn-ops` that all branches and levels of a transaction may have together.
+/// The total number of operations, across all branches and nesting levels, is limited to this times `--max-txn-ops`.
 const TOTAL_FACTOR: usize = 64;
 
 /// Returns whether an encoded `TxnRequest` has too many conditions and operations. `ops_max` is `--max-txn-ops`.
@@ -13,7 +13,7 @@ pub fn has_too_many_ops(encoded: &[u8], ops_max: usize) -> bool {
     encoded.len() / 2 > total_max && count(encoded, 1, &mut { total_max }).is_none()
 }
 
-/// Subtracts the operations from `left`. Returns `None` if there are more, or if they are nested too deeply.
+/// Subtracts the number of operations from `left`. Returns `None` if `left` runs out or the nesting is too deep.
 fn count(txn: &[u8], depth: usize, left: &mut usize) -> Option<()> {
     const COMPARE: u32 = 1;
     const REQUEST_TXN: u32 = 4;
@@ -26,14 +26,15 @@ fn count(txn: &[u8], depth: usize, left: &mut usize) -> Option<()> {
     Some(())
 }
 
-/// Returns number and content of each length-delimited field, up to the first invalid one, which the decoder reports.
+/// Returns the field number and content of each length-delimited field. Stops at the first invalid field, leaving the
+/// decoder to report it.
 fn messages_in(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
             let (number, wire_type) = decode_key(&mut message).ok()?;
             if wire_type == WireType::LengthDelimited {
                 let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-                // The decoder reads a message with a wrong length before it rejects it.
+                // Include a field whose length is wrong, because the decoder parses its content before rejecting it.
                 return Some((number, message.split_off(..length.min(message.len()))?));
             }
             skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;

@@ -23,7 +23,7 @@ use crate::work::{OngoingCall, part_until_sent, remember_request};
 /// Bytes of the prefix of a gRPC message: compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub const PREFIX_BYTES: usize = 5;
 
-/// A request message, decoded and encoded.
+/// A request message in both its decoded and its encoded form.
 pub struct Received<M> {
     /// The decoded message.
     pub message: M,
@@ -38,7 +38,7 @@ impl<M: Message> Received<M> {
     }
 }
 
-/// Returns etcd's error for a message above the receive limit, in grpc-go's words.
+/// Returns the error for a message that exceeds the receive limit, worded as in grpc-go and therefore etcd.
 pub fn too_large(length: usize, limit: usize) -> Status {
     limited(Limit::RequestBytes);
     Status::resource_exhausted(format!("grpc: received message larger than max ({length} vs. {limit})"))
@@ -47,7 +47,7 @@ pub fn too_large(length: usize, limit: usize) -> Status {
 /// Reads the message of a unary call.
 ///
 /// # Errors
-/// The statuses that grpc-go returns for the same mistakes.
+/// Returns the same statuses as grpc-go for a malformed or oversized request.
 pub async fn receive<M: Message + Default>(
     body: &mut RequestBody,
     limit: usize,
@@ -73,12 +73,12 @@ pub fn undecodable(error: &str) -> Status {
         // Only transactions can be nested, and one this deep has too many operations.
         return crate::api::status(Error::TooManyOps);
     }
-    // The error message also contains the path to the invalid field, which can be long.
+    // Keep only the reason, and drop the path to the invalid field, which can be long.
     let reason = error.rsplit(": ").next().unwrap_or(error);
     Status::internal(format!("grpc: error unmarshalling request: {reason}"))
 }
 
-/// Initial buffer size for a message in several frames. It grows as they arrive.
+/// Initial buffer size for a message that spans several frames. The buffer grows as frames arrive.
 const FIRST_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Like [`receive`], without decoding the message.
@@ -109,7 +109,7 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
     }
     let mut message = first.split_off(PREFIX_BYTES);
     if message.len() < length {
-        // The buffer is not allocated by the announced length: a client can announce any length at no cost.
+        // Do not preallocate the announced length, or a client could tie up memory without sending any data.
         let mut gathered = BytesMut::with_capacity(length.min(FIRST_BUFFER_BYTES));
         gathered.extend_from_slice(&message);
         while gathered.len() < length {
@@ -168,8 +168,8 @@ pub fn frame_message(message: &impl Message) -> Bytes {
     buf.freeze()
 }
 
-/// Encodes messages with their gRPC prefixes. Each is produced when the one before it was taken, and counts against
-/// the connection's limit until it is sent.
+/// Encodes a stream of messages with their gRPC prefixes. Each message is produced on demand, and counts against the
+/// connection's limit on unread bytes until it is sent.
 pub fn frame_messages<M: Message + 'static>(call: OngoingCall, messages: ResponseStream<M>) -> Pieces {
     Box::pin(unfold((call, messages), |(call, mut messages)| async move {
         let next =

@@ -14,7 +14,8 @@ pub fn now() -> Instant64 {
     Instant64(seconds * 1_000_000_000 + nanos)
 }
 
-/// Converts to an [`Instant`], as condition variables need. Deadlines more than an hour ahead are cut to one hour.
+/// Converts to an [`Instant`], which condition variables require. Deadlines more than an hour ahead are capped to one
+/// hour.
 pub fn to_instant(at: Instant64) -> Instant {
     let ahead = at.since(now());
     Instant::now() + ahead.min(Duration::from_secs(3600))

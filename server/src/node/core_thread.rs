@@ -1,8 +1,10 @@
-//! The thread that owns the [`Node`]: passes it its inputs and carries out its outputs.
+//! The core thread owns the [`Node`]. It feeds the node inputs and executes its outputs.
 //!
-//! It blocks only on its own inbox: no disk, no socket, no lock held for longer than a push. The channels to the
-//! other threads are unbounded; the core itself bounds their content (`limits::PENDING_BYTES_MAX`,
-//! `limits::UNSTORED_BYTES_MAX`).
+//! The thread waits on its own inbox, and on the engine when a command needs a value that is not cached. It leaves WAL
+//! and engine writes and network I/O to other threads.
+//!
+//! Its channels to other threads are unbounded, because the core limits how much it sends
+//! (`limits::PENDING_BYTES_MAX`, `limits::UNSTORED_BYTES_MAX`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,9 +41,9 @@ pub struct CoreThread {
     pub reply_queues: Vec<Arc<ReplyQueue>>,
     /// The status that other threads read.
     pub published: Arc<Published>,
-    /// Credentials of clients.
+    /// Checks client credentials.
     pub authenticator: Arc<Authenticator>,
-    /// Jobs for the log thread.
+    /// Jobs for the WAL thread.
     pub wal: Sender<WalJob>,
     /// Handle of the storage thread.
     pub storage: StorageHandle,
@@ -64,8 +66,8 @@ pub struct CoreThread {
 impl CoreThread {
     /// Runs until the inbox is closed or the member fails.
     pub fn run(mut self) {
-        // Runs at normal priority: a core thread that preempts the runtimes at every request processes smaller
-        // batches, which costs more than the wait.
+        // Stay at normal priority. A higher one would preempt the client threads on every request and shrink the
+        // batches, which costs more than the scheduling delay that it saves.
         let mut inputs = Vec::new();
         let mut outputs = Vec::new();
         let mut replies: Vec<Vec<(Slot, Result<Reply, Error>)>> =
@@ -148,15 +150,16 @@ impl CoreThread {
             self.hub.publish(&mut events);
         }
         if let Some(revision) = compacted {
-            // After the events: the hub must have received every revision up to the compacted one.
+            // Do this after publishing the events, because the hub must first have every revision up to the compacted
+            // one.
             self.hub.compacted(revision);
-            // After the row writes: those that carry the new compacted revision are queued before garbage collection.
+            // Queue garbage collection after the row writes, so that the new compacted revision is stored first.
             self.storage.collect_garbage(revision);
         }
         if let Some(status) = status {
             self.follow_status(&status);
         }
-        // Last, so that a client that has its reply finds events and status published.
+        // Send replies last, so that the events and status are already published when a client gets its reply.
         for (reply_queue, replies) in self.reply_queues.iter().zip(replies) {
             if !replies.is_empty() {
                 reply_queue.push(replies);
@@ -173,8 +176,8 @@ impl CoreThread {
         }
     }
 
-    /// Stores and logs why a membership change was refused as unhealthy. Runs before the replies go out: the call
-    /// reads the reason when it receives the error.
+    /// Records and logs why a membership change failed with `Unhealthy`. Must run before replies are sent, because the
+    /// RPC handler reads the reason as soon as it gets the error.
     fn explain_unhealthy(&mut self) {
         let Some(uncounted) = self.node.take_unhealthy() else { return };
         let reason = describe(&uncounted, &self.published.members());
@@ -199,7 +202,7 @@ impl CoreThread {
     }
 
     fn send_to_wal(&self, job: WalJob) {
-        // Fails only if the log thread has failed, which has been reported by then.
+        // Sending fails only if the WAL thread has died, and that failure has already been reported.
         let _ = self.wal.send(job);
     }
 }

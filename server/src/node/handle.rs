@@ -1,4 +1,4 @@
-//! [`NodeHandle`], the API's only access to the member.
+//! [`NodeHandle`], the only interface through which the API layer reaches the member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
 use crate::work::{ConnectionTable, Copies, despite_cancellation};
 
-/// Commands up to this size take no permits of [`Shared::room`] while the watch hub keeps up.
+/// Commands up to this size bypass the byte budget in [`Shared::room`], unless the watch hub is falling behind.
 const SMALL_COMMAND_BYTES: usize = 4096;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
@@ -47,7 +47,7 @@ pub struct Shared {
     pub published: Arc<Published>,
     /// Reader of the key space.
     pub reader: Reader,
-    /// Credentials of clients.
+    /// Checks client credentials.
     pub authenticator: Arc<Authenticator>,
     /// The data directory, locked for as long as any handle exists.
     pub dir: Arc<DataDir>,
@@ -61,11 +61,11 @@ pub struct Shared {
     pub storage: StorageHandle,
     /// Handle of the watch hub's thread.
     pub hub: HubHandle,
-    /// One permit for each byte of large commands that are not applied yet.
+    /// Byte budget for large commands. Each holds one permit per byte until it is applied.
     pub room: Arc<Semaphore>,
-    /// One permit for each command of a client that is not applied yet.
+    /// Limits the number of pending client commands. Each holds one permit until it is applied.
     pub proposals: Arc<Semaphore>,
-    /// Connections of clients.
+    /// Client connections.
     pub connections: Arc<ConnectionTable>,
     /// Copies of the store for `Maintenance.Snapshot`.
     pub copies: Copies,
@@ -83,7 +83,8 @@ pub struct Shared {
     pub stopping: watch::Receiver<bool>,
 }
 
-/// Access to the member from one runtime. Cheap to clone. Use it only on that runtime, whose tasks deliver the replies.
+/// A per-runtime handle to the member. Cheap to clone. Use it only on its own tokio runtime, because that runtime's
+/// tasks deliver the replies.
 #[derive(Clone)]
 pub struct NodeHandle {
     shared: Arc<Shared>,
@@ -100,12 +101,12 @@ pub enum CallError {
     Answer(Error),
     /// The request timed out while there was no leader. etcd reports this as a plain `DeadlineExceeded`.
     DeadlineExceeded,
-    /// The request exceeds a limit that etcd does not have, with this value. Nothing was done.
+    /// The request was rejected for exceeding a Folkmoot-specific limit. Holds the limit and its configured value.
     Limited(Limit, usize),
 }
 
 impl CallError {
-    /// Counts that the running call exceeds a limit with this value, and returns the error for it.
+    /// Records that the current call exceeded `limit`, whose configured value is `value`, and returns the error.
     pub fn exceeds(limit: Limit, value: usize) -> Self {
         limited(limit);
         Self::Limited(limit, value)
@@ -127,7 +128,7 @@ pub struct LeaseInfo {
     pub granted_ttl: i64,
     /// Attached keys, if requested.
     pub keys: Vec<Bytes>,
-    /// Revision of the store at that moment.
+    /// Revision of the store when the lease was looked up.
     pub revision: i64,
 }
 
@@ -205,7 +206,7 @@ impl NodeHandle {
         &self.shared.copies
     }
 
-    /// Waits until no other call reads or rewrites the whole store, and returns the lock for it.
+    /// Acquires the lock that serializes calls that read or rewrite the whole store.
     pub async fn whole_store_turn(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.shared.whole_store).lock_owned().await
     }
@@ -215,13 +216,13 @@ impl NodeHandle {
         WatchStream::open(self.shared.hub.clone(), Arc::clone(&self.wake_queue))
     }
 
-    /// Returns a flag that is true once this member has had no leader for a while. Streams whose
-    /// clients require a leader end then.
+    /// Returns a flag that is true once this member has had no leader for a while. It is used to end streams that
+    /// require a leader.
     pub fn leaderless(&self) -> watch::Receiver<bool> {
         self.shared.leaderless.clone()
     }
 
-    /// Returns a flag that turns true when the server stops serving. Streams end then.
+    /// Returns a flag that turns true when the server stops serving. It is used to end open streams.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.shared.stopping.clone()
     }
@@ -238,8 +239,8 @@ impl NodeHandle {
         }
     }
 
-    /// Replicates a command of `caller` and returns its result once it is applied on this member. Every member decides
-    /// about the permission when it applies the command.
+    /// Replicates a command on behalf of `caller` and returns its result once it is applied on this member. Every
+    /// member checks the caller's permissions when it applies the command.
     ///
     /// # Errors
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
@@ -273,7 +274,8 @@ impl NodeHandle {
         result: Result<Reply, CallError>,
     ) -> Result<Reply, CallError> {
         if let Some((audit, decision)) = self.authenticator().audit().zip(decision) {
-            // A transaction's reply has no revision until its values are read. The store's revision is at least as high.
+            // A transaction's reply has no revision until its values are loaded, so log the store's revision as an
+            // upper bound.
             let decision = match &result {
                 Ok(reply) => {
                     decision.with_outcome(Ok(revision_of(reply).unwrap_or_else(|| self.reader().revision())))
@@ -294,7 +296,8 @@ impl NodeHandle {
         if *caller == Caller::Member {
             return Ok([None, None]);
         }
-        // Apply would deny it, too, but only after all members have written it to disk.
+        // Reject anonymous commands now. They would be denied at apply time, but only after every member had written
+        // them to disk.
         if *caller == Caller::Anonymous && command.kind != Kind::Login && self.authenticator().is_enabled() {
             self.read_index().await?;
             self.authenticator().check_user(caller)?;
@@ -332,8 +335,9 @@ impl NodeHandle {
         }
     }
 
-    /// Rejects a new lease, user or role if the store has too many. Members may have different limits, so the check
-    /// cannot be part of apply, and concurrent requests may exceed the limit by their number.
+    /// Rejects a new lease, user or role if the store has too many. The check cannot run at apply time, because members
+    /// may have different limits and would diverge. As a result, concurrent requests can overshoot the limit by one
+    /// each.
     fn check_count(&self, kind: Kind) -> Result<(), CallError> {
         let (limit, count, max) = match kind {
             Kind::LeaseGrant => (Limit::Leases, self.status().counts().leases, self.limits().leases),
@@ -356,8 +360,8 @@ impl NodeHandle {
         wait.timeout(self.member_id(), &status.members(), |id| self.shared.peers.connected(id))
     }
 
-    /// Waits until the watch hub keeps up, and acquires permits if the command is large: the bytes of all large
-    /// commands in progress are bounded. Small commands are bounded by their number only.
+    /// Applies backpressure to a command. Waits for the watch hub to catch up, then reserves a large command's size
+    /// from the byte budget. Small commands are normally limited only by count.
     ///
     /// # Errors
     /// `TooManyRequests` if the wait exceeds the request timeout.
@@ -384,7 +388,8 @@ impl NodeHandle {
 
     /// Waits until a read of the published state is linearizable.
     pub async fn read_index(&self) -> Result<(), CallError> {
-        // No other member can commit without the only voter, which publishes its state before it answers a write.
+        // A sole voter needs no ReadIndex round: nothing commits without it, and it publishes each write before
+        // replying.
         if self.status().sole_leader() {
             return Ok(());
         }
@@ -441,7 +446,7 @@ impl NodeHandle {
         }
     }
 
-    /// Moves leadership, if this member has it, to the most suitable member.
+    /// If this member is the leader, transfers leadership to the most suitable member.
     pub async fn step_down(&self) -> Result<(), CallError> {
         self.ask_in_time(|slot| Input::StepDown { slot }).await.map(|_| ())
     }

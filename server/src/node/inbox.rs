@@ -1,8 +1,9 @@
 //! The input queue of the core thread.
 //!
-//! Client requests and completions have a queue each, behind one lock. The number of requests is bounded. Completions
-//! come from the server's own threads: the core bounds them by the work it hands out, and they are never refused and
-//! never wait behind requests. The core thread takes both queues at once.
+//! The inbox holds two queues behind one lock: client requests, and completions, which report finished work from the
+//! server's other threads. The request queue is bounded. The completion queue needs no bound, because the core limits
+//! the work that it hands out. Completions are never refused and never wait behind requests. The core thread drains
+//! both queues at once.
 
 use std::time::Instant;
 
@@ -21,7 +22,7 @@ pub const WAITING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX;
 /// Reason why a request was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refused {
-    /// Too many requests wait already.
+    /// Too many requests are already queued.
     Full,
     /// The core thread has stopped.
     Closed,
@@ -39,7 +40,7 @@ struct Queues {
     requests: Vec<Input>,
     request_bytes: usize,
     completions: Vec<Input>,
-    /// Bytes of peer messages among the completions.
+    /// Total size of the peer messages, which share the completion queue.
     peer_bytes: usize,
     closed: bool,
 }
@@ -70,8 +71,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// Adds a message from another member. Returns `false` if the core thread is behind: the message was taken, but
-    /// the transport should pause before it reads more.
+    /// Adds a message from another member. Returns `false` if the core thread is behind: the message is still queued,
+    /// but the transport should pause before it reads more.
     pub fn peer(&self, from: MemberId, message: Bytes) -> bool {
         let mut queues = self.queues.lock();
         if queues.closed {

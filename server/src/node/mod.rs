@@ -1,7 +1,7 @@
 //! The threads around the core, and the [`NodeHandle`] through which the API calls them.
 //!
-//! One thread owns the core's [`folkmoot_core::node::Node`], one writes the log files, one writes the engine. They
-//! carry out the core's outputs and report back as inputs; every decision is the core's.
+//! One thread owns the core's [`folkmoot_core::node::Node`], a second writes the WAL, and a third writes to the storage
+//! engine. The core makes every decision. The threads only execute its outputs and feed the results back as inputs.
 
 pub mod clock;
 mod core_request;

@@ -10,8 +10,8 @@ use folkmoot_core::types::MemberId;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-/// The member's status. The core thread writes it; the storage thread adds the engine's size, the disk monitor its
-/// flag. Fields are updated one by one, so two of them may stem from consecutive updates.
+/// The member's status. The core thread writes most fields, the storage thread sets the engine size, and the disk
+/// monitor sets `disk_low`. Fields are updated individually, so a reader may see a mix of two consecutive updates.
 pub struct Published {
     term: AtomicU64,
     leader: AtomicU64,
@@ -46,7 +46,7 @@ struct Lists {
 }
 
 impl Published {
-    /// Creates it from the node's first status.
+    /// Initializes the published status from the node's first report.
     pub fn new(status: &Status) -> Self {
         let lists = Lists {
             members: Arc::clone(&status.members),
@@ -130,7 +130,7 @@ impl Published {
         self.engine_live_bytes.store(live, Ordering::Relaxed);
     }
 
-    /// Sets the description of the voters that did not count as healthy when a membership change was last refused.
+    /// Records which voters were unhealthy when a membership change was last refused.
     pub fn set_unhealthy_reason(&self, reason: String) {
         *self.unhealthy_reason.write() = reason;
     }
@@ -180,27 +180,27 @@ impl Published {
         *self.leader_since.read()
     }
 
-    /// Subscribes to the number of members compared with this one, and whether this member is corrupt.
+    /// Subscribes to corruption check results: the number of peers compared so far, and whether this member is corrupt.
     pub fn comparison(&self) -> watch::Receiver<(usize, bool)> {
         self.comparison.subscribe()
     }
 
-    /// Returns the applied log index and the hash of the state at it.
+    /// Returns the applied log index and the state hash at that index.
     pub fn state_hash(&self) -> (u64, u64) {
         *self.state_hash.read()
     }
 
-    /// Returns how many applied commands and snapshots may have grown the store since the start.
+    /// Returns the number of commands and snapshots applied since startup that could have made the store larger.
     pub fn growths(&self) -> u64 {
         self.growths.load(Ordering::Acquire)
     }
 
-    /// Returns how often this member got another leader since its start.
+    /// Returns the number of leader changes that this member has seen since startup.
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Returns the numbers for metrics.
+    /// Returns the counts that are exported as metrics.
     pub fn counts(&self) -> StatusCounts {
         *self.counts.read()
     }
@@ -225,7 +225,7 @@ impl Published {
         self.no_space.load(Ordering::Acquire)
     }
 
-    /// Returns whether the data directory's disk has only the space left that is reserved for log and engine.
+    /// Returns whether free space on the data disk has dropped to the reserve kept for the WAL and the engine.
     pub fn disk_low(&self) -> bool {
         self.disk_low.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
 //! Batches the linearizable reads of one runtime into read-index requests.
 //!
-//! Reads that arrive while a read-index request is pending share the next one: under load, one request covers
-//! some hundred reads. A read never joins a request that was sent before it arrived, so it sees every write
-//! that was acknowledged before it.
+//! Reads that arrive while a read-index request is pending share the next one: under load, one request covers hundreds
+//! of reads. A read never joins a request that was sent before it arrived, so it sees every write that was acknowledged
+//! before it.
 //!
 //! The core runs the read-index round with the other members; the reads themselves run elsewhere.
 
@@ -18,8 +18,8 @@ use super::inbox::Inbox;
 use super::reply_queue::{ReplyQueue, WaitEnd};
 use crate::observe::metrics::RuntimeMetrics;
 
-/// Longest wait for the pending request before the next one is sent. A slow core batches the requests itself, and
-/// each one times out on its own.
+/// Maximum time to wait for the pending request before sending the next one anyway. Overlapping requests are harmless:
+/// a slow core batches them itself, and each has its own timeout.
 const PENDING_MAX: Duration = Duration::from_millis(20);
 
 /// The read batcher of one runtime.
@@ -52,10 +52,10 @@ impl ReadBatcher {
         }
     }
 
-    /// Sends read-index requests for all waiting reads; never returns. Run it as a task on that runtime.
+    /// Sends read-index requests for all waiting reads; never returns. Run it as a task on the batcher's runtime.
     pub async fn work(self: Arc<Self>) {
         loop {
-            // Runs after the tasks that are ready on this runtime, which may add more reads.
+            // This task wakes after the tasks that are already runnable, which lets them add more reads to the batch.
             self.notify.notified().await;
             let slots = std::mem::take(&mut *self.waiting.lock());
             let batcher = Arc::clone(&self);
@@ -100,7 +100,7 @@ mod tests {
             tokio::spawn(async move { batcher.wait().await })
         }
 
-        /// Returns the read-index requests that the core received, at least one.
+        /// Waits until the core's inbox has at least one read-index request, and returns them all.
         async fn requests(&self) -> Vec<Slot> {
             let mut inputs = Vec::new();
             while inputs.is_empty() {

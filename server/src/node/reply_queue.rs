@@ -1,9 +1,9 @@
 //! Delivers the core's replies to the requests that wait for them. Each runtime has one [`ReplyQueue`].
 //!
 //! A request takes a slot in its runtime's queue, sends the slot number to the core and waits. The core thread appends
-//! all replies of one turn and notifies the runtime once; a task there then wakes the requests. A thousand requests
-//! thus cost one wake-up between threads. A slot is reused as soon as its request is dropped; its generation number
-//! keeps a late reply from reaching the next request.
+//! all the replies from one loop iteration and notifies the runtime once; a task there then wakes the requests. A
+//! thousand requests thus cost one cross-thread wake-up. A slot is reused as soon as its request is dropped; its
+//! generation number keeps a late reply from reaching the next request.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use folkmoot_core::node::{Reply, Slot};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Interval at which timed-out requests are looked for.
+/// Interval between scans for timed-out requests.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(250);
 
 /// Reason why a request got no result.
@@ -93,7 +93,7 @@ impl ReplyQueue {
         Wait { queue: self, slot: slot(self.runtime, entry.generation, index), taken: false }
     }
 
-    /// Queues replies and notifies the runtime if there were none. The core thread calls it.
+    /// Queues replies, and notifies the runtime if the queue was empty. Called by the core thread.
     pub fn push(&self, new: &mut Vec<(Slot, Result<Reply, Error>)>) {
         let mut replies = self.replies.lock();
         let was_empty = replies.is_empty();

@@ -1,5 +1,5 @@
-//! The thread that writes to the engine, after the entries are in the log: row batches in order, flushes, removal of
-//! compacted revisions, snapshots, and other work that must not run beside a write.
+//! The storage thread writes row batches to the engine in order, once their entries are in the WAL. It also runs
+//! flushes, garbage collection of compacted revisions, snapshots, and other work that must not overlap a write.
 //!
 //! No request waits for a row batch, so small batches are collected for a moment and written together. Garbage
 //! collection runs in small steps between batches.
@@ -28,9 +28,9 @@ use crate::peer::SnapshotTable;
 use crate::tasks::FatalHandler;
 use crate::watch::HubHandle;
 
-/// Longest wait of a small batch for others to be written with it.
+/// How long a small batch waits for more batches to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(2);
-/// Size at which collected batches are written at once.
+/// Once the collected batches reach this size, they are written without further waiting.
 const GATHER_BYTES: usize = 256 * 1024;
 /// Default pause between two steps of garbage collection.
 const GC_PAUSE: Duration = Duration::from_millis(10);
@@ -41,7 +41,7 @@ const FLUSH_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which the engine's size is published.
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
 
-/// Work on the engine that must not run beside a write.
+/// Work on the engine that must not run concurrently with a write.
 type Work = Box<dyn FnOnce(&Arc<RocksEngine>) + Send>;
 
 enum Job {
@@ -88,12 +88,13 @@ impl StorageHandle {
         self.send(Job::Store(write));
     }
 
-    /// Flushes the engine and reports it to the core.
+    /// Flushes the engine and notifies the core.
     pub fn flush_and_report(&self) {
         self.send(Job::FlushAndReport);
     }
 
-    /// Removes versions superseded at this compacted revision. The write that stores it must be queued already.
+    /// Removes the key versions made obsolete by compacting at `compact_revision`. The write that records that
+    /// compaction must already be queued.
     pub fn collect_garbage(&self, compact_revision: i64) {
         self.send(Job::CollectGarbage(compact_revision));
     }
@@ -103,13 +104,13 @@ impl StorageHandle {
         self.send(Job::MakeSnapshot(id));
     }
 
-    /// Replaces the engine with a received snapshot and reports it to the core.
+    /// Replaces the engine with a received snapshot and notifies the core.
     pub fn install_snapshot(&self, staged: SnapshotId, index: LogIndex) {
         self.send(Job::InstallSnapshot(staged, index));
     }
 
-    /// Writes all queued batches, flushes, and ends the thread. On a full disk it skips the writes and the flush: the
-    /// log has every row.
+    /// Writes all queued batches, flushes, and ends the thread. On a full disk it skips the writes and the flush, which
+    /// is safe because the rows can be replayed from the WAL.
     pub fn stop(&self) {
         self.flags.stopping.store(true, Ordering::Release);
         self.send(Job::Stop);
@@ -125,7 +126,7 @@ impl StorageHandle {
     ) -> Result<T, Error> {
         let (sender, receiver) = oneshot::channel();
         self.send(Job::Run(Box::new(move |engine| {
-            // Fails if the caller no longer waits.
+            // Sending fails only if the caller has stopped waiting.
             let _ = sender.send(work(engine));
         })));
         self.unless_full(receiver).await
@@ -146,7 +147,7 @@ impl StorageHandle {
         self.flags.flush_due.load(Ordering::Acquire) || *self.flags.writes_rejected.borrow()
     }
 
-    /// Waits until the versions superseded at this compacted revision are removed.
+    /// Waits until garbage collection has finished for `compact_revision`.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -164,8 +165,8 @@ impl StorageHandle {
         self.unless_full(garbage.wait_for(|garbage| !garbage.running)).await.map(drop)
     }
 
-    /// Waits for `done`. Returns `Stopped` if it fails because the thread has ended, and `DiskFull` instead of waiting
-    /// for disk space.
+    /// Waits for `done`. Returns `Stopped` if the thread has ended, or `DiskFull` as soon as writes are blocked on disk
+    /// space.
     async fn unless_full<T, E>(&self, done: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
         let mut writes_rejected = self.flags.writes_rejected.subscribe();
         tokio::select! {
@@ -176,7 +177,7 @@ impl StorageHandle {
     }
 
     fn send(&self, job: Job) {
-        // Fails only if the thread has failed, which has been reported by then.
+        // Sending fails only if the thread has died, and that failure has already been reported.
         let _ = self.jobs.send(job);
     }
 }
@@ -237,13 +238,13 @@ pub struct StorageThread {
     usage_at: Option<Instant>,
 }
 
-/// Destinations of the reports of the storage thread, and the snapshots it works on.
+/// The storage thread's handles to the rest of the server.
 pub struct StorageContext {
     /// Inbox of the core thread.
     pub inbox: Arc<Inbox>,
     /// Handle of the watch hub's thread.
     pub hub: HubHandle,
-    /// Status that the engine's size is published in.
+    /// The member's published status, where this thread reports the engine's size.
     pub published: Arc<Published>,
     /// Snapshot files by id.
     pub snapshots: Arc<SnapshotTable>,
@@ -293,7 +294,7 @@ impl StorageThread {
                 Some(Job::Measure(done)) => {
                     self.usage_at = None;
                     self.publish_usage(&context.published);
-                    // Fails if the caller no longer waits.
+                    // Sending fails only if the caller has stopped waiting.
                     let _ = done.send(());
                 }
                 Some(Job::Stop) => return self.stop(),
@@ -365,8 +366,8 @@ impl StorageThread {
         }
     }
 
-    /// Flushes the engine and reports it to the core. While the disk is full, the flush is retried and the log keeps
-    /// the entries. After a failed flush, the engine also refuses writes until there is free space.
+    /// Flushes the engine and notifies the core. While the disk is full, the flush is retried and the log keeps the
+    /// entries. After a failed flush, the engine also refuses writes until there is free space.
     fn flush_and_report(&mut self, context: &StorageContext) -> Result<(), Fatal> {
         if !self.flush_if_there_is_room()? {
             if !self.flags.flush_due.swap(true, Ordering::AcqRel) {
@@ -511,8 +512,8 @@ impl StorageThread {
     }
 }
 
-/// Removes the files of a replaced engine once its last reader is gone. Gives up after ten minutes; the
-/// next start removes them then.
+/// Removes the files of a replaced engine once its last reader is gone. Gives up after ten minutes, leaving them for
+/// the next startup to remove.
 ///
 /// Holds only a weak reference to the data directory, so that another server can open it as soon as
 /// this one has stopped.

@@ -20,8 +20,8 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// Returns the error for a write on the member `me`. `connected` returns since when another member
-    /// has been connected.
+    /// Returns the error for a write on the member `me`. `connected` returns the time at which the current connection
+    /// to a peer was established.
     pub fn timeout(
         &self,
         me: MemberId,
@@ -32,7 +32,7 @@ impl Wait {
         if before.is_some_and(|before| before <= 2 * self.election) {
             return Error::TimeoutDueToLeaderFail;
         }
-        // A connection that was lost in between may have lost the write.
+        // If a connection dropped during the wait, the write may have been lost with it.
         let in_touch = |id: MemberId| id == me || connected(id).is_some_and(|at| at <= self.since);
         let reached = match self.leader {
             Some(leader) if leader == me => {

@@ -1,4 +1,4 @@
-//! The thread that writes the log: one append and one sync for all queued writes.
+//! The thread that writes the WAL. It combines all queued writes into one append and one sync.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,13 +19,13 @@ pub enum WalJob {
     Write(WalWrite),
     /// Delete log files whose entries are no longer needed.
     Purge {
-        /// Index of the last entry that may go.
+        /// Index of the last entry that can be deleted.
         up_to: LogIndex,
     },
 }
 
-/// Runs until all senders are dropped or the disk fails. A failed write or sync is never retried: the content of the
-/// disk is unknown after one. `may_sync: false` disables every sync and is for tests only.
+/// Runs until all senders are dropped or the disk fails. A failed write or sync is never retried, because it leaves the
+/// state on disk unknown. `may_sync: false` disables every sync and is for tests only.
 pub fn run(
     mut wal: Wal,
     jobs: &Receiver<WalJob>,
@@ -71,7 +71,7 @@ pub fn run(
     }
 }
 
-/// Appends the batches, then syncs them. Both are measured, because only a sync depends on the disk.
+/// Appends the batches, then syncs them. The steps are timed separately, because only the sync reflects disk latency.
 fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics) -> Result<(), StorageError> {
     let start = Instant::now();
     metrics.writing.start(start);

@@ -7,11 +7,11 @@ use pb::request_op::Request as Op;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Bytes after which the description of a request is cut.
+/// Length in bytes at which a request description is truncated.
 const CONTENT_BYTES_MAX: usize = 1024;
 /// Bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 128;
-/// Stands for a number that is not known for this call, as in etcd.
+/// Placeholder for a count that is not available for this call, as in etcd.
 pub const UNKNOWN: i64 = -1;
 
 /// Returns the number of keys that a request writes.
@@ -23,7 +23,7 @@ pub fn request_count(path: &str) -> i64 {
     }
 }
 
-/// Returns the number of keys that a response is about.
+/// Returns the number of keys that a range matched or a delete removed.
 pub fn response_count(path: &str, answer: &[u8]) -> i64 {
     match path {
         "/etcdserverpb.KV/Range" => number_field(answer, 4),
@@ -43,11 +43,11 @@ fn number_field(mut message: &[u8], number: u32) -> i64 {
             return UNKNOWN;
         }
     }
-    // As usual, a field that is 0 is not sent.
+    // Protobuf omits a field whose value is 0.
     0
 }
 
-/// Describes a request in the notation of etcd. Empty if the request is of another type.
+/// Describes a request in etcd's notation. Returns an empty string for unsupported request types.
 pub fn content(path: &str, encoded: &[u8]) -> String {
     let mut text = String::new();
     match path {

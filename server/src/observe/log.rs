@@ -1,7 +1,7 @@
 //! Log output in etcd's format.
 //!
-//! Each event is one line: a JSON object with `level`, `ts`, `caller`, `msg` and the event's fields, or the same
-//! tab-separated. A line is written in one piece to each output.
+//! Each event is one line with `level`, `ts`, `caller`, `msg` and the event's fields, formatted as a JSON object or as
+//! tab-separated text. Each line goes to each output in a single write.
 
 use std::fmt::{self, Write as _};
 use std::fs::File;
@@ -18,11 +18,11 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::log_file::RotatedFile;
 use crate::config::{Config, LogFormat, LogLevel, STREAM_OUTPUTS};
 
-/// Installs the log output for this process, as set by `--log-level`, `--log-format`, `--log-outputs` and the rotation.
-/// Only the first call that succeeds has an effect.
+/// Installs the log output for this process, as set by `--log-level`, `--log-format`, `--log-outputs` and the rotation
+/// flags. Only the first call that succeeds has an effect.
 ///
 /// # Errors
-/// Names the log file that cannot be opened. Nothing is installed.
+/// Returns a message naming the log file that could not be opened. In that case, no logger is installed.
 pub fn init(config: &Config) -> Result<(), String> {
     let outputs = config.log_outputs.iter().map(|name| Output::open(name, config));
     let layer = LineLayer {
@@ -98,7 +98,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = render(event, self.format, SystemTime::now());
         for output in &self.outputs {
-            // There is no place to report a closed stream or a full disk to.
+            // Ignore errors: if logging itself fails, there is nowhere to report it.
             let _ = output.write(line.as_bytes());
         }
     }
@@ -271,7 +271,7 @@ mod tests {
         let paths = ["a.log", "b.log"].map(|name| dir.path().join(name).display().to_string());
         let config = Config { log_outputs: paths.to_vec(), ..Config::default() };
         for _ in 0..2 {
-            // A restart appends.
+            // The second pass simulates a restart, which must append to the file.
             let outputs = config.log_outputs.iter().map(|name| Output::open(name, &config));
             let outputs = outputs.collect::<Result<_, _>>().expect("the folder exists");
             let layer = LineLayer { level: Level::INFO, format: LogFormat::Json, outputs };

@@ -1,7 +1,7 @@
-//! A log file that is replaced before it grows too large.
+//! A log file with size-based rotation.
 //!
-//! The old file is renamed: `etcd.log` becomes `etcd-2026-08-20T10-11-12.123.log`. A thread then compresses old files
-//! and removes those beyond the limits, so that a line never waits for that.
+//! On rotation, `etcd.log` is renamed to a name like `etcd-2026-08-20T10-11-12.123.log`. A background thread then
+//! compresses old files and removes those beyond the retention limits, so that logging never waits for this work.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,10 +19,10 @@ use super::log::timestamp;
 use crate::config::LogRotation;
 
 const COMPRESSED: &str = ".gz";
-/// Mode of new files. As in etcd, only the user of the member can read them.
+/// Mode of new files. As in etcd, only their owner can read them.
 const MODE: u32 = 0o600;
 
-/// An open log file with its rotation.
+/// An open log file and its rotation settings.
 pub struct RotatedFile {
     path: PathBuf,
     rotation: LogRotation,
@@ -40,7 +40,7 @@ impl RotatedFile {
     /// Opens the file, or creates it, and starts the thread that compresses and removes old files.
     ///
     /// # Errors
-    /// The file cannot be opened, or the system refused a thread.
+    /// The file cannot be opened, or the thread cannot be spawned.
     pub fn open(path: &Path, rotation: LogRotation) -> io::Result<Self> {
         let current = Mutex::new(Current::open(path)?);
         let (rotated, wake) = sync_channel(1);
@@ -56,7 +56,7 @@ impl RotatedFile {
         Ok(file)
     }
 
-    /// Appends a line, after a rotation if the file would become too large.
+    /// Appends a line, rotating the file first if it would become too large.
     ///
     /// # Errors
     /// The line cannot be written.
@@ -64,7 +64,7 @@ impl RotatedFile {
         let mut current = self.current.lock();
         let bytes = line.len() as u64;
         if current.bytes > 0 && current.bytes + bytes > self.rotation.max_bytes {
-            // If the file cannot be replaced, a log that is too long is better than none.
+            // If rotation fails, keep writing: an oversized log is better than none.
             if let Ok(fresh) = self.rotate() {
                 *current = fresh;
                 self.wake();
@@ -87,7 +87,7 @@ impl RotatedFile {
     }
 
     fn wake(&self) {
-        // If the channel is full, the thread will see this rotation, too.
+        // A full channel means that a wake-up is already pending, which covers this rotation too.
         let _ = self.rotated.try_send(());
     }
 }
@@ -100,7 +100,7 @@ impl Current {
     }
 }
 
-/// Splits the file name, so that old files keep the suffix.
+/// Splits the file name into stem and extension, so that the timestamp can go between them.
 fn stem_and_suffix(path: &Path) -> (String, String) {
     let text =
         |part: Option<&OsStr>| part.map_or_else(String::new, |part| part.to_string_lossy().into_owned());
@@ -108,12 +108,12 @@ fn stem_and_suffix(path: &Path) -> (String, String) {
     (text(path.file_stem()), suffix.unwrap_or_default())
 }
 
-/// Returns the name for a file that is replaced at `now`.
+/// Returns the name for a file that is rotated at `now`.
 fn old_path(path: &Path, now: SystemTime, local_time: bool) -> PathBuf {
     let offset = if local_time { local_offset(now) } else { 0 };
     let shift = Duration::from_secs(offset.unsigned_abs());
     let shown = if offset < 0 { now - shift } else { now + shift };
-    // Up to the milliseconds.
+    // Truncate the timestamp to milliseconds.
     let time = timestamp(shown)[..23].replace(':', "-");
     let (stem, suffix) = stem_and_suffix(path);
     path.with_file_name(format!("{stem}-{time}{suffix}"))
@@ -148,14 +148,14 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(names.into_iter().map(|name| dir.join(name)).collect())
 }
 
-/// Returns whether a text has the form of the time in [`old_path`]. Other files are never removed.
+/// Returns whether `text` is a timestamp in the format of [`old_path`]. Files without one are never removed.
 fn is_time(text: &str) -> bool {
     let form = "0000-00-00T00-00-00.000";
     let fits = |(byte, form): (u8, u8)| if form == b'0' { byte.is_ascii_digit() } else { byte == form };
     text.len() == form.len() && text.bytes().zip(form.bytes()).all(fits)
 }
 
-/// Removes old files beyond the limits, and compresses the others if wanted.
+/// Removes old files beyond the limits, and compresses the others if compression is enabled.
 fn tidy(path: &Path, rotation: &LogRotation) -> io::Result<()> {
     let kept = rotation.max_backups.unwrap_or(usize::MAX);
     for (index, file) in old_files(path)?.into_iter().enumerate() {
@@ -173,7 +173,7 @@ fn tidy(path: &Path, rotation: &LogRotation) -> io::Result<()> {
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    // An incomplete file of an earlier attempt is overwritten.
+    // Overwrite any partial file left by an earlier attempt.
     let packed = File::options().create(true).write(true).truncate(true).mode(MODE).open(name)?;
     let mut packed = GzEncoder::new(packed, Compression::default());
     io::copy(&mut File::open(path)?, &mut packed)?;
@@ -226,7 +226,7 @@ mod tests {
         for day in 0..3 {
             fs::write(old(day), format!("day {day}")).expect("is written");
         }
-        // Not written by a rotation.
+        // An unrelated file with a similar name, which must be left alone.
         fs::write(dir.path().join("etcd-errors.log"), "").expect("is written");
         let rotation = LogRotation { max_backups: Some(2), compress: true, ..LogRotation::default() };
         tidy(&path, &rotation).expect("is done");

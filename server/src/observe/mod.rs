@@ -1,4 +1,4 @@
-//! Output for operators: the log, its lines about slow requests, and metrics.
+//! Observability: logging, slow-request reports and metrics.
 
 mod describe;
 pub mod log;

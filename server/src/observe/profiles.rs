@@ -14,9 +14,9 @@ use crate::http::{ResponseBody, plain_text};
 use crate::node::NodeHandle;
 use crate::work::{Length, in_background};
 
-/// Samples per second of processor time.
+/// Samples per second of CPU time.
 const FREQUENCY: u16 = 100;
-/// Longest processor profile, in seconds.
+/// Maximum duration of a CPU profile, in seconds.
 const SECONDS_MAX: u64 = 3600;
 
 const INDEX: &str = "\
@@ -96,7 +96,7 @@ const LOCATION: u32 = 4;
 const FUNCTION: u32 = 5;
 const STRING_TABLE: u32 = 6;
 const DURATION_NANOS: u32 = 10;
-/// Entries of the string table before the names of functions: the empty string, and type and unit of the samples.
+/// Number of string table entries that precede the function names: the empty string, the sample type and its unit.
 const FIRST_STRINGS: u64 = 3;
 
 /// A profile that is being encoded.

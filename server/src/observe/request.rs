@@ -1,4 +1,4 @@
-//! Reports of requests: a warning about each slow one, a line about each one at debug level, and spans for traces.
+//! Request logging and tracing: a warning for each slow request, a debug line for every request, and trace spans.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -18,10 +18,11 @@ use crate::http::{PREFIX_BYTES, ResponseBody};
 use crate::node::NodeHandle;
 use crate::work::{Charge, current_request, current_usage};
 
-/// Size of a response from which on the time to send it is measured. Smaller ones fit into the client's window.
+/// Send time is measured only for responses of at least this size. Smaller ones fit in the client's flow-control
+/// window.
 const TIMED_BYTES_MIN: usize = 64 << 10;
 
-/// On an overloaded member all requests are slow, and a line for each would add to the load.
+/// Throttles slow-request warnings. On an overloaded member every request is slow, and logging each would add load.
 static WARNINGS: LogThrottle = LogThrottle::new(100, Duration::from_secs(1));
 
 /// A request in progress. If it is dropped before [`Self::answered`], it is reported as cancelled.
@@ -36,14 +37,15 @@ pub struct ObservedRequest<'a> {
 }
 
 impl<'a> ObservedRequest<'a> {
-    /// Starts to observe the running call, which is slow if it takes at least `slow`.
+    /// Starts observing the current call. The call is reported as slow if it takes at least `slow`.
     pub fn begin(node: &NodeHandle, path: &'a str, headers: &HeaderMap, slow: Duration) -> Self {
         let span = node.shared().traces.as_ref().and_then(|traces| traces.start(known_path(path)?, headers));
         Self { path, user: None, started: Instant::now(), slow, span, is_answered: false }
     }
 
-    /// Reports the request. For a large response, the report goes into its extensions, and is written when the
-    /// response has been sent. Of a watch or keepalive stream, only the start is covered.
+    /// Reports the request as answered. If the response is large, the report is stored in the response's extensions and
+    /// logged once the response has been sent. For a watch or keepalive stream, the report covers only the stream's
+    /// setup.
     pub fn answered(mut self, response: &mut Response<ResponseBody>) {
         self.is_answered = true;
         let (answer, is_large) = match response.body() {
@@ -95,14 +97,14 @@ fn known_path(path: &str) -> Option<&'static str> {
     find_method(path).map(|method| METHODS[method].path)
 }
 
-/// The facts about an answered request. Dropping them writes the log line and ends the span.
+/// The report on an answered request. Dropping it writes the log line and ends the span.
 pub struct RequestReport {
     path: &'static str,
     user: Option<Arc<str>>,
     /// The encoded request; empty unless it belongs to the `KV` service.
     request: Bytes,
     charge: Charge,
-    /// The encoded response, if it was encoded at once.
+    /// The encoded response, if it was encoded in one piece.
     answer: Option<Bytes>,
     /// Bytes of a large response that were passed to the transport.
     pub sent_bytes: AtomicUsize,
@@ -124,7 +126,8 @@ impl Drop for RequestReport {
         }
         let size = |bytes: usize| if bytes == 0 { describe::UNKNOWN } else { bytes as i64 };
         let answer = self.answer.as_ref();
-        // The level of an event must be a constant. The fields up to the content have etcd's names.
+        // This is a macro because an event's level must be a constant. The leading fields, through the request content,
+        // are named as in etcd's log.
         macro_rules! log {
             ($level:expr, $suppressed:expr) => {
                 tracing::event!(

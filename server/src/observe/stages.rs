@@ -1,7 +1,7 @@
 //! Splits the duration of a request into stages.
 //!
 //! Commands are written, synced and applied in batches, so they have no timestamps of their own. Instead, each of these
-//! activities has a [`BusyClock`], which a write reads before and after it waits for its result.
+//! activities has a [`BusyClock`], and a write request samples these clocks before and after waiting for its result.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::work::record_stages;
 /// Time that a request has spent in each stage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stages {
-    /// Waiting for the message of the client.
+    /// Waiting for the client's request message.
     pub receive: Duration,
     /// Waiting while this member wrote its log.
     pub log: Duration,
@@ -29,7 +29,8 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// Returns the part of `total` that is in no other stage: mostly waits for a permit or a thread.
+    /// Returns the part of `total` that no stage accounts for. This is mostly time spent waiting for a permit or a
+    /// thread.
     pub fn queue(&self, total: Duration) -> Duration {
         total.saturating_sub(
             self.receive + self.log + self.sync + self.apply + self.quorum + self.read + self.send,
@@ -41,8 +42,8 @@ impl Stages {
 #[derive(Debug)]
 pub struct BusyClock {
     origin: Instant,
-    /// Twice the reading in nanoseconds. While the clock runs, the lowest bit is set, and the time since `origin` must
-    /// be added to the reading.
+    /// The clock's reading in nanoseconds, shifted left by one bit. The lowest bit is set while the clock runs; in that
+    /// case, add the time since `origin` to get the current reading.
     state: AtomicI64,
 }
 
@@ -73,7 +74,7 @@ impl BusyClock {
     }
 }
 
-/// Measures one stage of the running call until it is dropped, so that the stage also counts in a cancelled call.
+/// Times one stage of the current call. The time is recorded on drop, so it is counted even if the call is cancelled.
 pub struct StageTimer {
     stage: fn(&mut Stages) -> &mut Duration,
     start: Instant,

@@ -23,7 +23,8 @@ impl LogThrottle {
         Self { lines_max, period, state: Mutex::new(State { period_start: None, lines: 0, suppressed: 0 }) }
     }
 
-    /// Returns `None` if a line must be left out, and otherwise how many were left out before it.
+    /// Returns `None` if this line must be suppressed. Otherwise returns the number of lines suppressed since the last
+    /// one was logged.
     pub fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
         if state.period_start.is_none_or(|start| start.elapsed() >= self.period) {

@@ -1,4 +1,4 @@
-//! Exports one span per sampled request by OTLP over gRPC, with the names of OpenTelemetry's conventions for RPC.
+//! Exports one span per sampled request over OTLP/gRPC. Names follow OpenTelemetry's RPC semantic conventions.
 //!
 //! Spans contain neither keys nor values. They wait in a bounded queue, and are dropped while the collector is slow or
 //! unreachable.
@@ -120,7 +120,7 @@ impl RequestSpan {
     pub fn end(mut self, code: Code, peer: Option<SocketAddr>, stages: &Stages, total: Duration) {
         let name = STATUS_NAMES[code as usize];
         self.0.set_attribute(KeyValue::new("rpc.response.status_code", name));
-        // By the conventions, the other statuses are mistakes of the client.
+        // OpenTelemetry's conventions treat all other statuses as client errors, which do not mark the span as failed.
         if let Code::Unknown
         | Code::DeadlineExceeded
         | Code::Unimplemented

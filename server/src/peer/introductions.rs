@@ -1,8 +1,8 @@
-//! Finds members that this member's log does not name yet.
+//! Discovers members that do not appear in this member's log yet.
 //!
-//! A joining member has no member table. A member that was down may have missed the addition of others, one of which
-//! may lead now. Only the leader sends the log entries that name them, so this member requests the member list from
-//! the members in its table and from its contacts.
+//! A joining member has no member table, and a member that was down may have missed the addition of new members. The
+//! current leader may therefore be unknown to it, yet only the leader can send the missing log entries. To break this
+//! cycle, the member fetches the member list from the peers it already has addresses for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,8 @@ const WITHIN: Duration = Duration::from_secs(2);
 /// Pause between two searches.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The members that may connect and are connected to: those of this member's own table, and contacts
-/// reported by others.
+/// The members that this member dials and accepts connections from: everything in the local member table, plus contacts
+/// (members reported by a peer).
 ///
 /// Invariants: the local member table overrides reported contacts. A removed member is never a contact. A contact stays
 /// until the local table lists it, because a member that is catching up first applies older tables that lack it.
@@ -33,7 +33,7 @@ struct Known {
 }
 
 impl Contacts {
-    /// Replaces the members of the own table.
+    /// Replaces the entries that come from the local member table.
     pub fn set_rows(&self, handle: &PeerHandle, rows: Vec<PeerMember>, removed: &[MemberId]) {
         let mut known = self.0.lock();
         known.rows = rows;
@@ -41,7 +41,7 @@ impl Contacts {
         known.tell(handle);
     }
 
-    /// Returns all members: those of the own table, and the reported contacts.
+    /// Returns the members in the local table, followed by the reported contacts.
     fn all(&self) -> Vec<PeerMember> {
         let known = self.0.lock();
         known.rows.iter().chain(&known.others).cloned().collect()
@@ -71,7 +71,7 @@ pub(super) struct Introductions {
     pub tls: PeerTls,
 }
 
-/// Looks up unknown members that try to connect, until the transport ends.
+/// Looks up each unknown member that tries to connect. Runs until the transport shuts down.
 pub(super) async fn run(introductions: Introductions, mut strangers: watch::Receiver<Option<MemberId>>) {
     while strangers.changed().await.is_ok() {
         let Some(stranger) = *strangers.borrow_and_update() else { continue };

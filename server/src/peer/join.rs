@@ -1,5 +1,5 @@
-//! Requests that a member without data sends to the others before it starts: its id in an existing cluster, or
-//! whether it has already been part of the new one.
+//! Startup queries that a member with no data sends to its peers. When joining an existing cluster, it looks up its
+//! member id. When bootstrapping a new cluster, it checks that it has not already run in that cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::config::InitialCluster;
 /// Timeout for each URL.
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// Reason why a member cannot join a cluster or found one.
+/// Reason why a member cannot join or bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No other member responded.
@@ -43,7 +43,7 @@ pub enum JoinError {
         /// Its peer URLs.
         urls: String,
     },
-    /// Another member that has started has the same name.
+    /// The name is already used by another started member.
     #[error(
         "member name is taken: choose another --name and use it in --initial-cluster, too; \
          name={name} id={id} peer-urls={urls}"
@@ -71,7 +71,7 @@ pub enum JoinError {
         /// Its peer URLs in `--initial-cluster`.
         urls: String,
     },
-    /// The member was added to an existing cluster but started as a member of a new one.
+    /// The member was added to an existing cluster, but its flags say to bootstrap a new one.
     #[error(
         "cluster exists already and has this member: start it with --initial-cluster-state=existing; \
          cluster={cluster} member={id}"
@@ -154,13 +154,13 @@ fn bootstrapped(id: MemberId, cluster: &InitialCluster, own_name: &str) -> JoinE
     JoinError::Bootstrapped { id, name: own_name.to_owned(), urls }
 }
 
-/// Checks that no other member has this member's name. In `--initial-cluster`, two members of one name are merged
-/// into one with the URLs of both, and later checks would report a misleading error. The name is allowed if
-/// `--initial-cluster` lists the other member under a different one.
+/// Checks that no other member has this member's name. In `--initial-cluster`, two entries with the same name are
+/// merged into one member with both sets of URLs, so later checks would report a misleading error. The name is allowed
+/// if `--initial-cluster` lists the other member under a different one.
 fn check_name(known: &[ClusterInfo], cluster: &InitialCluster, own_name: &str) -> Result<(), JoinError> {
     let given =
         |member: &MemberInfo| cluster.members.iter().any(|one| set(&one.peer_urls) == set(&member.peer_urls));
-    // A member that lags behind may still list the one that this member replaces.
+    // A lagging peer may still list the removed member that this one replaces.
     let removed = |id| known.iter().any(|info| info.removed.contains(&id));
     let mut members = known.iter().flat_map(|info| &info.members);
     let other = members.find(|member| member.name == own_name && !given(member) && !removed(member.id));
@@ -219,8 +219,9 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
     own.ok_or_else(|| JoinError::CountUnequal { given: given(), expected: info.members.len() })
 }
 
-/// Checks that a member which founds a new cluster without data has not been part of it before. If the others list it
-/// as one that has run, its data is lost, and starting from scratch could break its votes and acknowledgements.
+/// Checks that a member bootstrapping a new cluster from an empty data directory has not run in that cluster before. If
+/// its peers report that it has, it has lost its data. Starting from scratch could then make it vote twice in a term or
+/// lose entries that it acknowledged.
 ///
 /// # Errors
 /// `Bootstrapped` or `Awaited`. No error if no other member responds: the cluster may really be new. Responses of
@@ -242,9 +243,9 @@ fn is_earlier(info: &ClusterInfo, given: Option<&str>) -> bool {
     given.is_some_and(|token| !info.token.is_empty() && info.token != token)
 }
 
-/// Looks this member up by its peer URLs, and by id only if no member has these URLs: then its URLs were changed. Ids
-/// are unreliable here: the computed cluster id depends on the initial members in the settings, which may have
-/// changed since, and the id of a member that was added later cannot be computed.
+/// Looks this member up by its peer URLs. If no member has these URLs, they may have been changed, so the lookup falls
+/// back to the id. Ids are the second choice for two reasons: the computed cluster id depends on `--initial-cluster`,
+/// which may have been edited since bootstrap, and the id of a member added later cannot be computed at all.
 fn check_new(
     known: &[ClusterInfo],
     cluster: &InitialCluster,

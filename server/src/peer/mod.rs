@@ -1,7 +1,7 @@
 //! Connections to the other members: Raft messages, snapshots, and the requests of a new member that is about to join.
 //!
-//! The transport is the crate `folkmoot-peer`. This module converts its events into inputs of the core, and the
-//! core's outputs into calls of the transport. Every decision is the core's.
+//! The transport itself lives in the `folkmoot-peer` crate. This module turns transport events into inputs for the core
+//! thread, and the core's outputs into transport calls. All decisions are made by the core.
 
 mod introductions;
 mod join;
@@ -52,7 +52,7 @@ const BACKLOG: u32 = 1024;
 
 /// A bound socket that does not listen yet.
 pub struct PeerSocket {
-    /// Its URLs from the settings, at least one. They differ only in their scheme.
+    /// The configured URLs that share this socket (at least one). They differ only in their scheme.
     pub urls: Vec<ServiceUrl>,
     /// The bound socket.
     pub socket: TcpSocket,
@@ -69,7 +69,7 @@ pub enum PeersError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The operating system refused a thread or a runtime.
+    /// A thread or a tokio runtime could not be created.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
     /// Error of the transport.
@@ -85,7 +85,7 @@ pub struct PeersSetup {
     pub sockets: Vec<PeerSocket>,
     /// Certificates for connections to other members.
     pub tls: PeerTls,
-    /// Prepares the connections of other members that use TLS; `None` without an https URL.
+    /// TLS acceptor for incoming peer connections; `None` if no peer URL uses https.
     pub acceptor: Option<Acceptor>,
     /// The data directory, where received snapshots are stored.
     pub dir: Arc<DataDir>,
@@ -105,7 +105,7 @@ pub struct PeersSetup {
     pub metrics: Arc<Metrics>,
 }
 
-/// The transport's thread. Dropping it sends what is queued, as far as possible, and ends the thread.
+/// The transport's thread. Dropping it flushes queued messages on a best-effort basis and stops the thread.
 pub struct PeersThread {
     handle: PeerHandle,
     runtime: tokio::runtime::Handle,
@@ -122,7 +122,7 @@ impl PeersThread {
             handle.shutdown().await;
             stop.send_replace(true);
         });
-        // A panic has been reported to `FatalHandler`.
+        // If the thread panicked, the panic has already been reported to `FatalHandler`.
         let _ = thread.join();
     }
 }
@@ -136,7 +136,7 @@ impl Drop for PeersThread {
 /// Starts the transport on its own thread.
 ///
 /// # Errors
-/// A port is in use, the operating system refused a thread, or the snapshot directory cannot be used.
+/// A port is in use, a thread cannot be spawned, or the snapshot directory cannot be used.
 pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, PeersThread), PeersError> {
     let PeersSetup {
         identity,
@@ -220,7 +220,7 @@ fn listen(
     sockets.into_iter().map(listen).collect()
 }
 
-/// Describes the cluster, as stored by this member, to members that want to join.
+/// Builds the cluster description that is served to joining members, from this member's local state.
 fn describe(cluster_id: ClusterId, published: &Published, token: String) -> ClusterInfo {
     let members = published.members();
     ClusterInfo {
@@ -260,7 +260,7 @@ impl Events {
             Event::Message { from, bytes } => {
                 self.metrics.peers.of(from).received_bytes.add(bytes.len() as u64);
                 if let Some(message) = HashMessage::decode(&bytes) {
-                    // Like any message between members, it may be lost.
+                    // Dropping the message when the queue is full is safe: any peer message may be lost.
                     let _ = self.hash_messages.try_send((from, message));
                     return Flow::Continue;
                 }
@@ -325,7 +325,7 @@ impl Peers {
         self.handle.send(to, message);
     }
 
-    /// Sends a copy of the engine. The result arrives as an input of the core.
+    /// Sends a snapshot of the engine. The outcome is reported to the core thread through its inbox.
     pub fn send_snapshot(&self, to: MemberId, id: SnapshotId, message: Bytes, inbox: &Inbox) {
         match self.snapshots.to_send(id, message) {
             Some(snapshot) => {
@@ -355,12 +355,12 @@ impl Peers {
         self.contacts.add(&self.handle, members);
     }
 
-    /// Returns the round trips to a member that were measured since the last call.
+    /// Returns the round-trip times to a member measured since the last call.
     pub fn take_round_trips(&self, member: MemberId) -> Vec<Duration> {
         self.handle.take_round_trips(member)
     }
 
-    /// Returns since when a member has been connected.
+    /// Returns the time at which a member connected, or `None` if it is not connected.
     pub fn connected(&self, member: MemberId) -> Option<Instant> {
         self.handle.connected(member)
     }

@@ -1,6 +1,7 @@
-//! Snapshot files by id: copies of this member's engine for other members, and snapshots received from them.
+//! Tracks snapshot files by id. A "copy" is a snapshot of this member's engine, made for sending to a peer. A "staged"
+//! snapshot is one received from a peer.
 //!
-//! Invariant: the files of a copy stay until the core has dropped it and no transfer of it is running.
+//! Invariant: a copy's files are kept until the core has released the copy and all its transfers have ended.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ struct Copy {
     dir: PathBuf,
     sending: usize,
     dropped: bool,
-    /// Whether a receiver failed to read the copy, which has triggered a local verification.
+    /// Whether a receiver has failed to read the copy. The first such failure triggers a local verification.
     suspected: bool,
 }
 
@@ -37,7 +38,7 @@ pub struct SnapshotTable {
 
 fn remove(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
-        // The next start removes it.
+        // The directory is cleaned up at the next startup.
         tracing::warn!(dir = %dir.display(), %error, "cannot remove an unused snapshot");
     }
 }
@@ -53,7 +54,7 @@ impl SnapshotTable {
         self.copies.lock().insert(id, Copy { dir, sending: 0, dropped: false, suspected: false });
     }
 
-    /// Returns the parameters of a transfer and counts it; `None` if the copy does not exist.
+    /// Registers a new transfer of a copy and returns its parameters; `None` if the copy does not exist.
     pub fn to_send(&self, id: SnapshotId, message: Bytes) -> Option<SnapshotToSend> {
         let mut copies = self.copies.lock();
         let copy = copies.get_mut(&id).filter(|copy| !copy.dropped)?;
@@ -62,7 +63,7 @@ impl SnapshotTable {
         Some(SnapshotToSend { id: id.0, message, dir: copy.dir.clone(), rate_bytes_per_second: rate })
     }
 
-    /// Counts a transfer that has ended.
+    /// Marks a transfer as ended, and deletes the copy if nothing needs it any more.
     pub fn sent(&self, id: SnapshotId) {
         let mut copies = self.copies.lock();
         if let Some(copy) = copies.get_mut(&id) {
@@ -84,13 +85,13 @@ impl SnapshotTable {
         if copies.get(&id).is_some_and(|copy| copy.dropped && copy.sending == 0)
             && let Some(copy) = copies.remove(&id)
         {
-            // On its own thread, because the caller may be the core thread.
+            // Delete on a separate thread: the caller may be the core thread, which must not block.
             std::thread::spawn(move || remove(&copy.dir));
         }
     }
 
-    /// Checks a snapshot received from another member and reports it to the core. Reads the files completely before
-    /// the transport confirms them to the sender, and blocks meanwhile.
+    /// Verifies a snapshot received from another member and reports it to the core. Blocks while it reads the files in
+    /// full, so the transport acknowledges only verified snapshots.
     ///
     /// # Errors
     /// The files are unusable. They are removed.
@@ -112,9 +113,9 @@ impl SnapshotTable {
         Ok(())
     }
 
-    /// Verifies a copy that was transferred intact but that the receiver could not read. If this member cannot read it
-    /// either, its own table files are damaged, because the copy consists of them. The server then stops, so that
-    /// another member becomes leader and sends an intact copy. Call this before [`Self::sent`].
+    /// Verifies a copy that was transferred intact but that the receiver could not read. The copy consists of the
+    /// engine's own SST files, so if it is unreadable here too, this member's database is damaged. The server then
+    /// stops, so that another member becomes leader and sends an intact copy. Call this before [`Self::sent`].
     pub fn suspect(self: &Arc<Self>, id: SnapshotId, cluster_id: ClusterId, fatal_handler: &FatalHandler) {
         let dir = {
             let mut copies = self.copies.lock();

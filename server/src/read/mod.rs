@@ -1,4 +1,4 @@
-//! Reads of the published state.
+//! Serves reads from the latest applied state that the core thread has published.
 //!
 //! Small reads run directly on the caller's runtime. Long ones run on a blocking thread, so that a client that lists
 //! all keys does not delay other calls. [`NodeHandle::read_index`] decides when a linearizable read may run.
@@ -21,9 +21,10 @@ use pieces::Measured;
 pub use pieces::Pieces;
 pub use stream::range_stream;
 
-/// Most keys that a read on the runtime may return. It takes some hundred microseconds at most.
+/// Maximum number of keys in a read that runs directly on the runtime. Such a read takes at most a few hundred
+/// microseconds.
 const LIGHT_KEYS_MAX: usize = 256;
-/// Most bytes of values that a read on the runtime may return.
+/// Maximum total value size, in bytes, of a read that runs directly on the runtime.
 const LIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// Reads a range.
@@ -95,7 +96,7 @@ fn read(reader: &Reader, request: &RangeRequest) -> Result<Read, Failure> {
         None => reader.range(request),
     };
     match whole {
-        // Compaction removed a value after the list was made: read again at the new state.
+        // A compaction removed a value after the keys were listed, so retry against the current state.
         Err(Failure::Answer(Error::Compacted)) => reader.range(request),
         whole => whole,
     }
@@ -110,7 +111,7 @@ pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, 
         RequestOp::Range(range) => is_light(node, range),
         _ => true,
     });
-    // Conditions on ranges walk over keys, too.
+    // A compare over a key range also scans keys.
     let light = light && request.compare.iter().all(|compare| is_light(node, &interval_of(compare)));
     let result = match light {
         true => node.reader().txn_read_only(&request),

@@ -1,5 +1,5 @@
-//! A long range response, encoded while it is sent. It is one gRPC message: its length is sent first, and each piece
-//! is read and encoded when the client takes it.
+//! Encodes a large range response incrementally while sending it. The response is still a single gRPC message: the
+//! length prefix goes first, and each piece is read and encoded when the client is ready for it.
 
 use std::pin::Pin;
 
@@ -20,7 +20,7 @@ use crate::work::{Apart, Length, OngoingCall, held_until_sent, read_in_backgroun
 
 /// Bytes of keys and values in one piece. A larger key-value pair is a piece of its own.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
-/// Responses below this size are encoded at once.
+/// Responses below this size are encoded in one piece.
 const ANSWER_BYTES_MIN: usize = 4 << 20;
 
 /// Bytes of length-prefixed gRPC messages. An error ends the stream.
@@ -53,7 +53,7 @@ impl Measured {
         self.listing.rest(reader)
     }
 
-    /// Returns the response in pieces. The running call keeps its permit until the last piece is sent.
+    /// Returns the response in pieces. The current call holds its concurrency permit until the last piece is sent.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if the response is longer than a gRPC message can be.
@@ -92,7 +92,7 @@ struct Rest {
     node: NodeHandle,
     call: OngoingCall,
     listing: Apart<Listing>,
-    /// Bytes that the length prefix announced and that are not sent yet.
+    /// Bytes still to be sent, out of the total declared in the length prefix.
     records_bytes: usize,
 }
 
@@ -103,7 +103,7 @@ impl Rest {
             let piece = encode_next(&mut listing, reader);
             (listing, piece)
         });
-        // Counted inside the call, which keeps its permit until the last piece is sent.
+        // Run this in the call's context, so that each piece keeps the call's permit held until it has been sent.
         let read = async {
             let (listing, piece) = read.await;
             (listing, piece.map(held_until_sent))

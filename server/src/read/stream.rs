@@ -1,6 +1,6 @@
 //! Range responses in parts, for `KV.RangeStream`.
 //!
-//! All parts show the same revision. Each is read after the client has taken the one before.
+//! All parts are read at the same revision. A part is read only after the client has consumed the previous one.
 
 use folkmoot_core::codec;
 use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse};
@@ -18,12 +18,12 @@ use crate::work::{Apart, Client, Length, Turn, call_of_stream, read_in_backgroun
 /// Returns a range as a stream of messages. The last one carries header, count and `more`.
 ///
 /// # Errors
-/// Those of a range.
+/// The same errors as `KV.Range`.
 pub async fn range_stream(
     node: NodeHandle,
     request: RangeRequest,
 ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
-    // A read at a past revision, or in another order than by key, holds its list in memory and so needs a permit.
+    // A read at a past revision, or one not sorted by key, keeps its whole result list in memory, so it needs a permit.
     let is_past = request.revision > 0 && request.revision < node.reader().revision();
     let held = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
         Some(client) => Some(client.list_turn().await),
@@ -40,8 +40,8 @@ pub async fn range_stream(
     }
 }
 
-/// Size in bytes of the parts for a client with many unread responses. Its streams cannot be paused, because it may
-/// read them one after the other. They get small parts instead, because there may be thousands of streams.
+/// Part size, in bytes, for a client with many unread responses. Pausing its streams could deadlock a client that reads
+/// them one after another. Small parts limit memory use instead, even with thousands of streams.
 const CROWDED_PART_BYTES: usize = 16 << 10;
 
 /// Returns the approximate size of the next part in bytes.
@@ -59,7 +59,8 @@ fn listed(node: NodeHandle, listing: Listing, held: Option<Turn>) -> ResponseStr
             let kvs = listing.next(reader, bytes_max);
             (listing, kvs)
         });
-        // Takes a permit for each part: the client may read many streams one after the other.
+        // Take a permit per part, not per stream. Otherwise unread streams could hold all the permits and block the one
+        // that the client is reading.
         let (listing, kvs) = call_of_stream(Client::current(), read).await;
         match kvs {
             Err(failure) => Some((Err(status(node.failed(failure))), None)),
@@ -72,7 +73,7 @@ fn listed(node: NodeHandle, listing: Listing, held: Option<Turn>) -> ResponseStr
     }))
 }
 
-/// Splits a response that had to be read at once.
+/// Splits a response that had to be read in full into parts.
 fn split(
     node: NodeHandle,
     answer: RangeResponse,

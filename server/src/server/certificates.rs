@@ -1,4 +1,4 @@
-//! Certificates of the member: those from files, and those that it makes itself.
+//! The member's TLS certificates, either loaded from files or self-signed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,21 +10,21 @@ use super::StartError;
 use crate::config::{ServiceUrl, Settings};
 use crate::listener::warn_about_open_ports;
 
-/// Protocols for clients, the preferred one first.
+/// ALPN protocols offered to clients, in order of preference.
 const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Acceptors and connectors of the member, with their certificates.
 pub struct Certificates {
     /// For connections to other members.
     pub peers: PeerTls,
-    /// For connections of clients; `None` without an https URL.
+    /// For incoming client connections; `None` if no URL for them uses https.
     pub client_acceptor: Option<Acceptor>,
-    /// For connections of other members; `None` without an https URL.
+    /// For incoming peer connections; `None` if no peer URL uses https.
     pub peer_acceptor: Option<Acceptor>,
 }
 
 impl Certificates {
-    /// Reads the files that the settings name, before anything is created on disk.
+    /// Loads the configured certificate files. Runs before anything is created on disk.
     ///
     /// # Errors
     /// The first file or setting that cannot be used.
@@ -37,7 +37,7 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// Makes the certificates that the member signs itself, in its data directory.
+    /// Generates the member's self-signed certificates in its data directory.
     ///
     /// # Errors
     /// The files cannot be written.
@@ -45,7 +45,7 @@ impl Certificates {
         self.add_acceptors(settings, Some(&data_dir.join("tls")))
     }
 
-    /// Returns the acceptors for connections with TLS, by the purpose of their certificates.
+    /// Returns the TLS acceptors, each labelled `client` or `peer`.
     pub fn acceptors(&self) -> Vec<(&'static str, Acceptor)> {
         let all = [("client", &self.client_acceptor), ("peer", &self.peer_acceptor)];
         all.into_iter().filter_map(|(purpose, acceptor)| Some((purpose, acceptor.clone()?))).collect()
@@ -82,7 +82,8 @@ fn failed(whom: &'static str, source: TlsError) -> StartError {
     StartError::Tls { whom, source }
 }
 
-/// Returns the hosts that a certificate for these URLs must cover, and those of this machine.
+/// Returns the hosts that a certificate must cover: the hosts in these URLs, plus `localhost` and the loopback
+/// addresses.
 fn hosts(listen: &[ServiceUrl], advertised: &[String]) -> Vec<String> {
     let listen = listen.iter().cloned();
     let advertised = advertised.iter().filter_map(|url| ServiceUrl::parse(url).ok());
@@ -91,7 +92,7 @@ fn hosts(listen: &[ServiceUrl], advertised: &[String]) -> Vec<String> {
     named.map(|url| url.host).chain(local).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Warns about connections without TLS, and about certificates that are not used for them.
+/// Warns about URLs that do not use TLS, and about configured certificates that such URLs ignore.
 fn warn_about_urls(settings: &Settings) {
     let config = &settings.config;
     let client_urls = settings.urls_for_clients();

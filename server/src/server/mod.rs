@@ -55,7 +55,7 @@ pub enum StartError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// A certificate, or another file or setting of TLS, cannot be used.
+    /// A certificate, another TLS file or a TLS setting is unusable.
     #[error("cannot use TLS for {whom}: {source}")]
     Tls {
         /// `clients` or `peers`.
@@ -69,19 +69,19 @@ pub enum StartError {
     /// The stored data is damaged, or the engine failed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// This member may not join or found the cluster.
+    /// This member is not allowed to join or bootstrap the cluster.
     #[error(transparent)]
     Join(#[from] crate::peer::JoinError),
-    /// Credentials cannot be checked as configured.
+    /// The authentication settings are unusable.
     #[error(transparent)]
     Auth(#[from] crate::auth::AuthTokenError),
     /// The transport to the other members could not be started.
     #[error(transparent)]
     Peers(#[from] crate::peer::PeersError),
-    /// The operating system refused a thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// The exporter of traces could not be started.
+    /// The trace exporter could not be started.
     #[error("cannot export traces: {0}")]
     Traces(Box<dyn std::error::Error + Send + Sync>),
     /// The member failed before it could serve.
@@ -89,7 +89,7 @@ pub enum StartError {
     Failed(String),
 }
 
-/// Reason why a server ended by itself.
+/// Reason why a server exited without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The server could not be started.
@@ -117,7 +117,7 @@ impl Server {
     /// Starts a server and returns when it accepts clients.
     ///
     /// # Errors
-    /// The first error. Everything that was started is stopped again.
+    /// Returns the first error encountered, after stopping everything that had already started.
     pub fn start(config: Config) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
@@ -181,7 +181,7 @@ impl Server {
     /// Ends all calls, writes all data, and stops the server.
     ///
     /// # Errors
-    /// The reason, if the server has failed or fails now.
+    /// Returns the failure reason if the server had already failed, or fails during shutdown.
     pub fn shutdown(mut self) -> Result<(), String> {
         self.stop();
         self.fatal_handler.failure().map_or(Ok(()), Err)
@@ -233,8 +233,8 @@ impl Server {
         Ok(())
     }
 
-    /// Hands leadership over while this member still serves, which saves the others an election. Waits for
-    /// two election timeouts at most.
+    /// Transfers leadership while this member is still serving, so that the others need not wait for an election
+    /// timeout. Waits for at most two election timeouts.
     fn hand_over(&self) {
         let Some(runtimes) = &self.runtimes else { return };
         if self.fatal_handler.failure().is_some()
@@ -279,9 +279,9 @@ impl Drop for Server {
     }
 }
 
-/// Serves until the process receives SIGINT or SIGTERM, then ends the process by that signal, as its sender expects.
-/// Returns only after an error, after the member was removed, or in a process that cannot die by a signal (the first
-/// process of a container). Calls `ready` once clients are served.
+/// Serves until the process receives SIGINT or SIGTERM, then shuts down and re-raises the signal, so that the exit
+/// status reflects it. Returns only on an error, after the member was removed, or if the signal cannot kill the process
+/// (PID 1 in a container). Calls `ready` once the server accepts clients.
 ///
 /// # Errors
 /// The reason why the server did not start, or why it failed.
@@ -289,8 +289,8 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     raise_file_limit();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
-    // Install the signal handlers before anything that can block, such as waiting for a quorum: a signal without a
-    // handler does not end the first process of a container.
+    // Install the signal handlers before anything that can block, such as waiting for a quorum: PID 1 in a container
+    // ignores any signal that has no handler.
     let mut signals =
         runtime.block_on(async { signals::StopSignals::listen() }).map_err(StartError::Thread)?;
     let (started, start) = tokio::sync::oneshot::channel();
@@ -400,8 +400,9 @@ fn log_serving(urls: &[ServiceUrl], serves: Serves, address: &str) {
     }
 }
 
-/// Binds the ports for other members without listening. Until this member can respond, connections must be refused at
-/// once, because members that found a cluster together contact each other.
+/// Binds the peer ports but does not listen on them yet, so connection attempts are refused immediately. Members that
+/// bootstrap a cluster together query each other at startup, and would otherwise hang on a peer that cannot respond
+/// yet.
 fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
     let take = |urls: &[&ServiceUrl]| {
         let url = urls[0];
@@ -420,8 +421,7 @@ fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
     by_address(urls).iter().map(|urls| take(urls).map_err(|source| failed(urls[0], source))).collect()
 }
 
-/// Returns the default of the advertised client URLs: those of the listeners for gRPC, with the ports they are bound
-/// to.
+/// Returns the default advertised client URLs: the gRPC listeners' URLs, with the ports actually bound.
 fn advertised(listeners: &[Listener]) -> Vec<String> {
     let for_calls = listeners.iter().filter(|one| matches!(one.serves, Serves::Everything | Serves::Grpc));
     for_calls.flat_map(|listener| &listener.urls).map(ToString::to_string).collect()
@@ -454,7 +454,7 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     propose_until_done(node, publish, "publish the member").await;
     let disk = codec::cluster::member_disk(node.member_id(), node.data_dir().disk_id());
     propose_until_done(node, disk, "publish the member's disk").await;
-    // The first member of a new version raises the cluster version.
+    // The first member to run a newer version raises the cluster version.
     if major_minor(&node.status().cluster_version()) < major_minor(CLUSTER_VERSION) {
         let version = Command::new(Kind::ClusterVersion, CLUSTER_VERSION);
         propose_until_done(node, version, "set the cluster version").await;
@@ -466,8 +466,8 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
 /// exchange state hashes every second.
 const SECOND_OPINION: Duration = Duration::from_secs(3);
 
-/// Waits until this member's state was compared with another member's. That requires a running member which still has
-/// the state hash for the index at which this one stopped.
+/// Waits until this member's state hash has been compared with a peer's. This needs a running peer that still has the
+/// hash for the log index at which this member last stopped.
 async fn check_state(node: &NodeHandle) -> Result<(), String> {
     if node.status().members().len() < 2 {
         return Ok(());

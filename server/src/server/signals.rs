@@ -1,4 +1,4 @@
-//! Signals that end the process, and the notices to systemd about its start and end.
+//! Handles termination signals, and notifies systemd of startup and shutdown.
 
 use std::ffi::OsStr;
 use std::future::Future;
@@ -9,7 +9,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals that end a process by default and have no meaning for this one. Go programs, and so etcd, ignore them, too.
+/// Signals that would kill the process by default but mean nothing to the server. Go programs, including etcd, also
+/// ignore them.
 const IGNORED: [libc::c_int; 8] = [
     libc::SIGUSR1,
     libc::SIGUSR2,
@@ -51,7 +52,7 @@ impl StopSignals {
     /// Installs the handlers and ignores the [`IGNORED`] signals. Must be called within a tokio runtime.
     pub fn listen() -> io::Result<Self> {
         for number in IGNORED {
-            // SAFETY: plain numbers; no handler is installed.
+            // SAFETY: the call takes only integers and installs no handler.
             unsafe { libc::signal(number, libc::SIG_IGN) };
         }
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
@@ -65,8 +66,8 @@ impl StopSignals {
         }
     }
 
-    /// Waits for a signal, the server's failure, or the member's removal. The server must accept clients: this call
-    /// reports the start to systemd, and the end when it returns.
+    /// Waits for a signal, the server's failure, or the member's removal. Call this only once the server accepts
+    /// clients, because it reports readiness to systemd. Before returning, it reports that the server is stopping.
     pub async fn wait(
         &mut self,
         failed: impl Future<Output = String>,
@@ -103,12 +104,12 @@ fn send_state(socket: &OsStr, state: &str) -> io::Result<()> {
 /// Exits at once. Used when no signal can end the process and its threads cannot be stopped. All acknowledged writes
 /// survive, as they do after a kill.
 pub fn leave() -> ! {
-    // SAFETY: it takes a plain number.
+    // SAFETY: `_exit` takes only an integer.
     unsafe { libc::_exit(0) }
 }
 
 impl StopSignal {
-    /// Returns the signal's name in etcd's log.
+    /// Returns the signal's name as etcd logs it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Interrupt => "interrupt",
@@ -116,8 +117,8 @@ impl StopSignal {
         }
     }
 
-    /// Ends this process by the signal, without any cleanup. Returns only if the signal cannot end the process, such
-    /// as the first one of a container.
+    /// Kills this process with the signal, without any cleanup. Returns only if the process is immune to the signal, as
+    /// PID 1 in a container is.
     pub fn die(self) {
         let number = match self {
             Self::Interrupt => libc::SIGINT,

@@ -32,13 +32,13 @@ pub struct Opened {
     pub recovered: Recovered,
     /// Ids of the cluster and the member.
     pub identity: DirIdentity,
-    /// Number of this start. It is larger than that of any earlier start.
+    /// Boot number, which increases every time the member starts.
     pub boot: u64,
     /// Members of the cluster that this member joins, with their URLs.
     pub contacts: Vec<PeerMember>,
 }
 
-/// Identity and first rows of a member without data.
+/// The identity and initial database rows for a member that has no data yet.
 struct Beginner {
     identity: DirIdentity,
     first_rows: Bootstrap,
@@ -47,8 +47,8 @@ struct Beginner {
     contacts: Vec<PeerMember>,
 }
 
-/// Opens the store. Creates it for a member that founds a cluster or joins one, and then contacts the other members
-/// with the certificates of `tls`.
+/// Opens the store, or creates it if the member is bootstrapping or joining a cluster. Creating it involves contacting
+/// the other members, using the certificates in `tls`.
 ///
 /// # Errors
 /// The reason why the directory cannot be used. Existing data is unchanged.
@@ -85,13 +85,13 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
         // The member was stopped before it received the member table of the cluster it joins.
         beginner = Some(begin(settings, tls)?);
     }
-    // The log is kept for followers that lag a little, so that they need no snapshot after a restart.
+    // Keep a tail of applied entries, so that slightly lagging followers need no snapshot after this member restarts.
     let alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
     let kept = if alone { 0 } else { limits::tail_entries_for_lagging(config.kept_entries()) };
     let discard_through = LogIndex(applied.index.0.saturating_sub(kept as u64));
     let wal_options = WalOptions { discard_through, ..WalOptions::default() };
     let (mut wal, mut recovered) = Wal::open_with(&dir.wal_dir(), identity.into(), wal_options)?;
-    // Skipped for a member without data: the flag would turn each new member into a cluster of its own.
+    // Ignore `--force-new-cluster` on a member without data: it would turn each new member into a separate cluster.
     if config.force_new_cluster
         && beginner.is_none()
         && let Some(batch) = go_on_alone(&engine, &recovered, identity.member_id)?
@@ -146,7 +146,8 @@ fn begin(settings: &Settings, tls: &PeerTls) -> Result<Beginner, StartError> {
     }
 }
 
-/// Returns the number of this start. It grows with every start, so that replies to an earlier process are recognized.
+/// Returns the next boot number. It increases at every startup, so that replies meant for an earlier process can be
+/// recognized.
 fn boot_number(dir: &DataDir) -> Result<u64, StartError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(dir.next_boot(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))?)

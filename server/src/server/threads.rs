@@ -1,4 +1,4 @@
-//! Starts the threads of a member and its runtimes.
+//! Starts a member's threads and runtimes.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -29,10 +29,11 @@ use crate::upkeep;
 use crate::watch::{HubHandle, WakeQueue, hub_thread};
 use crate::work::{ConnectionTable, Copies};
 
-/// Limit for sending a snapshot: ten gigabytes take less than two minutes, and disk and network have capacity
-/// left for the leader's other work.
+/// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
+/// network capacity for its other work.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 96 << 20;
-/// Messages of the corruption check that may wait. Further ones are dropped, and the check omits their senders.
+/// Capacity of the queue for corruption-check messages. When it is full, messages are dropped and their senders are
+/// left out of the check.
 const HASH_MESSAGES_MAX: usize = 16;
 
 /// The member's threads, and the handles that stop them.
@@ -54,7 +55,7 @@ impl Threads {
         join(&mut self.hub_thread);
     }
 
-    /// Stops all threads. Each one stops after those that send work to it.
+    /// Stops all threads, producers before their consumers.
     pub fn stop(&mut self) {
         self.stop_watching();
         self.inbox.close();
@@ -69,7 +70,7 @@ impl Threads {
 
 fn join(thread: &mut Option<JoinHandle<()>>) {
     if let Some(thread) = thread.take() {
-        // A panic has been reported to `FatalHandler`.
+        // If the thread panicked, the panic has already been reported to `FatalHandler`.
         let _ = thread.join();
     }
 }
@@ -204,12 +205,12 @@ pub fn start(
         metrics: Arc::clone(&metrics),
     };
 
-    // When one of the member's threads ends early, the core thread must end, too: that ends all pending requests.
+    // If any thread exits early, stop the core thread too, so that pending requests fail instead of hanging.
     let close_inbox = || {
         let inbox = Arc::clone(&inbox);
         move || inbox.close()
     };
-    // At a regular stop, the hub thread ends first and the core must go on.
+    // In a clean shutdown the watch hub thread exits first, and the core thread must keep running.
     let close_inbox_on_failure = {
         let (close_inbox, fatal_handler) = (close_inbox(), fatal_handler.clone());
         move || {

@@ -1,8 +1,8 @@
-//! Automatic compaction: keeps the history of a period, or a number of revisions.
+//! Automatic compaction: retains history either for a period of time or for a number of revisions.
 //!
-//! Only the leader proposes compactions. The rules are etcd's. In periodic mode, the revision is recorded every tenth
-//! of the interval, which is the period or one hour, whichever is shorter. Once the records cover a whole period, the
-//! store is compacted to the oldest one every interval.
+//! Only the leader proposes compactions, following etcd's rules. In periodic mode, the compaction interval is the
+//! retention period, capped at one hour. The current revision is sampled ten times per interval. Once the samples span
+//! a full retention period, the store is compacted to the oldest sample once per interval.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const NOTES_PER_INTERVAL: u32 = 10;
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Runs automatic compaction as configured. Never returns unless it is off.
+/// Runs automatic compaction forever. Returns immediately if it is disabled.
 pub async fn compact_from_time_to_time(node: NodeHandle) {
     match node.settings().auto_compaction {
         AutoCompaction::Off => {}

@@ -1,9 +1,9 @@
 //! The periodic corruption check: the leader compares the HashKV of all members. A member that differs from a quorum
 //! is then treated like any corrupt member: it stops serving until it is repaired.
 //!
-//! The core compares hashes of applied entries every second, which misses rows that a member loses afterwards. This
-//! check finds those, but reads the whole store, so it runs only with `--corrupt-check-time` or the feature gate
-//! `CompactHashCheck`.
+//! The core compares hashes of applied entries every second, but that cannot detect rows that are lost after being
+//! applied. This check can, but it reads the whole store, so it runs only with `--corrupt-check-time` or the feature
+//! gate `CompactHashCheck`.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,13 @@ use crate::api::hash_kv;
 use crate::config::Gate;
 use crate::node::NodeHandle;
 
-/// First byte of a [`HashMessage`]. The messages of the core begin with lower numbers.
+/// First byte of a [`HashMessage`]. The core's own peer messages all start with a smaller byte.
 const KIND: u8 = 128;
-/// Member id in an alarm for which the corrupt member is unknown, as in etcd.
+/// Member id used in the alarm when the corrupt member cannot be identified, as in etcd.
 const UNKNOWN: MemberId = MemberId(0);
 
-/// A message of the check with the random number `check`: `128 | check u64 | step u8 | revision i64 | hash u32`.
+/// A corruption-check message; `check` is a random id for one run of the check. Wire format:
+/// `128 | check u64 | step u8 | revision i64 | hash u32`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashMessage {
     check: u64,
@@ -39,7 +40,7 @@ enum Step {
     Request { revision: i64 },
     /// A member returns its hash, and the compacted revision that the hash depends on.
     Reply { compact_revision: i64, hash: u32 },
-    /// The leader reports that a quorum has another hash than the receiver.
+    /// The leader reports that the receiver's hash differs from the quorum's.
     Corrupt,
 }
 
@@ -72,7 +73,7 @@ impl HashMessage {
     }
 }
 
-/// Runs the checks while this member leads, and answers those of other leaders; never returns.
+/// Runs the checks while this member is the leader, and answers the leader's checks otherwise. Never returns.
 pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(MemberId, HashMessage)>) {
     let config = &node.settings().config;
     let mut periodic = Box::pin(sleep(config.corrupt_check_time));
@@ -103,7 +104,8 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
 async fn answer(node: &NodeHandle, leader: MemberId, HashMessage { check, step }: HashMessage) {
     match step {
         Step::Request { revision } => {
-            // After the read index, this member has applied the revision, and all compactions that the leader had.
+            // Waiting for a read index ensures that this member has applied the revision, and every compaction that the
+            // leader had applied.
             if node.read_index().await.is_ok()
                 && let Ok(HashKv { compact_revision, hash, .. }) = hash_kv(node, revision).await
             {
@@ -141,7 +143,7 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
     tracing::info!("number-of-peers-checked" = hashes.len() - 1, "finished peer corruption check");
 }
 
-/// Returns this member's hash, and those that arrive in time and can be compared with it.
+/// Returns this member's hash, plus every comparable peer hash that arrives before the deadline.
 async fn collect(
     node: &NodeHandle,
     members: &[Member],
@@ -168,7 +170,8 @@ async fn collect(
             hashes.extend((compact_revision == own.compact_revision).then_some((from, hash)));
         }
     }
-    // A compaction at this very revision can change its hash (decision 14), and a false alarm would stop all writes.
+    // Discard the hashes if this exact revision was compacted during the check. That can change its hash (decision 14),
+    // and a false alarm would stop all writes.
     node.read_index().await.ok()?;
     (is_compacted() == was_compacted).then_some(hashes)
 }

@@ -1,5 +1,5 @@
-//! Raises this member's `NOSPACE` alarm when the disk of the data directory is nearly full, while log and engine
-//! still have room for deletions and compactions.
+//! Raises this member's `NOSPACE` alarm when the data directory's disk is nearly full. The alarm fires early enough
+//! that the log and the engine still have room to process deletions and compactions.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ pub async fn watch_the_disk(node: NodeHandle) {
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut file = RoomFile::new(node.data_dir().temp_path("room"));
     let alarm = Alarm { member: node.member_id(), kind: AlarmKind::NoSpace };
-    // Whether the alarm is on only because of the disk. It is then turned off as soon as there is free space again: a
-    // brief shortage needs no operator.
+    // Whether low disk space is the only reason for the alarm. If so, the alarm is cleared automatically once space is
+    // available again, so a brief shortage needs no operator.
     let mut is_ours = false;
     let mut is_to_flush = false;
     loop {
         ticker.tick().await;
-        // If the free space is unknown, writes fail by themselves once the disk is full.
+        // Skip the check if the free space cannot be read. Writes will still fail once the disk is full.
         let Ok(room) = DiskRoom::of(node.data_dir().path()) else { continue };
         let held_bytes = file.held_bytes();
         match file.follow(room, node.storage().waits_for_room()) {

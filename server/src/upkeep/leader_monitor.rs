@@ -1,7 +1,8 @@
 //! Detects that the cluster has been without a leader for a while.
 //!
-//! Calls that require a leader fail at once. Open streams that require one end only after three consecutive checks,
-//! one election timeout apart, have found none. This is etcd's rule: an ordinary election does not end them.
+//! While there is no leader, new calls that require one fail immediately. Open streams that require one are closed only
+//! after three consecutive checks, one election timeout apart, find no leader. As in etcd, this lets streams survive an
+//! ordinary election.
 
 use std::time::Duration;
 

@@ -6,22 +6,23 @@ use std::time::{Duration, Instant};
 use crate::observe::metrics::{Limit, limited, resident_bytes};
 use crate::work::ConnectionTable;
 
-/// Bytes per millisecond that clients can make a member allocate. The next check comes before they can reach the limit.
+/// Assumed worst-case memory growth caused by clients, in bytes per millisecond. The next check is scheduled before
+/// growth at this rate could reach the limit.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 /// Interval at which each runtime returns its unused memory.
 const RELEASE_EVERY: Duration = Duration::from_secs(10);
-/// Shortest interval at which the C library is made to return memory, which blocks its allocations for a moment.
+/// Minimum interval between `malloc_trim` calls, each of which briefly blocks the C allocator.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
 /// Closes the connections that use the most memory while the process is above its limit. Returns once the table is
-/// dropped. Needs a thread of its own, because the runtimes are busy when it matters.
+/// dropped. Needs a thread of its own, because memory runs short exactly when the runtimes are overloaded.
 pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
     let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let (mut previous, mut trimmed) = (0, Instant::now());
     while let Some(table) = table.upgrade() {
         let (limit, mut resident) = (table.limits().memory_bytes, resident_bytes());
         if resident > limit {
-            // No client should lose its connection for memory that is free already.
+            // Release freed memory to the OS first, so that no connection is closed needlessly.
             release_memory();
             if trimmed.elapsed() >= TRIM_EVERY {
                 trim_c_library();
@@ -30,8 +31,8 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
             resident = resident_bytes();
         }
         if let Some(excess) = resident.checked_sub(limit) {
-            // The store alone may exceed the limit, so clients keep a share, unless the process is about to be killed
-            // and still grows.
+            // The store alone may exceed the limit, so leave clients a small share of memory. They lose that share only
+            // if the process is far over the limit and still growing, and so risks being killed.
             let is_urgent = excess >= limit / 8 && resident > previous + (1 << 20);
             table.free_memory(size(excess), if is_urgent { 0 } else { size(limit / 32) });
             limited(Limit::Memory);
@@ -42,8 +43,8 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
     }
 }
 
-/// Returns the unused memory of this runtime's thread at intervals; never returns. By itself, the allocator does that
-/// only while the thread allocates.
+/// Periodically releases this runtime thread's unused memory to the OS; never returns. The allocator does this on its
+/// own only while the thread keeps allocating.
 pub async fn release_memory_from_time_to_time(release_memory: fn()) {
     loop {
         tokio::time::sleep(RELEASE_EVERY).await;
@@ -51,7 +52,7 @@ pub async fn release_memory_from_time_to_time(release_memory: fn()) {
     }
 }
 
-/// Returns the memory that RocksDB has freed: it uses the allocator of the C library.
+/// Releases memory that RocksDB has freed back to the OS. RocksDB uses the C library's allocator.
 fn trim_c_library() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the function has no preconditions.

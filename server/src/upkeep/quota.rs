@@ -1,7 +1,8 @@
 //! Raises this member's `NOSPACE` alarm when its database exceeds its quota.
 //!
-//! Members may have different quotas, so applying a command must not depend on them: the states would diverge. Unlike
-//! in etcd, the write that exceeds the quota therefore succeeds; the alarm follows and stops later writes.
+//! Members may have different quotas, so applying a command must not depend on the quota, or their states would
+//! diverge. Unlike in etcd, the write that exceeds the quota therefore succeeds; the alarm follows and stops later
+//! writes.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::node::{CallError, NodeHandle};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Compares the size with the quota whenever the store may have grown; never returns while there is a quota. An alarm
-/// that was turned off stays off until the next write that takes space, so that keys can be deleted to make room.
+/// Compares the database size with the quota whenever the store may have grown. Returns only if no quota is set. A
+/// disarmed alarm is not raised again until a write grows the store, so that keys can be deleted to make room.
 pub async fn watch_the_quota(node: NodeHandle) {
     let Some(quota) = node.settings().quota_bytes else { return };
     let mut ticker = tokio::time::interval(LOOK_EVERY);
@@ -43,10 +44,10 @@ pub async fn watch_the_quota(node: NodeHandle) {
     }
 }
 
-/// Raises this member's `NOSPACE` alarm unless it is on.
+/// Raises this member's `NOSPACE` alarm unless it is already active.
 ///
 /// # Errors
-/// Those of any proposal.
+/// Fails if the proposal fails, for example because there is no leader.
 pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
     let alarm = Alarm { member: node.member_id(), kind: AlarmKind::NoSpace };
     if node.status().alarms().contains(&alarm) {

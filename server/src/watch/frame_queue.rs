@@ -1,4 +1,5 @@
-//! The queue of frames between the hub thread and one watch stream.
+//! The queue that carries frames (watch responses) to one watch stream from the hub thread, which matches events to
+//! watchers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,12 +49,12 @@ impl FrameQueue {
         self.wake_queue.wake(self);
     }
 
-    /// Counts a request sent to the hub.
+    /// Records that the stream has sent a request to the hub.
     pub fn request_sent(&self) {
         self.state.lock().unseen_requests += 1;
     }
 
-    /// Counts a request processed by the hub.
+    /// Records that the hub has processed a request, and wakes the stream if it can now read from its client again.
     pub fn request_seen(self: &Arc<Self>) {
         let mut state = self.state.lock();
         state.unseen_requests -= 1;
@@ -111,7 +112,7 @@ fn event_count<'a>(frames: impl IntoIterator<Item = &'a WatchFrame>) -> u64 {
     frames.into_iter().map(|frame| frame.event_count() as u64).sum()
 }
 
-/// The watch streams of one runtime that must be woken.
+/// One runtime's list of watch streams that need waking.
 #[derive(Default)]
 pub struct WakeQueue {
     frame_queues: Mutex<Vec<Arc<FrameQueue>>>,

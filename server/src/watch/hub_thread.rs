@@ -1,4 +1,4 @@
-//! The thread that owns the watch hub.
+//! The thread that owns the watch hub, which matches events to watchers.
 //!
 //! Its queue receives applied events from the core thread, the stored revision from the storage thread, and requests
 //! from watch streams. Publishing never blocks. While there are no watchers it does not wake the thread either:
@@ -18,14 +18,14 @@ use super::frame_queue::FrameQueue;
 use crate::node::clock;
 use crate::tasks::FatalHandler;
 
-/// Queued inputs at which the thread is woken although there are no watchers.
+/// With no watchers, the thread is woken once this many inputs are queued.
 const UNWATCHED_BATCHES_MAX: usize = 1024;
-/// Queued bytes of events at which the thread is woken although there are no watchers.
+/// With no watchers, the thread is woken once this many bytes of events are queued.
 const UNWATCHED_BYTES_MAX: usize = 8 << 20;
-/// Queued bytes of events above which new writes wait. The hub never drops events, and the core never
-/// waits for the hub.
+/// New writes wait while more than this many bytes of events are queued. This backpressure is needed because the hub
+/// never drops events and the core thread never waits for the hub.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// Bytes of events read for lagging watchers before the queue is checked again.
+/// The thread reads this many bytes of events for lagging watchers before it checks its queue again.
 const WORK_BYTES: usize = 1 << 20;
 /// Longest sleep of the thread.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -123,7 +123,7 @@ impl HubHandle {
 
     /// Reports that the engine holds everything up to this revision.
     pub fn stored(&self, revision: i64) {
-        // Does not wake the thread: the revision only lets it free memory.
+        // No need to wake the thread: it uses this revision only to free memory.
         self.shared.queue.lock().stored = revision;
     }
 
@@ -148,7 +148,7 @@ impl HubHandle {
         self.push(Input::Close(stream));
     }
 
-    /// Creates a watcher. `denied` is the reason if its client has no permission.
+    /// Creates a watcher. If the client lacks permission, `denied` holds the reason.
     pub fn create(&self, stream: StreamId, request: CreateRequest, denied: Option<String>) {
         self.push(Input::Create(stream, request, denied));
     }
@@ -194,12 +194,12 @@ impl HubHandle {
         let was_watched = self.shared.watcher_count.swap(watcher_count, Ordering::AcqRel) > 0;
         let was_lagging = self.shared.lagging.swap(lagging, Ordering::AcqRel);
         if (watcher_count > 0 && !was_watched) || (lagging && !was_lagging) {
-            // Inputs queued just before did not wake the thread.
+            // Inputs queued just before this update did not wake the thread, so mark them urgent now.
             self.shared.queue.lock().urgent = true;
         }
     }
 
-    /// Waits for urgent inputs or until `until`, and takes all inputs. Returns `false` once stopped.
+    /// Waits for urgent input or the deadline `until`, then takes all queued inputs. Returns `false` once stopped.
     fn take(&self, until: Instant, inputs: &mut Vec<Input>, stored: &mut i64) -> bool {
         let mut queue = self.shared.queue.lock();
         loop {
@@ -338,7 +338,7 @@ fn follow(
     Ok(())
 }
 
-/// Moves all queued frames to the frame queues of their streams. They still count against the stream's outbox until the
+/// Moves ready frames from the hub to each stream's queue. They still count against the stream's outbox limit until the
 /// stream reports them sent, so memory stays bounded.
 fn deliver(hub: &mut Hub, frame_queues: &HashMap<StreamId, Arc<FrameQueue>>) {
     for stream in hub.take_ready_streams() {

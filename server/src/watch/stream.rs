@@ -1,4 +1,4 @@
-//! One watch stream: its requests to the hub, and its frames.
+//! One watch stream. It forwards the client's requests to the watch hub and receives response frames from it.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -8,8 +8,8 @@ use folkmoot_core::watch::{CreateRequest, StreamId, WatchFrame};
 use super::frame_queue::{Found, FrameQueue, WakeQueue};
 use super::hub_thread::HubHandle;
 
-/// Taken frames are reported to the hub in steps of about this size, so that a fast client wakes it rarely. Far below
-/// the limit of the stream's outbox.
+/// Consumed frames are acknowledged to the hub in batches of about this many bytes, so that a fast client rarely wakes
+/// the hub. The value is far below the hub's per-stream limit on unacknowledged bytes.
 const REPORT_BYTES: usize = 32 * 1024;
 
 /// A watch stream. Dropping it closes the stream.
@@ -28,7 +28,7 @@ impl WatchStream {
         Self { hub, id, frame_queue, unreported_bytes: 0 }
     }
 
-    /// Creates a watcher. `denied` is the reason if its client has no permission.
+    /// Creates a watcher. If the client lacks permission, `denied` holds the reason.
     pub fn create(&self, request: CreateRequest, denied: Option<String>) {
         self.frame_queue.request_sent();
         self.hub.create(self.id, request, denied);

@@ -1,4 +1,4 @@
-//! Work on blocking threads that is abandoned when its call ends.
+//! Runs work on blocking threads, and abandons it if the client's call is cancelled.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::observe::stages::StageTimer;
 /// Expected duration of a piece of work. Short work never waits behind long work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Length {
-    /// Some milliseconds.
+    /// A few milliseconds.
     Short,
     /// Any duration.
     Long,
@@ -31,7 +31,7 @@ impl Length {
 }
 
 thread_local! {
-    /// Limits the threads of this runtime that run long work, so that some stay free for short work.
+    /// Limits how many of this runtime's blocking threads run long work, so that some stay free for short work.
     static LONG_PERMITS: Arc<Semaphore> = Arc::new(Semaphore::new(limits::LONG_WORK_THREADS));
 }
 
@@ -50,7 +50,7 @@ pub async fn in_background<T: Send + 'static>(
     };
     let _timer = StageTimer::start(|stages| &mut stages.read);
     let mut task = Task(tokio::task::spawn_blocking(move || {
-        // Held until the work ends, even if the caller is dropped before.
+        // Hold both permits until the work finishes, even if the caller is dropped first.
         let _held = (turn, permit);
         work()
     }));
@@ -72,7 +72,7 @@ pub async fn read_in_background<T: Send + 'static>(
     in_background(length, move || work(&reader)).await
 }
 
-/// A value that takes long to drop. It is dropped on a blocking thread.
+/// Wraps a value that is slow to drop, and drops it on a blocking thread.
 pub struct Apart<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Apart<T> {
@@ -121,8 +121,8 @@ impl Drop for SetOnDrop {
     }
 }
 
-/// The engine, for one read: every call fails once the caller is dropped, which ends the read. The
-/// error reaches no client.
+/// Engine wrapper that makes a read cancellable. Once the caller is dropped, every engine call fails, which aborts the
+/// read. No client ever sees that error.
 struct WantedEngine {
     engine: Arc<dyn Engine>,
     unwanted: Arc<AtomicBool>,

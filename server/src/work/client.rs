@@ -20,12 +20,12 @@ use crate::observe::stages::Stages;
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
-/// Interval at which a connection over its limit checks for room that other connections have freed.
+/// How often a connection that is over its limit checks whether other connections have freed capacity.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Responses below this size are not counted: the connection's number of streams bounds them.
+/// Responses below this size are not counted, because the per-connection stream limit already bounds their total.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// Unread bytes of all connections, without the responses of long-running calls.
+/// Unread response bytes across all connections, excluding responses to long-running calls.
 static UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 tokio::task_local! {
@@ -77,12 +77,12 @@ impl Call {
 }
 
 impl Client {
-    /// Creates the account of a connection without TLS from `peer`, which log lines name.
+    /// Creates the accounting state for a plaintext connection. `peer` is the address shown in log lines.
     pub fn new(peer: Option<SocketAddr>) -> Arc<Self> {
         Self::with_identity(Usage::new(peer), limits::UNSENT_BYTES_MAX, None, false)
     }
 
-    /// Creates the account of a connection. `unread_bytes_max` is the limit for all connections together.
+    /// Creates the accounting state for a connection. `unread_bytes_max` is the limit across all connections.
     pub fn of_connection(usage: Arc<Usage>, unread_bytes_max: usize, stream: &Stream) -> Arc<Self> {
         Self::with_identity(usage, unread_bytes_max, stream.certificate().cloned(), stream.is_encrypted())
     }
@@ -134,8 +134,8 @@ impl Client {
         Arc::new((turn, self.usage.charge(LONG_CALL_BYTES)))
     }
 
-    /// Lets other connections run before an expensive step. Only one call of this connection passes per round of the
-    /// runtime.
+    /// Lets other connections run before an expensive step. Only one of this connection's calls proceeds per scheduler
+    /// round.
     pub async fn yield_to_others(&self) {
         let _one = self.yielding.lock().await;
         tokio::task::yield_now().await;
@@ -157,7 +157,7 @@ impl Client {
         self.unsent_bytes.load(Ordering::Acquire) < self.unsent_bytes_max()
     }
 
-    /// Returns whether the next part of a stream may have its full size, given all unread responses of the client.
+    /// Returns whether the client has few enough unread bytes for the next part of a stream to be full-sized.
     pub fn has_room_for_part(&self) -> bool {
         let bytes = self.unsent_bytes.load(Ordering::Acquire) + self.part_bytes.load(Ordering::Acquire);
         bytes < self.unsent_bytes_max()
@@ -181,8 +181,8 @@ impl Client {
         }
     }
 
-    /// Returns the unread bytes that this connection may have. The limit is low while all connections together have
-    /// many.
+    /// Returns this connection's limit on unread bytes. It drops to a minimum while the total across all connections is
+    /// at or above `--max-unread-bytes`.
     fn unsent_bytes_max(&self) -> usize {
         match UNSENT_BYTES.load(Ordering::Acquire) < self.all_unsent_bytes_max {
             true => self.all_unsent_bytes_max / 4,
@@ -200,7 +200,7 @@ impl Client {
 /// Runs a call of this connection. Its first long piece of work takes one of the connection's permits, which the call
 /// holds until its response is sent.
 pub fn call<F: Future>(client: Arc<Client>, work: F) -> impl Future<Output = F::Output> {
-    // Not an async function, whose future would contain `work` twice.
+    // Deliberately not an `async fn`: the resulting future would store `work` twice.
     CALL.scope(Call::new(client, None), work)
 }
 
@@ -213,7 +213,7 @@ pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> 
     }
 }
 
-/// Runs work of the running call. If the call is cancelled, the work continues in a task of its own.
+/// Runs `work` as part of the current call. If the call is cancelled, the work continues in a separate task.
 pub fn despite_cancellation<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> {
@@ -238,7 +238,7 @@ pub fn despite_cancellation<T: Send + 'static>(
     }
 }
 
-/// Like [`call_of_stream`], for work that does not wait.
+/// Like [`call_of_stream`], for synchronous work.
 pub fn step_of_stream<T>(client: Option<&Arc<Client>>, work: impl FnOnce() -> T) -> T {
     match client {
         Some(client) => CALL.sync_scope(Call::new(Arc::clone(client), None), work),
@@ -246,16 +246,17 @@ pub fn step_of_stream<T>(client: Option<&Arc<Client>>, work: impl FnOnce() -> T)
     }
 }
 
-/// A call whose response is produced while it is sent. It keeps its permit after its function has returned.
+/// A call whose response is produced incrementally while being sent. It keeps its permit after its handler has
+/// returned.
 pub struct OngoingCall(Option<(Arc<Client>, Option<Turn>)>);
 
 impl OngoingCall {
-    /// Captures the running call. For the member's own work there is no account.
+    /// Captures the current call. Outside a client call, the result is empty and does no accounting.
     pub fn current() -> Self {
         Self(CALL.try_with(|call| (Arc::clone(&call.client), call.turn.borrow().clone())).ok())
     }
 
-    /// Runs more work of the call.
+    /// Runs `work` in the context of the captured call.
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
         match self.0.clone() {
             Some((client, turn)) => CALL.scope(Call::new(client, turn), work).await,
@@ -264,47 +265,47 @@ impl OngoingCall {
     }
 }
 
-/// Returns the bytes of responses that clients have not read yet, without those of long-running calls.
+/// Returns the number of response bytes that clients have not read yet, excluding long-running calls.
 pub fn unread_bytes() -> usize {
     UNSENT_BYTES.load(Ordering::Relaxed)
 }
 
 /// Keeps the encoded request of the running call for [`current_request`].
 pub fn remember_request(encoded: &Bytes) {
-    // Fails for the member's own work.
+    // Does nothing outside a client call.
     let _ = CALL.try_with(|call| call.request.replace(encoded.clone()));
 }
 
-/// Returns the counters of the running call's connection. For the member's own work, they belong to no connection.
+/// Returns the counters of the current call's connection. Outside a client call, returns throwaway counters.
 pub fn current_usage() -> Arc<Usage> {
     CALL.try_with(|call| Arc::clone(&call.client.usage)).unwrap_or_default()
 }
 
-/// Counts `bytes` as memory of the connection until the running call has produced its response.
+/// Charges `bytes` of memory to the connection until the current call has produced its response.
 pub fn charge_call(bytes: usize) {
     // Fails if the response has begun already.
     let _ = CALL.try_with(|call| call.charge.replace(Some(call.client.usage.charge(bytes))));
 }
 
-/// Returns the encoded request of the running call, which is empty unless it was remembered, and its stages so far.
+/// Returns the current call's encoded request and its stage timings so far. The request is empty unless
+/// [`remember_request`] was called.
 pub fn current_request() -> (Bytes, Stages) {
     CALL.try_with(|call| (call.request.borrow().clone(), *call.stages.borrow())).unwrap_or_default()
 }
 
-/// Adds to the stages of the running call. Does nothing for the member's own work.
+/// Updates the current call's stage timings. Does nothing outside a client call.
 pub fn record_stages(record: impl FnOnce(&mut Stages)) {
     let _ = CALL.try_with(|call| record(&mut call.stages.borrow_mut()));
 }
 
 impl Client {
-    /// Returns the account of the running call; `None` for the member's own work.
+    /// Returns the current call's `Client`; `None` outside a client call.
     pub fn current() -> Option<Arc<Self>> {
         CALL.try_with(|call| Arc::clone(&call.client)).ok()
     }
 }
 
-/// Returns the running call's permit, and waits for one if the connection has none left; `None` for the
-/// member's own work.
+/// Returns the current call's permit, first waiting to acquire one if necessary; `None` outside a client call.
 pub(super) async fn turn(length: Length) -> Option<Turn> {
     let (client, turn) = CALL.try_with(|call| (Arc::clone(&call.client), call.turn.borrow().clone())).ok()?;
     if turn.is_some() {
@@ -315,13 +316,13 @@ pub(super) async fn turn(length: Length) -> Option<Turn> {
     Some(turn)
 }
 
-/// Takes the running call's permit before it waits for a resource shared with other connections. Otherwise a call
-/// could hold the resource while it waits for a permit.
+/// Acquires the current call's permit. Call this before waiting for a resource shared with other connections; otherwise
+/// the call could tie up that resource while it waits for a permit.
 pub async fn take_turn() {
     turn(Length::Short).await;
 }
 
-/// Counts the bytes of a response for the running call's connection until they are sent or dropped.
+/// Charges a response's bytes to the current call's connection until they are sent or dropped.
 pub fn held_until_sent(bytes: Bytes) -> Bytes {
     if bytes.len() < COUNTED_BYTES_MIN {
         return bytes;

@@ -18,21 +18,22 @@ use super::usage::{Charge, Usage};
 use crate::config::ClientLimits;
 use crate::observe::metrics::{Limit, limited_for};
 
-/// Open files reserved for the log, copies of the store and everything else but the engine's tables.
+/// File descriptors reserved for the log, store snapshots and other uses. The engine's SST files are not included.
 const RESERVED_FILES: usize = 150 + limits::SNAPSHOT_COPIES_MAX;
-/// Lowest default of `--max-connections`, however low the limits of open files and memory are.
+/// The default for `--max-connections` never drops below this, however low the open-file and memory limits are.
 const CONNECTIONS_MIN: usize = 64;
-/// Bytes of `--max-memory-bytes` for each connection that is allowed by default. An idle one takes about a third.
+/// By default, one connection is allowed per this many bytes of `--max-memory-bytes`. An idle connection uses about a
+/// third of that.
 const MEMORY_BYTES_PER_CONNECTION: u64 = 128 << 10;
-/// Time without a call after which a connection may be closed in favour of a new one.
+/// A connection that has made no call for this long may be closed to make room for a new one.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
-/// Time for the handshake and login of a new connection, during which it is the last to be closed.
+/// Grace period for a new connection's handshake and login. Connections younger than this are closed last.
 const NEW_FOR: Duration = Duration::from_secs(1);
 /// Connections that use less memory than this are never closed to free memory.
 const SPARED_BYTES: usize = 128 << 10;
 /// Estimated memory of a watch without its keys.
 const WATCH_BYTES: usize = 512;
-/// Number of clients for which the traffic of closed connections is kept.
+/// Traffic totals from closed connections are kept for at most this many clients.
 const PAST_CLIENTS_MAX: usize = 1024;
 
 /// The connections of all runtimes of a member.
@@ -55,14 +56,14 @@ struct State {
 struct Row {
     usage: Arc<Usage>,
     opened: Instant,
-    /// Number of calls at the last search for idle connections, and the time at which that number was first seen.
+    /// The call count seen by the last idle-connection scan, and when that count was first seen.
     seen: (u64, Instant),
 }
 
 /// Address and user of a client.
 pub type ClientName = (Option<IpAddr>, Option<Arc<str>>);
 
-/// Sums over the connections of one client.
+/// Totals across one client's connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Calls since the member started.
@@ -101,12 +102,13 @@ impl ConnectionTable {
         Arc::new(Self { limits, state: Mutex::default(), watches: AtomicUsize::new(0) })
     }
 
-    /// Returns the limits, in which those of memory and connections are never 0.
+    /// Returns the effective limits. Defaults have been filled in, so the memory and connection limits are never 0.
     pub fn limits(&self) -> &ClientLimits {
         &self.limits
     }
 
-    /// Adds a connection until the result is dropped. It may exceed `--max-connections` by `extra`.
+    /// Registers a connection until the returned guard is dropped. Allows `extra` connections beyond
+    /// `--max-connections`.
     ///
     /// # Errors
     /// The limit that the connection would exceed.
@@ -131,8 +133,9 @@ impl ConnectionTable {
         Ok(Admitted { table: Arc::clone(self), number, usage })
     }
 
-    /// Closes some connections, the oldest first: those that have never made a call, those without a user if
-    /// `login_required` is set, and then those that have been idle for a while.
+    /// Closes a batch of connections to make room. Unused connections go first: those that never made a call or, if
+    /// `login_required` is set, never authenticated. Connections that have been idle for a while go next. Within each
+    /// group, the oldest go first. Connections younger than `NEW_FOR` go last, even if unused.
     pub fn close_idle(&self, now: Instant, login_required: bool) {
         let mut state = self.state.lock();
         let mut idle = Vec::new();
@@ -147,15 +150,15 @@ impl ConnectionTable {
             }
         }
         idle.sort_unstable_by_key(|(order, _)| *order);
-        // Several at once, so that a flood of connections does not cause a search for each of them.
+        // Close several at once, so that a connection flood does not trigger one scan per connection.
         let old = idle.iter().filter(|((is_new, ..), _)| !is_new).count();
         for (_, usage) in idle.into_iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
             usage.close();
         }
     }
 
-    /// Closes the connections that use the most memory, until they add up to `excess_bytes` or the large ones that
-    /// remain use at most `kept_bytes`.
+    /// Closes connections in descending order of memory use. Stops once `excess_bytes` have been freed, or once the
+    /// remaining large connections use at most `kept_bytes` in total.
     pub fn free_memory(&self, excess_bytes: usize, kept_bytes: usize) {
         let state = self.state.lock();
         let sized = state.open.values().map(|row| (row.usage.memory_bytes(), &row.usage));
@@ -184,7 +187,7 @@ impl ConnectionTable {
         self.state.lock().open.values().map(|row| row.usage.memory_bytes()).sum()
     }
 
-    /// Counts a watch whose keys have `key_bytes`, until the result is dropped.
+    /// Registers a watch until the returned permit is dropped. `key_bytes` is the size of the watch's keys.
     ///
     /// # Errors
     /// The limit that the watch would exceed, and its value.
@@ -259,7 +262,7 @@ impl Drop for Admitted {
     }
 }
 
-/// A watch that counts for its connection and for the member.
+/// Counts one watch against the per-connection and per-member limits until dropped.
 pub struct WatchPermit {
     table: Arc<ConnectionTable>,
     charge: Charge,

@@ -1,8 +1,8 @@
 //! Copies of the store on disk, one for each running `Maintenance.Snapshot` call.
 //!
-//! Each copy takes disk space and a file descriptor until its client has read it. Their number is limited
-//! to [`limits::SNAPSHOT_COPIES_MAX`]; further calls wait. A client that stops reading keeps its copy
-//! only while no other call waits.
+//! Each copy takes disk space and a file descriptor until its client has read it. Their number is limited to
+//! [`limits::SNAPSHOT_COPIES_MAX`]; further calls wait. If a client stops reading while another call is waiting, its
+//! copy is closed.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -82,7 +82,7 @@ impl Copies {
     fn close_idle(&self, now: Instant) {
         let open: Vec<_> = self.open.lock().iter().filter_map(Weak::upgrade).collect();
         for copy in open {
-            // A locked copy is being read.
+            // If the lock is held, a client is reading the copy, so it is not idle.
             let Some(mut content) = copy.content.try_lock() else { continue };
             if content.as_ref().is_some_and(|content| now.duration_since(content.read_at) >= self.idle_max) {
                 *content = None;

@@ -1,11 +1,11 @@
 //! Long-running work on behalf of clients, and its limits.
 //!
 //! Each connection has a [`Client`]: a few permits for long-running calls, and a limit on the bytes of responses that
-//! the client has not read. A call takes its permit with its first long piece of work and returns it once its
-//! response is sent or its client is gone. No connection can thus occupy all threads of a runtime, or its memory.
+//! the client has not read. A call takes its permit with its first long piece of work and returns it once its response
+//! is sent or its client is gone. So no single connection can exhaust a runtime's threads or memory.
 //!
-//! Many connections together still can. The [`ConnectionTable`] has the [`Usage`] of each of them, and closes the
-//! largest when the process exceeds its memory limit.
+//! Many connections together still can, so the [`ConnectionTable`] tracks each connection's [`Usage`] and closes the
+//! heaviest ones when the process exceeds its memory limit.
 
 mod background;
 mod client;

@@ -1,6 +1,6 @@
 //! Resources that one connection uses: calls, watches and memory.
 //!
-//! The memory is an estimate. It only has to rank connections when the member must close some of them.
+//! Memory use is an estimate. It only needs to be accurate enough to choose which connections to close.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +31,7 @@ pub struct Usage {
     open_calls: AtomicUsize,
     /// Sum of all [`Charge`]s.
     charged_bytes: AtomicUsize,
-    /// Bytes of request bodies in the buffers of HTTP/2, which no call has read yet.
+    /// Request body bytes that the HTTP/2 layer has buffered and no call has read yet.
     queued_bytes: AtomicUsize,
     is_closing: AtomicBool,
     closing: Notify,
@@ -55,14 +55,14 @@ impl Usage {
         self.open_calls.load(Relaxed)
     }
 
-    /// Counts a call until the result is dropped.
+    /// Records a new call, which counts as open until the returned guard is dropped.
     pub fn begin_call(self: &Arc<Self>) -> OpenCall {
         self.calls.fetch_add(1, Relaxed);
         self.open_calls.fetch_add(1, Relaxed);
         OpenCall(Arc::clone(self))
     }
 
-    /// Counts `bytes` of memory until the result is dropped.
+    /// Charges `bytes` of memory to the connection until the returned guard is dropped.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         let mut charge = Charge { usage: Arc::clone(self), bytes: 0 };
         charge.raise_to(bytes);
@@ -74,12 +74,12 @@ impl Usage {
         self.queued_bytes.store((self.queued_bytes.load(Relaxed) + bytes).min(window_bytes), Relaxed);
     }
 
-    /// Counts bytes of a request body that a call has read.
+    /// Subtracts request body bytes that a call has read from the buffered total.
     pub fn body_read(&self, bytes: usize) {
         self.queued_bytes.store(self.queued_bytes.load(Relaxed).saturating_sub(bytes), Relaxed);
     }
 
-    /// Makes the task of the connection close it.
+    /// Signals the connection's task to close the connection.
     pub(super) fn close(&self) {
         self.is_closing.store(true, Relaxed);
         self.closing.notify_one();
@@ -95,7 +95,7 @@ impl Usage {
     }
 }
 
-/// A call that counts as open for its connection.
+/// Guard that keeps a call counted as open on its connection.
 pub struct OpenCall(Arc<Usage>);
 
 impl OpenCall {
@@ -108,13 +108,13 @@ impl OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         if self.0.open_calls.fetch_sub(1, Relaxed) == 1 {
-            // HTTP/2 has discarded the bodies that ended calls did not read.
+            // No calls are left, so the HTTP/2 layer has discarded any unread request bodies.
             self.0.queued_bytes.store(0, Relaxed);
         }
     }
 }
 
-/// Memory that counts for a connection until this value is dropped.
+/// Memory charged to a connection until this value is dropped.
 pub struct Charge {
     usage: Arc<Usage>,
     bytes: usize,

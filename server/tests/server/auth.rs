@@ -36,7 +36,8 @@ pub fn by<T>(token: &str, message: T) -> Request<T> {
     request
 }
 
-/// Adds a user whose password is its name, and a role of the same name with permissions for prefixes that end in `/`.
+/// Adds a user and a role, both called `name`. The password is also `name`. The role is granted `permissions`, whose
+/// prefixes must end in `/`.
 pub async fn add_user(auth: &mut AuthClient<Channel>, name: &str, permissions: &[(Access, &str)]) {
     let user = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
     auth.user_add(user).await.unwrap();
@@ -51,7 +52,7 @@ pub async fn add_user(auth: &mut AuthClient<Channel>, name: &str, permissions: &
 }
 
 fn prefix_permission(access: Access, prefix: &str) -> Permission {
-    // `0` follows `/`.
+    // `0` is the next ASCII character after `/`.
     let range_end = bytes(&prefix.replace('/', "0"));
     Permission { perm_type: access.into(), key: bytes(prefix), range_end }
 }
@@ -171,7 +172,7 @@ async fn a_watch_ends_with_its_permission_and_its_stream_with_the_login() {
     assert_eq!(watcher.next().await.watch_id, of_q);
 
     change_password(&mut auth, &root, "ann", "new").await;
-    // Clients open a new stream after this status, with a new login.
+    // This status makes clients log in again and open a new stream.
     assert_eq!(watcher.responses.message().await.unwrap_err().code(), Code::Unavailable);
 }
 
@@ -214,7 +215,7 @@ async fn a_certificate_logs_in_the_user_of_its_name() {
     let grant = pb::AuthUserGrantRoleRequest { user: "ann".into(), role: "root".into() };
     auth.user_grant_role(by(&root, grant)).await.unwrap();
     kv.put(put_request("a", "2")).await.unwrap();
-    // The certificate of a gateway is not that of its clients.
+    // A gateway's certificate must not authenticate the requests that it forwards.
     let mut request = Request::new(put_request("a", "3"));
     request.metadata_mut().insert("grpcgateway-accept", "*/*".parse().unwrap());
     assert_status(kv.put(request).await, Code::InvalidArgument, NO_USER);

@@ -52,7 +52,7 @@ async fn call(
             break;
         }
     }
-    // Watch streams are answered while the client's side is open.
+    // Leave the request stream open for Watch, which responds without waiting for it to end.
     if !path.ends_with("/Watch") {
         let _ = send.send_data(Bytes::new(), true);
     }
@@ -124,7 +124,7 @@ async fn a_message_above_the_receive_limit_is_refused_in_grpcs_words_on_every_ki
         "/etcdserverpb.Watch/Watch",
         "/v3lockpb.Lock/Lock",
     ] {
-        // The server rejects the message by the length in its prefix, before the rest has arrived.
+        // The server rejects the message based on its length prefix, before the rest has arrived.
         let ended = call(&server, path, &[], message.slice(..100), 16_384).await;
         assert_eq!(ended, refused, "{path}");
     }

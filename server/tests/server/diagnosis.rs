@@ -91,7 +91,7 @@ async fn a_slow_request_is_logged_with_its_keys_and_stages_and_without_its_value
     assert!(!log.contains("canary"));
 }
 
-/// Returns a decompressed profile, in which the names are readable.
+/// Fetches a profile and decompresses it, so that tests can search it for names.
 async fn profile(address: &str, name: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream

@@ -1,4 +1,4 @@
-//! A member whose disk fills up: a small file system in memory, if the machine permits mounting one.
+//! Tests a member whose disk fills up. The disk is a small tmpfs; the tests are skipped if mounting is not permitted.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -56,7 +56,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Detaching also works when a failed test still has files open.
+        // A lazy unmount succeeds even if a failed test still has files open.
         unmount(self.dir.path(), UnmountFlags::DETACH).unwrap();
     }
 }
@@ -160,8 +160,8 @@ async fn a_full_disk_stops_puts_and_nothing_else_and_puts_return_without_a_resta
         maintenance.alarm(off).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // Fails until the engine has written the rows that waited for space. The compaction itself counts at once, so a
-    // repeated request only waits for its rows to be removed.
+    // This fails until the engine has written the rows that were held up by the full disk. The compaction revision
+    // takes effect immediately, so a retry only waits for the compacted rows to be removed.
     let last = pb::CompactionRequest { revision: revision + 1, physical: true };
     while let Err(status) = kv.compact(last).await {
         if status.code() == Code::OutOfRange {

@@ -1,4 +1,4 @@
-//! The JSON gateway, with a plain HTTP client. Texts were recorded from etcd 3.7.4.
+//! Tests the JSON gateway with a plain HTTP client. The expected responses were recorded from etcd 3.7.4.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -72,7 +72,7 @@ async fn text(mut response: Response<Incoming>) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Calls a method, and returns the HTTP status and the response without its header.
+/// Calls a method, and returns the HTTP status and the JSON response with its `header` field removed.
 async fn post(server: &TestServer, path: &str, body: &str) -> (u16, Value) {
     let response = call(server, "POST", path, &[], body).await;
     let status = response.status().as_u16();

@@ -1,4 +1,4 @@
-//! Memory cost of clients that request much data and read nothing.
+//! Memory cost of clients that request a lot of data and never read it.
 
 use crate::common::{bytes, put_request};
 use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
@@ -13,7 +13,7 @@ use tonic::transport::Endpoint;
 const VALUES: usize = 64;
 const VALUE_BYTES: usize = 1 << 20;
 const CONNECTIONS: usize = 16;
-/// Concurrent long calls of one connection.
+/// Number of concurrent long-running calls per connection.
 const CALLS: usize = 4;
 
 /// Returns the peak memory of a process, in bytes.
@@ -98,7 +98,7 @@ async fn long_lists_that_nobody_takes_cost_little_memory() {
     }
     kv.put(put_request("others", "go on")).await.unwrap();
     let taken = peak_bytes(&process) - before;
-    // All responses together have 12 GiB.
+    // Buffering all responses in full would take 12 GiB.
     assert!(taken < 1 << 30, "{} MiB", taken >> 20);
     drop(untaken);
     process.signal(Signal::KILL);
@@ -114,7 +114,7 @@ async fn a_connection_whose_incomplete_requests_exceed_the_memory_limit_is_close
     let stream = tokio::net::TcpStream::connect(process.address().unwrap()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio::spawn(connection);
-    // Announces 1.5 MiB and sends less.
+    // The length prefix declares 1.5 MiB, but less than that is sent.
     let part = ::bytes::Bytes::from([&[0, 0, 0x18, 0, 0][..], &vec![1; VALUE_BYTES]].concat());
     let mut calls = Vec::new();
     for _ in 0..4 * LIMIT_BYTES / VALUE_BYTES {

@@ -1,4 +1,4 @@
-//! Clients that exceed a limit: each is stopped and counted, and other clients are still served.
+//! Clients that exceed a limit are cut off and counted in the metrics, while other clients are still served.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::metrics::{metrics, value};
 
 /// The preface of HTTP/2 and an empty SETTINGS frame.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The fields of a put in HPACK.
+/// The HPACK-encoded headers of a Put call.
 const PUT_FIELDS: &[u8] = b"\x83\x86\x01\x01a\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;

@@ -216,14 +216,14 @@ async fn long_reads_end_with_their_connection_and_make_no_other_client_wait() {
         let (mut kv, all) = (greedy.clone(), all.clone());
         reads.spawn(async move { kv.range(all).await.map(|_| ()) });
     }
-    // The first read has finished, so that the others are running or waiting.
+    // Wait for the first read to finish; by then the others are running or queued.
     reads.join_next().await.unwrap().unwrap().unwrap();
     reads.shutdown().await;
     drop(greedy);
     let asked = std::time::Instant::now();
     let list = pb::RangeRequest { limit: 1000, ..all };
     assert_eq!(kv.range(list).await.unwrap().into_inner().kvs.len(), 1000);
-    // The reads of the other connection alone would take several times as long, also on a busy machine.
+    // If the closed connection's reads had kept running, this would take several times longer than the limit below.
     assert!(asked.elapsed() < std::time::Duration::from_secs(5), "{:?}", asked.elapsed());
 }
 
@@ -261,7 +261,7 @@ async fn a_place_in_the_queue_of_a_lock_goes_with_the_time_of_who_asked_for_it()
     };
     server.lock().await.lock(ask("60S")).await.expect("nobody holds it");
     server.lock().await.lock(ask("1S")).await.expect_err("is held");
-    // The key of the second client is deleted after its response: wait for the deletion, not for a fixed time.
+    // The second client's key is deleted only after its call has failed, so watch for the deletion instead of sleeping.
     let mut watcher = server.watcher().await;
     watcher
         .create(pb::WatchCreateRequest {

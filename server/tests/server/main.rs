@@ -1,4 +1,4 @@
-//! Tests of the server through its client API. They are one program, because linking a program takes as long as
+//! Tests of the server through its client API. They share one test binary, because linking a binary takes as long as
 //! running its tests.
 
 mod auth;

@@ -147,7 +147,7 @@ async fn snapshots_that_are_not_read_make_others_wait_and_puts_go_on() {
     const CALLS: usize = 60;
     let server = TestServer::start();
     let mut kv = server.kv().await;
-    // More data than the connection of a client buffers.
+    // Write more data than a client connection can buffer.
     for number in 0..80 {
         put(&mut kv, &format!("k{number}"), &"v".repeat(100_000)).await;
     }

@@ -1,4 +1,4 @@
-//! The metrics of a running member, and the listener for them alone.
+//! A running member's metrics, and the dedicated metrics listener.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -112,7 +112,7 @@ async fn a_listener_for_metrics_serves_nothing_else() {
         config.extensive_metrics = true;
     });
     let address = server.server.as_ref().unwrap().metrics_addrs()[0];
-    // Clients that never read must not keep others away.
+    // Clients that never read must not block other clients.
     let mut idle = Vec::new();
     for _ in 0..100 {
         let mut stream = TcpStream::connect(address).await.unwrap();

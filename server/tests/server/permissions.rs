@@ -1,4 +1,5 @@
-//! Each call of the API, made by callers with different permissions. A new method or field needs a row.
+//! Makes every API call as callers with different permissions. Each new method or request field needs a row in the test
+//! table below.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +25,8 @@ use crate::common::{TestServer, bytes, put_request, watch_key};
 /// The stream ends without a response or an error, as in etcd.
 const ENDED: &str = "(ended)";
 
-/// Users: the first has no permissions, `reader` may read `k/`, `q/` and `r/`, `writer` may write `k/`, and read and
-/// write `q/`.
+/// The test users. `none` has no permissions. `reader` can read `k/`, `q/` and `r/`. `writer` can write `k/`, and can
+/// both read and write `q/`.
 const USERS: [&str; 4] = ["none", "reader", "writer", "root"];
 
 /// Expected error message for each caller, empty for success. The order is: no token, invalid token, then the
@@ -260,7 +261,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
     ]
 }
 
-/// Codec for encoded messages.
+/// Pass-through codec for messages that are already encoded.
 struct Encoded;
 
 impl Codec for Encoded {
@@ -297,7 +298,7 @@ impl Decoder for Encoded {
     }
 }
 
-/// Makes a call with one message, and returns its error; the empty text if a response arrives.
+/// Makes a call with one request message. Returns the error message, or an empty string on success.
 async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&str>) -> String {
     let mut client = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
     client.ready().await.unwrap();
@@ -305,13 +306,13 @@ async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&
         Some(token) => by(token, message.clone()),
         None => Request::new(message.clone()),
     };
-    // Unary calls have the same format.
+    // A unary call looks the same on the wire as a server-streaming one, so this handles both.
     let first = match client.server_streaming(request, path.parse().unwrap(), Encoded).await {
         Ok(responses) => responses.into_inner().message().await,
         Err(status) => Err(status),
     };
     match first {
-        // A watch is refused by a response.
+        // A denied watch is reported in a response message, not as a gRPC status.
         Ok(Some(response)) if path == "/etcdserverpb.Watch/Watch" => {
             let reason = pb::WatchResponse::decode(response).unwrap().cancel_reason;
             reason.rsplit("desc = ").next().unwrap_or_default().to_owned()
@@ -354,15 +355,15 @@ async fn each_call_is_open_to_the_callers_that_the_table_names() {
     server.assert_serves().await;
 }
 
-/// Fields that no row sets, because they cannot change who may make their call.
+/// Request fields that no row of the test table sets, because they do not affect authorization.
 const FIELDS_WITHOUT_ROW: &[&str] = &[
-    // They concern only the caller's own stream or its new lease.
+    // These affect only the caller's own stream or its new lease.
     "WatchRequest.cancel_request",
     "WatchRequest.progress_request",
     "WatchCancelRequest.watch_id",
     "LeaseGrantRequest.ID",
     "HealthCheckRequest.service",
-    // Only root may make the calls that they affect.
+    // These matter only in root-only calls.
     "AlarmRequest.memberID",
     "AlarmRequest.alarm",
     "HashKVRequest.revision",

@@ -21,10 +21,10 @@ pub const FILES_MAX: &str = "FOLKMOOT_TEST_FILES_MAX";
 pub const MEMORY_BYTES_MAX: &str = "FOLKMOOT_TEST_MEMORY_BYTES_MAX";
 /// If it is set, every request is logged as slow.
 pub const ALL_ARE_SLOW: &str = "FOLKMOOT_TEST_ALL_ARE_SLOW";
-/// Port for other members. If it is set, the member belongs to a cluster of two.
+/// Environment variable for the peer port. If set, the member belongs to a two-member cluster.
 const PEER_PORT: &str = "FOLKMOOT_TEST_PEER_PORT";
 
-/// Serves if a test started this process for it. Without the environment variable it does nothing.
+/// Entry point of the child process: runs the server if the `DIR` variable is set, and otherwise does nothing.
 #[test]
 fn serve_as_a_child() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -145,7 +145,7 @@ async fn a_signal_ends_the_process_soon_and_by_that_signal() {
         process.signal(signal);
         let (status, log) = process.wait();
         assert_eq!(status.signal(), Some(number), "{log}");
-        // Open calls have half a second to finish; the rest is for a busy machine.
+        // In-flight calls get half a second to finish; the rest of the limit is slack for a busy machine.
         assert!(asked.elapsed() < Duration::from_secs(10), "{log}");
         for message in [
             "starting an etcd server",
@@ -257,7 +257,7 @@ async fn a_process_killed_under_load_comes_back_with_everything_it_acknowledged(
 #[tokio::test]
 async fn a_disk_that_takes_no_more_ends_the_process_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    // The log's first segment fits, its next one does not.
+    // The first log segment fits within the file size limit, but the second does not.
     let mut process = Process::start(dir.path(), Some(8 << 20));
     let acknowledged = write_until_gone(&mut process, 0, &"x".repeat(50_000), |_| false).await;
     let (status, log) = process.wait();

@@ -1,4 +1,4 @@
-//! The services Lock and Election, through the client API.
+//! The Lock and Election services, through the client API.
 
 use crate::common::{TestServer, assert_status, bytes, get};
 use folkmoot_proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Listeners with TLS, on Unix sockets, and for some kinds of requests only.
+//! TLS listeners, Unix socket listeners, and listeners restricted to certain kinds of requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 pub const HOST: &str = "127.0.0.1";
 
-/// Returns options with this certificate, which trust the authority.
+/// Returns TLS options that present the `issued` certificate and trust `authority`.
 pub fn options(authority: &Authority, issued: &Issued) -> TlsOptions {
     TlsOptions {
         cert_file: Some(issued.certificate.clone()),
@@ -160,7 +160,7 @@ async fn listeners_for_http_and_for_metrics_answer_only_their_requests() {
 async fn a_unix_socket_is_served_and_removed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
-    // Left behind by a process that was killed.
+    // Simulate a stale socket file left behind by a killed process.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     let url = format!("unix://{}", path.display());
     let mut server = TestServer::start_with(|config| config.listen_client_urls = vec![url.clone()]);
@@ -226,7 +226,7 @@ async fn silent_connections_harm_no_client() {
     let mut silent = Vec::new();
     for count in 0..300 {
         let mut stream = TcpStream::connect(server.addr()).await.unwrap();
-        // Some begin a handshake that never goes on.
+        // Some clients start a TLS handshake and then stall.
         if count % 3 == 0 {
             stream.write_all(b"\x16\x03\x01\x02\x00\x01").await.unwrap();
         }

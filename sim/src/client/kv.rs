@@ -1,5 +1,5 @@
-//! A client that reads and writes keys: a few that all clients contend for, and many under two wide prefixes. No two
-//! puts write the same value.
+//! A simulated client that reads and writes keys. It uses a few hot keys that all clients contend for, and many more
+//! under two "wide" prefixes. Every put writes a unique value.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::sometimes::Situation;
 use crate::time::MS;
 use crate::world::{Answer, SimEvent, World};
 
-/// Purpose of a call. It decides which situation is counted when the answer arrives.
+/// Why a call was made. This selects the coverage counter to increment when the answer arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Plain,

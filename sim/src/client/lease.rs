@@ -58,8 +58,8 @@ impl LeaseClient {
 
     fn call(&mut self, at: usize, request: Request, world: &mut World) {
         let mut member = world.choose_member(&mut self.random, self.member);
-        // Leases depend most on the leader, so some of the calls are sent to it. The client stays with that member even
-        // if it loses the leadership.
+        // Most lease logic runs on the leader, so send some calls directly to it. The client stays with that member
+        // even if it loses the leadership.
         if self.random.one_in(4)
             && let Some(leader) = world.leader()
         {
@@ -163,7 +163,7 @@ impl LeaseClient {
                 }
                 let ttl = self.ttl as u64 * SEC;
                 let wait = match self.random.below(4) {
-                    // Close to the expiry, when both outcomes are legal.
+                    // Renew close to the expiry time, when either success or failure is valid.
                     0 => self.random.between(ttl - 300 * MS, ttl + 500 * MS),
                     _ => self.random.between(ttl / 6, ttl / 3),
                 };

@@ -1,7 +1,8 @@
-//! A client that takes locks as etcd's clients do and uses a protected resource with its fencing token.
+//! A simulated client that takes locks the way etcd's clients do, then uses its fencing token to access a protected
+//! resource.
 //!
-//! The lock's key is attached to a lease. The client considers the lock held only while, by its own clock, the lease
-//! cannot have expired, with a margin for clocks that differ.
+//! The lock's key is attached to a lease. The client considers the lock held only until the earliest time that the
+//! lease could expire, measured on its own clock with a margin for clock drift.
 
 use bytes::Bytes;
 use folkmoot_check::history::{
@@ -37,13 +38,13 @@ pub struct LockClient {
     name: u64,
     lease: i64,
     ttl: i64,
-    /// Time from which the lease may have expired, as far as the client can tell.
+    /// The client's estimate of the earliest time at which the lease could expire.
     deadline: Nanos,
     asked_at: Nanos,
     token: Revision,
     waited: bool,
     renewing: bool,
-    /// Index of the current hold in the history.
+    /// Index of the `LockHold` record in the history for the lock currently held.
     hold: usize,
     hold_until: Nanos,
     state: State,
@@ -175,7 +176,7 @@ impl LockClient {
             token: self.token,
             acquired_revision: revision,
             acquired: world.now,
-            // The hold ends at the deadline at the latest. A release or a renewal updates this time.
+            // Record the lock as held until the deadline for now. A release or a renewal updates this time.
             released: Some(self.deadline),
         });
         self.hold_until = world.now + self.random.spread(10 * MS, 3 * SEC);

@@ -130,7 +130,7 @@ impl World {
         });
     }
 
-    /// Returns an error while a client waits for an answer, holds a lease, or has not received all events.
+    /// Returns an error if any client is still waiting for an answer, holding a lease, or missing events.
     pub fn clients_are_quiet(&mut self) -> Result<(), String> {
         if let Some((_, call)) = self.calls.iter().next() {
             return Err(format!("client {} waits for an answer", call.client));
@@ -150,7 +150,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns the member for a client's next call: mostly the same as before.
+    /// Picks the member for a client's next call, usually the same one as last time.
     pub fn choose_member(&mut self, random: &mut Random, before: Option<HostIndex>) -> HostIndex {
         match before {
             Some(before) if !self.hosts[before].gone && !random.one_in(10) => before,

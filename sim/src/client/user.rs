@@ -1,6 +1,6 @@
 //! Users with restricted permissions, and an administrator who keeps changing the permissions.
 //!
-//! A user sends transactions that never write: their conditions are false, at every level. They still need the
+//! A user sends transactions that never write: their compares are false at every nesting level. They still need the
 //! permissions for both branches, so they test permissions without changing the keys of other clients.
 
 use bytes::Bytes;
@@ -20,8 +20,8 @@ use crate::world::{Admin, Answer, World};
 
 const USERS: [&str; 3] = ["ann", "bob", "eve"];
 const ROLES: [&str; 3] = ["reader", "writer", "clerk"];
-/// Key ranges of permissions, as key and range end. There are few, so that a random revocation often matches a granted
-/// permission. Some ranges overlap or are adjacent.
+/// The ranges that permissions are granted on, as `(key, range_end)`. The list is short so that a random revocation
+/// often matches a granted permission. Some ranges overlap or are adjacent.
 const GRANTED: [(&str, &str); 5] =
     [("vault/a", ""), ("vault/a", "vault/c"), ("vault/b", "vault/e"), ("vault/c", "\0"), ("vault/e", "")];
 
@@ -33,14 +33,15 @@ pub struct UserClient {
 }
 
 enum Part {
-    /// Commands that enable authentication, in reverse order. The random changes follow.
+    /// `first` holds the setup commands that enable authentication, in reverse order. Once they are sent, the
+    /// administrator makes random changes.
     Administrator { first: Vec<Command> },
-    /// Identity of the last login, and the body of the open request.
+    /// The identity from the last login, and the body of the in-flight request.
     User { login: Option<Identity>, body: Bytes },
 }
 
 impl UserClient {
-    /// Creates the administrator at `position` 0, and users at all others.
+    /// Creates the administrator if `position` is 0, and a regular user otherwise.
     pub fn new(random: Random, position: usize) -> Self {
         let part = match position {
             0 => Part::Administrator { first: first_commands() },
@@ -185,7 +186,8 @@ fn change(random: &mut Random) -> Command {
     }
 }
 
-/// Returns a transaction without an effect. Its first condition is false, and makes the request unique.
+/// Returns a transaction that has no effect. Its first compare is always false, and contains a random number that makes
+/// the request unique.
 fn request(random: &mut Random, depth: u64) -> pb::TxnRequest {
     let (key, _) = range(random);
     // No key has a negative version.

@@ -13,7 +13,7 @@ use crate::world::{HubInput, SimEvent, World};
 
 /// One watch of the client.
 struct Watching {
-    /// Index in the history.
+    /// Index of this watch in `history.watches`.
     index: usize,
     /// First revision that was not received yet; 0 for "from now on".
     next: Revision,
@@ -22,7 +22,8 @@ struct Watching {
     progress: Revision,
     /// Watch id on the stream. Each create request uses a new id.
     id: i64,
-    /// Whether the hub has confirmed the watch. Earlier progress notifications of the stream do not cover it.
+    /// Whether the server has confirmed the watch's creation. Stream-wide progress notifications received before that
+    /// do not apply to this watch.
     is_created: bool,
     /// Start revision in the last create request.
     asked_from: Revision,
@@ -143,7 +144,8 @@ impl WatchClient {
         world.send_watch_request(stream, HubInput::Create(stream, create));
     }
 
-    /// Returns an unused watch id. The hub keeps the id of a compacted watch until the client cancels the watch.
+    /// Returns an unused watch id. Ids are not reused, because the server reserves a compacted watch's id until the
+    /// client cancels the watch.
     fn next_id(&mut self) -> i64 {
         self.last_id += 1;
         self.last_id
@@ -268,7 +270,7 @@ impl WatchClient {
         let revision = world.ledger.revision();
         for watching in &self.watches {
             let watch = &mut world.history.watches[watching.index];
-            // A watch from a future revision that was not reached has no events to receive.
+            // A watch whose start revision is still in the future has no events to receive.
             if watching.is_created && watching.asked_from > revision {
                 continue;
             }

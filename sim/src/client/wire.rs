@@ -1,4 +1,5 @@
-//! Converts requests of a history to commands of the core, and the core's replies to those of a history.
+//! Converts between the history checker's types and the core's: requests into core commands, and core replies back into
+//! history replies.
 
 use bytes::Bytes;
 use folkmoot_check::history::{
@@ -117,7 +118,7 @@ fn wire_compare(compare: &h::Compare) -> pb::Compare {
     pb::Compare { result, target, key, range_end, target_union: Some(operand) }
 }
 
-/// Returns the hub's request for a watch.
+/// Builds the core's `CreateRequest` for a watch.
 pub fn create_request(watch: &h::WatchRequest, start_revision: i64, watch_id: i64) -> CreateRequest {
     let (key, range_end) = pair(&watch.range);
     CreateRequest {
@@ -189,7 +190,7 @@ fn refusal(failure: Failure) -> Error {
     }
 }
 
-/// Converts a reply of the core; `None` for a read index, after which the read may run.
+/// Converts a core reply. Returns `None` for a read index reply, which only signals that the read can now run.
 ///
 /// # Errors
 /// `AppliedWithoutAnswer`: the command took effect, but its answer can no longer be read.

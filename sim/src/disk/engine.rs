@@ -1,8 +1,8 @@
-//! The storage engine in memory: ordered rows, and an undo journal of the batches that are not flushed.
+//! An in-memory storage engine: ordered rows, plus an undo journal for unflushed batches.
 //!
-//! A crash undoes the newest unflushed batches, as many as the caller chooses. RocksDB without its own log promises
-//! the same: a prefix of the batches that contains at least all flushed ones. Rows are never copied for this, so the
-//! cost of a flush and of a crash depends on the changes and not on the size of the store.
+//! A crash rolls back the newest unflushed batches; the caller chooses how many. This matches RocksDB with its WAL
+//! disabled, where a crash leaves a prefix of the batches that includes all flushed ones. Thanks to the journal, the
+//! cost of a flush or crash depends on the number of changes, not on the size of the store.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,7 @@ impl SimEngine {
         self.state.read().batches.len()
     }
 
-    /// Crashes the engine: of the unflushed batches only the first `kept` remain.
+    /// Simulates a crash: keeps the first `kept` unflushed batches and rolls back the rest.
     pub fn crash(&self, kept: usize) {
         let mut state = self.state.write();
         let State { rows, journal, batches, bytes } = &mut *state;

@@ -1,5 +1,5 @@
-//! The write-ahead log on a simulated disk. Bytes, frames and recovery are those of [`folkmoot_core::wal`]. Segments
-//! are small, and purged ones are reused with their old contents, as in production.
+//! The write-ahead log on a simulated disk. The file format and the recovery code come from [`folkmoot_core::wal`].
+//! Segments are small, and purged ones are reused with their old contents, as in production.
 
 use folkmoot_core::types::LogIndex;
 use folkmoot_core::wal::{
@@ -43,7 +43,7 @@ pub struct OpenedLog {
     pub recovered: Recovered,
     /// Whether recovery dropped a write that a crash had torn.
     pub torn: bool,
-    /// Whether frames were written again because nothing proved that they were on the disk.
+    /// Whether recovery rewrote frames because it could not confirm that they were durable.
     pub rewritten: bool,
 }
 
@@ -142,7 +142,7 @@ impl LogWriter {
         encode_frame(&mut self.buffer, self.salt, self.next_frame, self.synced, &parts);
         disk.write(self.current(), self.offset, &self.buffer);
         if self.synced + 1 == self.next_frame {
-            // Counts as proven only when this frame is durable, too; see `sync`.
+            // This frame shows that all earlier frames were synced, but only once it is durable itself; see `sync`.
             self.proving = self.offset;
         }
         self.offset += self.buffer.len();
@@ -191,7 +191,7 @@ impl LogWriter {
         self.segments.len()
     }
 
-    /// Returns the oldest segment and how many of its first bytes are proven to be durable by later frames.
+    /// Returns the oldest segment's name, and the length of its prefix that later frames confirm was synced.
     pub fn proven(&self) -> Option<(String, usize)> {
         let (_, oldest) = self.segments.first()?;
         let within = if self.segments.len() > 1 { self.segment_bytes } else { self.proven };

@@ -1,6 +1,6 @@
 //! Models of a member's storage: the engine's rows and the log's sectors.
 //!
-//! Both keep what was written and what a power cut would leave of it, and discard the difference in a crash.
+//! Both track which writes are durable, so that a simulated crash can discard writes that are not.
 
 mod engine;
 mod log;

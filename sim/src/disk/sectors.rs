@@ -1,8 +1,7 @@
 //! Files on a disk with a volatile cache.
 //!
-//! A sector is written whole or not at all. A power cut keeps any subset of the sectors written since the last
-//! sync of their file. Creating, renaming and removing files is durable at once; tests of the storage crate check
-//! that directories are synced.
+//! A sector is written whole or not at all. Any subset of a file's unsynced sectors may survive a power cut. Creating,
+//! renaming and removing files is durable at once; tests of the storage crate check that directories are synced.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +13,10 @@ use crate::random::Random;
 #[derive(Default)]
 struct File {
     bytes: Vec<u8>,
-    /// Durable contents of the sectors that were written and not synced, by offset.
+    /// The old on-disk contents of sectors that have been overwritten but not synced, by offset.
     durable: BTreeMap<usize, [u8; SECTOR_BYTES]>,
-    /// Durable contents of the sectors whose sync failed. The operating system treats them as clean and returns the new
-    /// contents, another sync does not write them, and the next power cut restores the old contents.
+    /// The old on-disk contents of sectors whose sync failed. The OS marks such sectors clean, so reads return the new
+    /// contents but a later sync does not write them. The next power cut brings the old contents back.
     failed_syncs: BTreeMap<usize, [u8; SECTOR_BYTES]>,
 }
 

@@ -1,4 +1,4 @@
-//! Effects of each kind of fault on the simulation, and their end.
+//! Injects each kind of fault into the simulation, and undoes it when the fault ends.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl World {
 
     fn one(&self, random: &mut Random) -> HostIndex {
         let there: Vec<HostIndex> = (0..self.hosts.len()).filter(|at| !self.hosts[*at].gone).collect();
-        // Most bugs need a fault of the leader, so it is hit more often.
+        // Most bugs show only when the leader fails, so target it more often.
         match self.leader() {
             Some(leader) if random.one_in(3) => leader,
             _ => *random.pick(&there),
@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Flips a bit of a member's log while the member is down. Only bytes that later frames prove to be durable are
-    /// eligible: damage elsewhere cannot be told from a torn write.
+    /// Flips a bit of a member's log while the member is down. The bit is chosen from bytes that later log frames
+    /// confirm were synced, because recovery would mistake damage elsewhere for an interrupted write.
     fn flip_log_bit(&mut self, at: usize, random: &mut Random) {
         let victim = self.one(random);
         if !self.may_lose_disk() || self.hosts[victim].running.is_none() {
@@ -296,7 +296,7 @@ impl World {
         if !self.may_spoil() {
             return;
         }
-        // A member that was down for long needs a snapshot, and must not receive a snapshot of the corrupt state.
+        // Keep another member down long enough to need a snapshot, to check that it is not sent the corrupt state.
         if random.one_in(2) {
             let others: Vec<HostIndex> =
                 (0..self.hosts.len()).filter(|at| *at != victim && !self.hosts[*at].gone).collect();
@@ -348,7 +348,7 @@ impl World {
         }
     }
 
-    /// Runs the next step of a fault that has several.
+    /// Runs the next step of a multi-step fault.
     pub fn fault_goes_on(&mut self, at: usize) {
         let Some(kind) = self.faults.active.get(&at).copied() else { return };
         let Some(victim) = self.faults.victims.get(&at).and_then(|victim| victim.last()).copied() else {
@@ -442,7 +442,7 @@ impl World {
         }
     }
 
-    /// Ends all faults and jobs.
+    /// Ends all faults and admin jobs.
     pub fn end_all_faults(&mut self) {
         for at in self.faults.active.keys().copied().collect::<Vec<_>>() {
             self.fault_ends(at);

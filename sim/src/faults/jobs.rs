@@ -1,5 +1,5 @@
-//! Administrators' actions that take several steps: adding and promoting, removing and replacing members, raising and
-//! clearing alarms. A job repeats its request until it has succeeded or the job's time is over.
+//! Multi-step admin operations, called jobs: adding, promoting, removing and replacing members, and raising and
+//! clearing alarms. A job retries each request until it succeeds or the job times out.
 
 use folkmoot_core::cluster::{Alarm, AlarmKind};
 use folkmoot_core::codec;
@@ -34,11 +34,11 @@ enum JobStep {
     Nothing,
 }
 
-/// A sequence of administrators' requests.
+/// A sequence of admin requests.
 pub struct Job {
     step: JobStep,
     then: Vec<JobStep>,
-    /// The request that waits for an answer.
+    /// The request in flight, if any.
     call: Option<u64>,
     /// Commit index of the leader when that request was sent.
     last_at_call: u64,
@@ -48,13 +48,13 @@ pub struct Job {
 
 /// Pause between two requests of a job.
 const PAUSE: Nanos = 400 * MS;
-/// Time after which a job is given up.
+/// Timeout for a whole job.
 const JOB_TIME: Nanos = 20 * SEC;
 /// Jobs do not grow a cluster beyond this number of voters.
 const VOTERS_MAX: usize = 5;
 
 impl World {
-    /// Starts the job of an episode.
+    /// Starts the job for the planned fault at index `at`.
     pub(super) fn begin_job(&mut self, at: usize, kind: FaultKind, mut random: Random) {
         let members = self.members();
         let voters: Vec<MemberId> =
@@ -170,7 +170,7 @@ impl World {
         id
     }
 
-    /// Destroys the machine of a member with a wrong state, and lets an administrator replace the member.
+    /// Destroys the machine of a member whose state is corrupt, and has an administrator replace the member.
     pub fn replace_machine(&mut self, at: HostIndex) {
         self.lose_machine(at);
         let (lost, number) = (self.hosts[at].id, self.plan.episodes.len() + at);
@@ -179,7 +179,7 @@ impl World {
         if self.phase == Phase::Faults {
             self.repair_job(number, lost, random);
         }
-        // The other members remember that this one's state differed; only a restart makes them forget it.
+        // Restart the other members: nothing else clears their record of this member's state mismatch.
         for at in 0..self.hosts.len() {
             if !self.hosts[at].gone {
                 self.restart(at, Stop::Kill, 100 * MS);
@@ -210,7 +210,7 @@ impl World {
         self.queue.push(self.now + 4 * SEC, SimEvent::Job(at));
     }
 
-    /// Sends the next request of a job, unless one is waiting for its answer or the job's time is over.
+    /// Sends a job's next request, unless one is already in flight or the job has timed out.
     pub fn job_goes_on(&mut self, at: usize) {
         let Some(mut job) = self.faults.jobs.remove(&at) else { return };
         if job.call.is_none() && job.step != JobStep::Nothing && self.now < job.until {
@@ -275,7 +275,7 @@ impl World {
         leader.map_or(0, |running| running.node.status().committed.0)
     }
 
-    /// Checks that a promoted learner had nine tenths of the log when its promotion was requested, as etcd demands.
+    /// Checks that a promoted learner had at least 90% of the log when its promotion was requested, as etcd requires.
     fn must_have_caught_up(&mut self, id: MemberId, committed: u64) {
         let had = self.host_index(id).map_or(0, |at| {
             let host = &self.hosts[at];
@@ -375,8 +375,8 @@ impl World {
     }
 
     /// Replaces a member with a corrupt state if the cluster cannot repair it. This happens when too few voters are up
-    /// to date to decide whose state is corrupt: the lagging voters need a snapshot, but a leader makes no snapshot
-    /// while its own state is in dispute.
+    /// to date to decide whose state is corrupt: the lagging voters need a snapshot, but the leader refuses to create
+    /// one while its own state might be the corrupt one.
     fn settle_dispute(&mut self, leader: HostIndex) {
         let Some(spoiled) = self.hosts.iter().position(|host| host.spoiled && !host.gone) else { return };
         let applied = self.hosts[leader].applied();

@@ -1,7 +1,8 @@
 //! Faults: their kinds, when they begin, and how long they last.
 //!
-//! Which members a fault hits is decided when it begins, from its own random numbers and the state of the cluster
-//! (such as the current leader). So leaving out one episode does not change the random choices of the others.
+//! Each planned fault (an "episode") picks its target members when it begins, using its own random stream and the
+//! cluster's state, such as the current leader. Skipping one episode therefore does not change the random choices of
+//! the others.
 
 mod inject;
 mod jobs;
@@ -36,7 +37,7 @@ macro_rules! kinds {
                 match self { $(Self::$name => Class::$class,)* }
             }
 
-            /// Returns the kind of this name.
+            /// Looks up a fault kind by name.
             pub fn parse(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|kind| kind.name() == name)
             }
@@ -114,7 +115,7 @@ pub struct Episode {
     pub at: Nanos,
     /// Duration.
     pub lasts: Nanos,
-    /// Seed of its own random numbers.
+    /// Seed for this episode's own random stream.
     pub seed: u64,
 }
 
@@ -124,9 +125,9 @@ pub struct ActiveFaults {
     pub active: BTreeMap<usize, FaultKind>,
     /// Clients and members that cannot reach each other.
     pub client_cuts: BTreeMap<usize, BTreeSet<(usize, HostIndex)>>,
-    /// Members that an active fault has hit, for its later steps and its end.
+    /// The members that each active fault has hit, needed to continue the fault and to undo it.
     pub victims: BTreeMap<usize, Vec<HostIndex>>,
-    /// Running jobs of administrators.
+    /// Admin jobs in progress.
     pub jobs: BTreeMap<usize, Job>,
     /// Whether faults of three classes have been active at the same time.
     pub overlapped: bool,
@@ -172,8 +173,8 @@ fn duration(random: &mut Random, kind: FaultKind) -> Nanos {
     }
 }
 
-/// Draws the faults of a seed. In half of the seeds some faults come in groups of up to five that overlap in time, each
-/// of a different class.
+/// Generates a seed's fault schedule. Half of the seeds include groups of up to five overlapping faults, each from a
+/// different class.
 pub fn draw_episodes(
     random: &mut Random,
     enabled: &BTreeSet<FaultKind>,

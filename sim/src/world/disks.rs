@@ -123,7 +123,8 @@ impl World {
         let syncs = busy.sync;
         running.log_busy = Some(busy);
         self.queue.push(when, SimEvent::LogDone(at, host.epoch));
-        // A write of one sector cannot be torn, so the power cut mostly waits for a larger write.
+        // A single-sector write is atomic, so usually postpone the power cut until there is a larger write for it to
+        // interrupt.
         let tears = syncs
             && host.cut_in_sync.is_some()
             && (host.disk.dirty_sectors() > 1 || self.member_random.one_in(20));
@@ -205,7 +206,7 @@ impl World {
         let Some(running) = &mut host.running else { return };
         let Some(busy) = running.storage_busy.take() else { return };
         let writes_files = flushes || !matches!(busy, StorageBusy::Write(..));
-        // A snapshot that cannot be made does not stop the member.
+        // Failing to create a snapshot is not fatal to the member.
         if !matches!(busy, StorageBusy::MakeSnapshot(_)) && self.engine_fails(at, writes_files) {
             return;
         }
@@ -234,8 +235,8 @@ impl World {
         self.kick_storage(at);
     }
 
-    /// Fails a write to the engine if a fault demands it, which stops the member. Returns whether it did. A full disk
-    /// matters only to jobs that write files; other rows stay in memory for the time being.
+    /// Injects an engine write error if an active fault calls for one, which stops the member. Returns whether it did.
+    /// A full disk affects only jobs that write files; ordinary row writes are buffered in memory.
     fn engine_fails(&mut self, at: HostIndex, writes_files: bool) -> bool {
         let host = &mut self.hosts[at];
         if writes_files && host.disk.capacity == 0 {

@@ -28,7 +28,7 @@ use crate::time::{Clock, MS, Nanos, SEC, US};
 /// How a process ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
-    /// SIGKILL: the system keeps the writes it has cached.
+    /// SIGKILL: unsynced writes survive in the page cache.
     Kill,
     /// The machine loses power, and with it the writes that were not synced.
     PowerCut,
@@ -67,11 +67,11 @@ pub struct Host {
     pub disk_faults: DiskFaults,
     /// Crashes the process after it has carried out only a part of the core's next outputs.
     pub crash_mid_outputs: Option<Stop>,
-    /// Cuts the power during the next sync of a log write, for this long.
+    /// If set, the power is cut during the next log sync and stays off for this long.
     pub cut_in_sync: Option<Nanos>,
     /// Why the process stopped by itself or refused to start.
     pub fatal: Option<String>,
-    /// A bit of its log has flipped, so it may refuse to start or lack entries.
+    /// A bit was flipped in its log, so it may refuse to start or be missing entries.
     pub flipped: bool,
     /// The member does not start again, because it was removed or its machine is lost.
     pub gone: bool,
@@ -118,11 +118,11 @@ pub struct Running {
     pub copies: BTreeMap<SnapshotId, Copied>,
     /// Received snapshots that are not installed yet.
     pub staged: BTreeMap<SnapshotId, Rows>,
-    /// Values of the node at the previous check.
+    /// The node's state at the previous invariant check.
     pub previous: PreviousCheck,
 }
 
-/// Values of a node at the previous check, to detect changes.
+/// A node's state at the previous invariant check, kept to detect changes.
 #[derive(Default)]
 pub struct PreviousCheck {
     pub committed: LogIndex,
@@ -143,8 +143,8 @@ impl Host {
         self.running.as_ref().map_or(LogIndex(0), |running| running.node.status().applied)
     }
 
-    /// Whether the member will still know the current voters after a restart: its log has recorded the commit of the
-    /// last change, or has no more writes to sync.
+    /// Whether the member's current voter set would survive a restart. It would if the durable commit index covers the
+    /// last membership change, or if no log writes are pending.
     pub fn remembers_voters(&self) -> bool {
         self.running.as_ref().is_some_and(|running| {
             let written = running.log_busy.is_none() && running.log_jobs.is_empty();
@@ -308,7 +308,7 @@ impl World {
         self.queue.push(self.now + 100 * MS, SimEvent::Announce(at, epoch));
     }
 
-    /// Records that a member refuses to start, which is a violation unless its log is damaged.
+    /// Records that a member refused to start. This fails the run unless a fault damaged the member's log.
     fn start_refused(&mut self, at: HostIndex, error: String) {
         let host = &mut self.hosts[at];
         let id = host.id;
@@ -391,8 +391,8 @@ impl World {
         }
     }
 
-    /// Ends a member's process because of a fatal error of its own. This is a violation, since no
-    /// injected fault explains it.
+    /// Ends a member's process after an internal fatal error. This fails the run, since no injected fault explains the
+    /// error.
     pub fn stops(&mut self, at: HostIndex, what: &str, fatal: &Fatal) {
         self.ends_by_itself(at, what, fatal, false);
     }
@@ -405,7 +405,7 @@ impl World {
 
     fn ends_by_itself(&mut self, at: HostIndex, what: &str, fatal: &Fatal, excused: bool) {
         let host = &mut self.hosts[at];
-        // A member with an empty disk under its old id must stop.
+        // A member that restarts with a wiped disk and its old id is expected to stop.
         let excused = excused || host.wiped;
         if host.wiped {
             self.sometimes.met(Situation::LostLogRefused);
@@ -442,7 +442,8 @@ impl World {
     }
 }
 
-/// Returns an error message if the log `found` after a restart lacks an entry that was `durable` before.
+/// Compares the log recovered after a restart (`found`) with what had been synced before it (`durable`). Returns an
+/// error message if a synced entry is missing.
 fn missing(durable: &LogView, found: &LogView) -> Option<String> {
     let last = durable.last();
     let stamp = durable.get(last)?;
@@ -454,7 +455,7 @@ fn missing(durable: &LogView, found: &LogView) -> Option<String> {
     })
 }
 
-/// Returns a member with the name and peer address that follow from its id.
+/// Builds a `Member` whose name and peer URL are derived from its id.
 pub fn member(id: MemberId, learner: bool) -> Member {
     Member {
         id,

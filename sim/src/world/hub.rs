@@ -1,4 +1,4 @@
-//! The watch hub of a member, and its streams to watch clients.
+//! Simulates a member's watch hub, which matches events to watchers, and its streams to watch clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::network::HostIndex;
 use crate::sometimes::Situation;
 use crate::time::{MS, Nanos, US};
 
-/// Bytes of events read for lagging watchers before the queue is processed again.
+/// The hub reads this many bytes of events for lagging watchers before it checks its input queue again.
 const WORK_BYTES: usize = 16 << 10;
 
 /// An input of the hub.
@@ -23,7 +23,7 @@ pub enum HubInput {
     Compacted(i64),
     /// The engine has stored everything up to this revision.
     Stored(i64),
-    /// A snapshot replaced the keys; its revision and compacted revision.
+    /// A snapshot replaced the store. Carries the snapshot's revision and compacted revision.
     Restored(i64, i64),
     /// A client opens a stream.
     Open(u64),
@@ -31,7 +31,7 @@ pub enum HubInput {
     Create(u64, CreateRequest),
     /// A client requests a progress notification.
     Progress(u64),
-    /// The transport took frames of this many bytes.
+    /// The transport has sent this many bytes of the stream's frames.
     Sent(u64, usize),
     /// A client closed a stream.
     Close(u64),
@@ -41,13 +41,13 @@ pub enum HubInput {
 pub struct Stream {
     /// The member.
     pub host: HostIndex,
-    /// The member's process at the time of opening.
+    /// Identifies the run of the member's process that the stream was opened on.
     pub epoch: Epoch,
     /// The client.
     pub client: usize,
     frame_queue: VecDeque<WatchFrame>,
     pumping: bool,
-    /// Until then the client reads nothing.
+    /// The client reads nothing until this time.
     pub stalled_until: Nanos,
     last_arrival: Nanos,
     lagged: bool,

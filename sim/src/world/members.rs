@@ -1,5 +1,5 @@
-//! Membership in the simulation: helpers for administrators' jobs, and the part of the server that handles a member's
-//! start, its removal and the loss of its disk.
+//! Membership in the simulation: helpers for admin operations, and a model of how the server handles a member's
+//! startup, removal and disk loss.
 
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
@@ -22,7 +22,7 @@ const MEMBERSHIP_ENTRY: u8 = 1;
 const DEATH_NOTICED: Nanos = 3 * SEC;
 
 impl World {
-    /// Returns the members as known to the running member that has applied most.
+    /// Returns the member list of the running member with the highest applied index.
     pub fn members(&self) -> Vec<Member> {
         let advanced =
             self.hosts.iter().filter_map(|host| host.running.as_ref()).map(|running| &running.node);
@@ -43,10 +43,11 @@ impl World {
             })
     }
 
-    /// Whether one more voter may lose its disk. A majority must keep its disks, not counting members that an
-    /// administrator is about to remove. No member's state may be corrupt, because the other members are needed to
-    /// detect that. A majority that durably knows the current voters must remain, too: if only the lost member knew of
-    /// the last change, the others could wait for ever for the vote of a removed member.
+    /// Whether the cluster can survive one more voter losing its disk. There are three conditions. First, a majority
+    /// must keep their disks, not counting members that are about to be removed. Second, no member may be corrupt,
+    /// because detecting that takes the other members. Third, a remaining majority must have the current voter set on
+    /// disk. If only the lost member had the last membership change, the others could wait forever for a removed
+    /// member's vote.
     pub fn may_lose_disk(&self) -> bool {
         if self.hosts.iter().any(|host| host.spoiled && !host.gone) {
             return false;
@@ -126,7 +127,7 @@ impl World {
         let host = &mut self.hosts[at];
         host.gone = true;
         host.lost.push(std::mem::take(&mut host.durable));
-        // Voids a restart that was already scheduled.
+        // Bumping the epoch cancels any scheduled restart.
         host.epoch += 1;
         host.disk = SimDisk::new();
         host.engine = empty_engine();

@@ -1,4 +1,4 @@
-//! The simulation: all events, in order, in one thread.
+//! The simulation's event loop, which processes all events in order on one thread.
 //!
 //! A run is built from a [`Plan`]. After the faults the cluster has a bounded time to converge. Checkers run at every
 //! step, and the first violation ends the run.
@@ -38,14 +38,15 @@ use crate::trace::Trace;
 
 /// Id of the simulated cluster.
 pub const CLUSTER: ClusterId = ClusterId(0xf01c);
-/// Longest time from the end of the faults until the cluster must have converged.
+/// The cluster must converge within this time after the faults end.
 const HEAL_TIME_MAX: Nanos = 60 * SEC;
-/// How long a converged cluster then runs without lease renewals, in some seeds.
+/// In some seeds, the converged cluster keeps running for this long with no lease renewals, to check that leases
+/// expire.
 const REST: Nanos = 8 * SEC;
-/// How late a lease may expire: an election timeout and a second.
+/// How late a lease may expire: one election timeout plus one second.
 pub const LEASE_SLACK: Nanos = 2 * SEC;
 
-/// Counts the starts and ends of a member's process. Events that belong to an earlier process are dropped.
+/// Incremented whenever a member's process starts or ends. Events from an earlier epoch are dropped.
 pub type Epoch = u32;
 
 /// A simulated event.
@@ -141,14 +142,14 @@ pub struct VoterDown {
     until: Nanos,
     /// Number of voters at its start.
     voters: usize,
-    /// Last committed index and number of calls at the time from which writes must succeed.
+    /// The last committed index and the call count, recorded once `MAJORITY_SERVES_AFTER` has elapsed.
     then: Option<(LogIndex, usize)>,
 }
 
 /// How long a voter stays down after the faults.
 const VOTER_DOWN_TIME: Nanos = 20 * SEC;
-/// After this time the other members must commit writes. It is long enough for an election, a snapshot
-/// and the restart of a member.
+/// The remaining members must be committing writes this long after the voter goes down. This is long enough for an
+/// election, a snapshot and the restart of a member.
 const MAJORITY_SERVES_AFTER: Nanos = 12 * SEC;
 
 /// Totals of a run.
@@ -185,7 +186,7 @@ pub struct World {
     pub phase: Phase,
     /// Whether the run has already made its choice about keeping a voter down after the faults.
     voter_down_decided: bool,
-    /// When the faults had ended, including hanging syncs and the time in which one voter stayed down.
+    /// When the last fault stopped having an effect. Hung syncs and the `VoterDown` phase count as faults here.
     pub healed_since: Nanos,
     /// When a member's process last ended.
     pub last_crash: Nanos,
@@ -196,7 +197,7 @@ pub struct World {
     pub member_random: Random,
     /// Random numbers for the latencies between clients and members.
     pub client_random: Random,
-    /// The member that became leader last.
+    /// The most recently elected leader.
     pub last_leader: Option<HostIndex>,
     /// Number of member ids that administrators' jobs have taken.
     pub unused_ids: u64,
@@ -204,7 +205,7 @@ pub struct World {
     next_stream: u64,
     next_transfer: u64,
     arrivals: Vec<Nanos>,
-    /// Recently forwarded commands, for replays into a later term.
+    /// Recent commands forwarded to a leader, kept so that they can be replayed in a later term.
     forwards: VecDeque<(HostIndex, HostIndex, Bytes)>,
 }
 
@@ -325,14 +326,14 @@ impl World {
         }
     }
 
-    /// Records a failed check.
+    /// Records a violation if `result` is an error.
     pub fn check(&mut self, checker: &'static str, result: Result<(), String>) {
         if let Err(text) = result {
             self.fail(checker, text);
         }
     }
 
-    /// Counts a situation.
+    /// Records that the run hit a coverage point.
     pub fn met(&mut self, situation: Situation) {
         self.sometimes.met(situation);
     }
@@ -362,7 +363,7 @@ impl World {
         self.note(|| "the faults have ended".to_owned());
         self.end_all_faults();
         self.phase = Phase::Healing(self.now);
-        // A hanging sync is not released; its member does not answer until the sync returns.
+        // Healing does not cut a hung sync short, so that member stays unresponsive until the sync returns.
         let stuck = |host: &Host| {
             let hangs = host.running.as_ref().is_some_and(|running| running.log_busy.is_some());
             if hangs { host.disk_faults.stuck_until } else { 0 }
@@ -410,9 +411,10 @@ impl World {
         }
     }
 
-    /// Takes one voter down for a while, in some seeds and whenever a member's state is still wrong. Requires that
-    /// all members run and know the same member list, so that the others certainly are a majority. None may lag so
-    /// far that it needs a snapshot, because a leader whose state is in dispute sends none.
+    /// Takes one voter down for a while. This happens in a random subset of seeds, and whenever a member is still
+    /// corrupt. All members must be running and agree on the member list, so that the rest are sure to form a majority.
+    /// No member may need a snapshot, because a leader sends none while a state hash mismatch involving it is
+    /// unresolved.
     fn take_voter_down(&mut self) {
         let mut random = Random::new(self.plan.seed, "apart", 0);
         let Some(leader) = self.leader() else { return };
@@ -446,7 +448,7 @@ impl World {
             Phase::VoterDown(VoterDown { until: self.now + VOTER_DOWN_TIME, voters: count, then: None });
     }
 
-    /// Checks that the majority commits writes while the other voter is down.
+    /// Checks that the majority commits writes while one voter is down.
     fn check_majority(&mut self, period: VoterDown) {
         let state = (self.ledger.last_committed(), self.history.operations.len());
         if period.then.is_none() && self.now + VOTER_DOWN_TIME >= period.until + MAJORITY_SERVES_AFTER {
@@ -471,17 +473,17 @@ impl World {
         self.phase = Phase::Healing(self.now);
     }
 
-    /// Whether a voter was added in this period by a request that was already on its way. The running voters then need
-    /// the new voter for a majority. But the new voter needs a snapshot, and a leader whose state is in dispute sends
-    /// no snapshot until the stopped voter returns.
+    /// Whether the cluster is legitimately stuck because an in-flight request added a voter during the `VoterDown`
+    /// phase. The running voters then need the new one for a majority, and the new one needs a snapshot. But the leader
+    /// sends no snapshot while a state hash mismatch is unresolved, and resolving it takes the stopped voter.
     fn waits_for_new_voter(&self, before: usize) -> bool {
         let voters = |host: &Host| host.status_members().iter().filter(|member| !member.learner).count();
         self.hosts.iter().any(|host| host.spoiled)
             && self.hosts.iter().any(|host| host.running.is_some() && voters(host) > before)
     }
 
-    /// Checks that no lease is left whose TTL is short enough to expire within [`REST`]. The checkers of the history
-    /// miss leases that appear in no answer.
+    /// Checks that every lease short enough to expire within [`REST`] has expired. The history checkers cannot cover
+    /// this, because they see only leases that appear in a response.
     fn leases_have_ended(&mut self) {
         let Some(running) = self.leader().and_then(|leader| self.hosts[leader].running.as_ref()) else {
             return self.fail("liveness", "leadership was lost without a fault".to_owned());

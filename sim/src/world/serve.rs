@@ -1,4 +1,4 @@
-//! Calls of clients and administrators, handled as by the server's API but without gRPC.
+//! Handles client and admin calls the way the server's API layer does, but without gRPC.
 
 use folkmoot_check::history::{Operation, Outcome, Refusal, Reply, ReplyBody, Request};
 use folkmoot_core::auth::{Caller, Identity, ROOT};
@@ -14,9 +14,9 @@ use crate::network::HostIndex;
 use crate::sometimes::Situation;
 use crate::time::{MS, Nanos, US};
 
-/// Client number of administrators.
+/// The client number reserved for admin requests.
 pub const ADMINISTRATOR: usize = usize::MAX;
-/// Client number for the requests with which members publish their name and disk id.
+/// The client number that members use when publishing their name and disk id.
 pub const ANNOUNCER: usize = usize::MAX - 1;
 
 /// A request to a member.
@@ -111,7 +111,7 @@ impl World {
         }
         let Some(running) = &host.running else { return self.answer(id, Answer::NotConnected) };
         let epoch = host.epoch;
-        // Authenticates the call as a client certificate would: with the member's current auth revision.
+        // Authenticate as root at the member's current auth revision, as the server does for a client certificate.
         let revision = running.node.auth().revision();
         let caller = Caller::User(Identity { name: ROOT.into(), revision });
         let input = match &call.body {

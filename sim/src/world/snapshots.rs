@@ -1,5 +1,5 @@
-//! Snapshots: copied by the storage thread, sent by the transport separately from the messages, and stored beside the
-//! engine until the core installs or discards them.
+//! Simulated snapshots. The storage thread copies the engine, and the transport sends the copy separately from Raft
+//! messages. The receiver stages it until its core installs or discards it.
 
 use std::sync::Arc;
 
@@ -73,9 +73,9 @@ impl World {
             return self.fail("snapshot", format!("an unknown copy is sent: {id:?}"));
         };
         if host.spoiled {
-            // A leader whose corruption has not been detected yet would copy it to the receiver, and a cluster with two
-            // corrupt members out of three cannot be repaired. So the leader's machine is replaced before it sends the
-            // snapshot.
+            // A leader whose corruption has not been detected yet would spread the corruption to the receiver, and a
+            // cluster with two corrupt members out of three cannot be repaired. So the leader's machine is replaced
+            // before it sends the snapshot.
             return self.replace_machine(from);
         }
         let Some(target) = to_index else {

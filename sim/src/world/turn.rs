@@ -1,4 +1,5 @@
-//! The core thread: processes the inputs, drains the node once and carries out its outputs in order.
+//! One iteration of a member's core thread: feeds the inputs to the node, drains its outputs, and executes them in
+//! order.
 
 use bytes::Bytes;
 use folkmoot_core::node::{Input, Output};
@@ -14,8 +15,8 @@ use crate::network::HostIndex;
 use crate::sometimes::Situation;
 use crate::time::{MS, Nanos, SEC, US};
 
-/// Longest time that a leader may lead while its disk hangs: two seconds until it notices, an election timeout to
-/// hand over, and a margin for slow members and clocks.
+/// A leader whose disk hangs must step down within this time: two seconds to detect the hang, one election timeout to
+/// transfer leadership, and a margin for slow members and clocks.
 const STUCK_LEADER_TIME: Nanos = 5 * SEC;
 
 /// Kind (first byte) of a message that forwards commands to the leader.
@@ -209,8 +210,8 @@ impl World {
         self.arrivals = arrivals;
     }
 
-    /// Replays commands that were forwarded to this member in an earlier term, now that it leads again. The
-    /// new term must refuse them.
+    /// Replays commands that were forwarded to this member in an earlier term, now that it is leader again. It must
+    /// reject them in the new term.
     fn replay_forwards(&mut self, to: HostIndex) {
         let to_epoch = self.hosts[to].epoch;
         let again: Vec<_> = self.forwards.iter().filter(|(_, other, _)| *other == to).cloned().collect();
@@ -228,7 +229,7 @@ impl World {
         late: bool,
         message: Bytes,
     ) {
-        // A restart of the receiver closes the connection, so messages on their way are lost, except late copies.
+        // Restarting the receiver closes the connection and drops in-flight messages, except those marked `late`.
         if self.hosts[to].epoch != to_epoch && !late {
             return;
         }
@@ -248,14 +249,16 @@ impl World {
         self.give(to, Input::Peer { from, message });
     }
 
-    /// Whether the transport of member `at` refuses member `of`, because its member list has another disk id for it.
+    /// Whether member `at` rejects connections from member `of`, because the disk id it has on record for `of` does not
+    /// match.
     pub(super) fn knows_another_disk(&self, of: HostIndex, at: HostIndex) -> bool {
         let (of, Some(running)) = (&self.hosts[of], &self.hosts[at].running) else { return false };
         let members = &running.node.status().members;
         members.iter().any(|member| member.id == of.id && member.disk_id != 0 && member.disk_id != of.disk_id)
     }
 
-    /// Checks a member after a drain and before its outputs take effect: everything it reports must already be true.
+    /// Checks a member's invariants before its outputs are executed. Everything that the member reports must already be
+    /// true at this point.
     fn observe(&mut self, at: HostIndex, out: &[Output]) {
         let Some(mut running) = self.hosts[at].running.take() else { return };
         for output in out {

@@ -1,5 +1,5 @@
-//! Backup archives: all rows of the engine in one stream of bytes, for `Maintenance.Snapshot`, and their restore into
-//! a new data directory.
+//! Backup archives. An archive holds all of the engine's rows in one byte stream. It is served by
+//! `Maintenance.Snapshot` and can be restored into a new data directory.
 //!
 //! ```text
 //! header    magic 8 | format u32 | 0 u32 | cluster u64 | member u64 | revision i64 |
@@ -13,8 +13,8 @@
 //! All numbers are little-endian. The checksums of blocks and trailer are seeded with the header's checksum, so that a
 //! block of another archive is rejected. Families and keys are in ascending order.
 //!
-//! The server appends the SHA-256 digest of the archive to the stream; `etcdctl snapshot save` checks only that the
-//! size is 32 above a multiple of 512. [`verify_archive`] and [`restore()`] check the digest if it is there.
+//! The server appends the SHA-256 digest of the archive to the stream; `etcdctl snapshot save` checks only that
+//! `size % 512 == 32`. [`verify_archive`] and [`restore()`] check the digest if it is there.
 //!
 //! This module does not interpret the rows. The caller of [`restore()`] rewrites the few that must change.
 
@@ -40,9 +40,9 @@ const ALIGNMENT_BYTES: usize = 512;
 const BLOCK_HEADER_BYTES: usize = 28;
 const TRAILER_BYTES: usize = 60;
 const DIGEST_BYTES: usize = 32;
-/// A block is closed above this size.
+/// The writer starts a new block once the current one exceeds this size.
 const BLOCK_BYTES_TARGET: usize = 64 << 10;
-/// Largest payload of a block, in bytes; rows are limited to far less.
+/// Maximum block payload in bytes. This is far larger than any single row.
 const BLOCK_BYTES_MAX: u32 = 256 << 20;
 
 const HEADER_MAGIC: [u8; 8] = *b"FOLKARC\n";
@@ -71,9 +71,9 @@ pub struct ArchiveSummary {
     pub bytes: u64,
     /// Number of rows of each family, by [`Family::number`].
     pub family_rows: [u64; Family::ALL.len()],
-    /// SHA-256 of these bytes.
+    /// SHA-256 of the archive, excluding the trailing digest.
     pub sha256: [u8; DIGEST_BYTES],
-    /// Whether the digest followed the archive, and matched.
+    /// Whether the archive was followed by a matching digest.
     pub has_digest: bool,
 }
 
@@ -84,7 +84,7 @@ impl ArchiveSummary {
     }
 }
 
-/// Rows that do not change while they are read.
+/// A source of rows that stays consistent while it is read.
 pub trait RowSource {
     /// Visits all rows of a family in key order.
     fn visit_rows(

@@ -1,4 +1,4 @@
-//! Reads an archive. No data is used before its checksum matches.
+//! Reads a backup archive, verifying each checksum before using the data that it covers.
 
 use std::io::{self, Read};
 
@@ -43,7 +43,7 @@ pub(super) enum Part {
     End(ArchiveSummary),
 }
 
-/// Rows of one family with a valid checksum.
+/// A checksum-verified block of rows from one column family.
 pub(super) struct Block {
     pub family: Family,
     rows: u32,
@@ -108,7 +108,8 @@ impl<R: Read> ArchiveReader<R> {
                 0,
             ));
         }
-        // Later formats keep the positions of the format number and of the checksum.
+        // Future formats must keep the format number and the checksum at these offsets, so this check works for any
+        // version.
         if u32_at(&header, HEADER_BYTES - 4) != header_crc(&header) {
             return Err(damaged("header is damaged", 0));
         }
@@ -224,7 +225,7 @@ impl<R: Read> ArchiveReader<R> {
         Ok(())
     }
 
-    /// Reads a payload. The buffer grows with the bytes that arrive, not with the announced length.
+    /// Reads a payload. The buffer grows as bytes arrive, so a corrupt `length` cannot cause a huge allocation.
     fn read_payload(&mut self, length: u32) -> Result<Vec<u8>, StorageError> {
         let mut payload = Vec::new();
         let read = (&mut self.reader).take(u64::from(length)).read_to_end(&mut payload);

@@ -25,8 +25,8 @@ const READ_BYTES: usize = 1 << 20;
 pub struct RestoreOptions {
     /// Cluster and member that the directory will belong to.
     pub identity: DirIdentity,
-    /// Position after which the log starts: the applied position in the rewritten rows. With index 0 the log stays
-    /// empty, as in a new directory.
+    /// The new log starts after this position, which must match the applied position stored in the restored rows. With
+    /// index 0 the log is left empty, as in a new directory.
     pub log_start: LogPoint,
 }
 
@@ -42,7 +42,7 @@ pub enum RestoreRow<'a> {
         /// The row's value.
         value: &'a [u8],
     },
-    /// All rows were passed; the callback can add further ones.
+    /// There are no more rows. The callback can now add rows of its own.
     End,
 }
 
@@ -77,7 +77,7 @@ pub fn restore(
         .and_then(|()| check_target(target))
         .and_then(|()| fs::rename(&beside, target).context("rename a directory", target));
     if let Err(error) = built {
-        // Errors are ignored; the function's documentation names the directory that may be left.
+        // Cleanup is best effort: at worst the temporary directory is left behind, as after a crash.
         let _ = fs::remove_dir_all(&beside);
         return Err(error);
     }

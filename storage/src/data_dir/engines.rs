@@ -1,4 +1,4 @@
-//! The directory of the current engine, and its replacement.
+//! Tracks which directory holds the current storage engine, and switches to a new one atomically.
 //!
 //! ```text
 //! engine   names the current directory, with a checksum; if it is absent, that is `db`
@@ -22,7 +22,7 @@ use crate::files;
 
 /// The pointer file, which names the current engine.
 pub(super) const POINTER: &str = "engine";
-/// The next pointer file while it is written.
+/// Temporary name of a new pointer file while it is being written.
 pub(super) const POINTER_BESIDE: &str = "engine.new";
 const TITLE: &str = "folkmoot engine";
 const FIRST: &str = "db";
@@ -35,8 +35,8 @@ impl EngineNumber {
     /// The engine that is created with the data directory.
     pub const FIRST: Self = Self(0);
 
-    /// Parses the name of an engine's directory. Returns `None` for any other name, including other spellings of a
-    /// number.
+    /// Parses the name of an engine's directory. Returns `None` for any other name, including non-canonical numbers
+    /// such as `db.01`.
     pub fn from_name(name: &str) -> Option<Self> {
         if name == FIRST {
             return Some(Self::FIRST);
@@ -95,8 +95,8 @@ fn numbers(dir: &Path) -> Result<Vec<EngineNumber>, StorageError> {
     list().context("list the data directory", dir)
 }
 
-/// Steps of an installation. Each makes at most one lasting change of the file system; a crash may come before or
-/// after it.
+/// The steps of installing a new engine. Each makes at most one persistent change to the file system, and a crash may
+/// occur between any two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Sync the staged files and their directory.
@@ -132,8 +132,8 @@ pub(super) fn next_number(dir: &Path) -> Result<EngineNumber, StorageError> {
     Ok(EngineNumber(newest.0 + 1))
 }
 
-/// Makes a staged directory the current engine, with this number. Calls `before` before each step; if that fails, the
-/// installation stops there, and earlier steps are not undone.
+/// Installs a staged directory as the current engine, named `db.<number>`. The `before` hook runs ahead of each step.
+/// If it fails, the installation stops without undoing earlier steps.
 ///
 /// `NoSpace` means that the pointer was not replaced. After any other error it may have been.
 pub(super) fn install(
@@ -155,8 +155,8 @@ pub(super) fn install(
     before(Step::ReplacePointer)?;
     fs::rename(&beside, &pointer).context("rename a file", &pointer)?;
     before(Step::SyncPointer)?;
-    // From here on it is unknown which engine the next start finds. So the error is never `NoSpace`, after which the
-    // member would continue with the old engine.
+    // If this sync fails, the member could find either engine after a restart. So never return `NoSpace` here: the
+    // caller would take that to mean that it can keep using the old engine.
     fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|source| StorageError::Io {
         action: "sync a directory",
         path: dir.to_owned(),
@@ -173,8 +173,8 @@ fn sync_all(dir: &Path) -> Result<(), StorageError> {
     files::sync_dir(dir)
 }
 
-/// Frees the space of the files that [`install`] left behind when it failed before replacing the pointer. If this fails
-/// too, the next start removes them.
+/// Deletes the files left by an [`install`] that failed before replacing the pointer. Anything that cannot be deleted
+/// now is removed at the next startup.
 pub(super) fn discard(dir: &Path, staged: &Path, number: EngineNumber) {
     for path in [staged, &dir.join(number.to_string()), &dir.join(POINTER_BESIDE)] {
         // Errors are ignored: the caller reports why the installation failed.

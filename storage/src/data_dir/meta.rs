@@ -1,8 +1,8 @@
-//! The `meta` file: format of the directory, its cluster and member, and the disk id.
+//! The `meta` file, which stores the data directory's format version, cluster id, member id and disk id.
 //!
-//! Format 1 had no disk id (`incarnation`) and no pointer to an engine; such a file is rewritten when the directory is
-//! opened. A version that supports only format 1 would open `db` whatever the pointer names: the new format number
-//! makes it refuse the directory.
+//! Format 1 had no disk id (the `incarnation` field) and always kept the database in `db`. Format 2 adds a pointer file
+//! that names the database directory. A format 1 file is upgraded when the directory is opened. The new format number
+//! makes older releases refuse the directory, instead of ignoring the pointer and opening the wrong database.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ pub(super) fn read(path: &Path) -> Result<Meta, StorageError> {
 /// Decodes the file; the path is used in errors.
 pub(super) fn decode(path: &Path, bytes: &[u8]) -> Result<Meta, StorageError> {
     let mut fields = Fields::new(path, bytes, TITLE)?;
-    // Later formats may differ after this line.
+    // Check the format first, because newer formats may change the fields that follow it.
     let format = fields.next("format")?.parse().map_err(|_| fields.damaged("format is not a number"))?;
     if format > FORMAT {
         return Err(StorageError::UnsupportedFormat { path: path.to_owned(), format, newest: FORMAT });
@@ -95,7 +95,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            // The final newline is the only byte without a meaning.
+            // The final newline is the only byte whose corruption may go undetected.
             if let Ok(meta) = decode(Path::new("meta"), &flipped) {
                 assert_eq!((meta, bit / 8), (META, bytes.len() - 1));
             }

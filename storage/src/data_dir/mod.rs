@@ -50,7 +50,7 @@ const TMP: &str = "tmp";
 const SNAP: &str = "snap";
 /// Created by the file system at the root of a volume.
 const LOST_AND_FOUND: &str = "lost+found";
-/// How long to wait for the lock of a directory that may have been in use a moment ago.
+/// How long to keep retrying the directory lock, in case its previous holder is just about to release it.
 const LOCK_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Cluster and member that a directory belongs to.
@@ -71,11 +71,11 @@ impl From<DirIdentity> for Identity {
 /// Options for opening a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OpenOptions<'a> {
-    /// Create the directory for this member if there is none. `None`: the directory must exist.
+    /// If the directory does not exist, create it with this identity. With `None`, the directory must already exist.
     pub create: Option<DirIdentity>,
-    /// Refuse the directory of another cluster.
+    /// If set, fail unless the directory belongs to this cluster.
     pub expect_cluster: Option<ClusterId>,
-    /// Refuse the directory of another member.
+    /// If set, fail unless the directory belongs to this member.
     pub expect_member: Option<MemberId>,
     /// Directory for the write-ahead log, in which the member gets a folder of its own. With `None`, an existing log
     /// stays where it is, and a new one is created in the data directory.
@@ -104,8 +104,8 @@ enum Found {
 }
 
 impl DataDir {
-    /// Returns whether `path` has a data directory that a member has used: its identity then comes from there, not
-    /// from the settings. Changes nothing.
+    /// Returns whether `path` is a data directory that a member has already written to. If so, the member's identity
+    /// comes from the directory instead of the settings. Does not modify anything.
     pub fn has_data(path: &Path) -> Result<bool, StorageError> {
         match inspect(path)? {
             Found::Nothing => Ok(false),
@@ -191,9 +191,9 @@ impl DataDir {
         self.disk_id
     }
 
-    /// Returns the number of this start and stores it durably: `at_least`, or the previous number plus one if that is
-    /// larger. So the number grows even if the clock that `at_least` comes from went back. The other members refuse a
-    /// process with a smaller number as outdated.
+    /// Allocates and persists the next boot number: the larger of `at_least` and the previous number plus one.
+    /// `at_least` comes from the clock, but the result increases even if the clock goes backwards. This matters because
+    /// peers reject a process with a lower boot number as stale.
     pub fn next_boot(&self, at_least: u64) -> Result<u64, StorageError> {
         let path = self.path.join(BOOT);
         let last = match path.exists() {
@@ -209,11 +209,12 @@ impl DataDir {
         Ok(boot)
     }
 
-    /// Returns whether nothing was ever written to the log and the engine: the member starts for the first time.
+    /// Returns whether this is the member's first start, meaning that nothing has been written to the log or the
+    /// engine.
     ///
-    /// If it is `false` and the log is empty, the engine shows why. Without an applied position, the first start was
-    /// interrupted. With the mark of [`snapshot::mark_installed`], the engine came as a snapshot to a member without
-    /// a log. Otherwise the log was lost.
+    /// If this is `false` but the log is empty, there are three possible causes. If the engine has no applied position,
+    /// the first start was interrupted. If the engine was marked by [`snapshot::mark_installed`], the member received a
+    /// snapshot before it had a log. Otherwise the log was lost.
     pub fn is_new(&self) -> bool {
         self.is_new
     }
@@ -239,10 +240,10 @@ impl DataDir {
         self.path.join(TMP).join(format!("{purpose}-{number}"))
     }
 
-    /// Makes a complete database the current engine, durably, and returns its new path. `staged` must be on the same
-    /// file system, for example in [`Self::snap_dir`], and must not be open. The old engine's directory stays until
-    /// [`Self::remove_old_engine`] or the next start. After a crash at any point, either the old engine or the new
-    /// one is current.
+    /// Durably installs the complete database at `staged` as the current engine, and returns its new path. `staged`
+    /// must be on the same file system, for example in [`Self::snap_dir`], and must not be open. The old engine's
+    /// directory stays until [`Self::remove_old_engine`] or the next start. After a crash at any point, either the old
+    /// engine or the new one is current.
     ///
     /// # Errors
     /// After `NoSpace` and `SnapshotDamaged` the old engine is current, now and after a restart, and the member can
@@ -328,7 +329,7 @@ fn inspect(dir: &Path) -> Result<Found, StorageError> {
     if let Some(found) = names.iter().find(|name| !own.contains(&name.as_str()) && !is_engine(name)) {
         return Err(StorageError::ForeignDir { dir: dir.to_owned(), found: found.clone() });
     }
-    // `meta` exists before anything is written into these directories, and before an engine is replaced.
+    // `meta` is created before any log or engine data is written, so finding such data here means that `meta` was lost.
     let first = EngineNumber::FIRST.to_string();
     let later = |name: &String| (is_engine(name) && *name != first) || name == engines::POINTER;
     if names.iter().any(later) || !is_empty(&dir.join(WAL))? || !is_empty(&dir.join(first))? {
@@ -356,8 +357,8 @@ fn lock(dir: &Path) -> Result<File, StorageError> {
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(&path).context("open the lock file", &path)?;
-    // A child process shares the locks of its parent until it executes its own program, so that a lock released a
-    // moment ago may still be held.
+    // Retry briefly. A forked child shares its parent's locks until it calls `exec`, so a lock that was just released
+    // may still be held.
     let deadline = Instant::now() + LOCK_PATIENCE;
     let locked = loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -381,8 +382,8 @@ fn lock(dir: &Path) -> Result<File, StorageError> {
     let note = format!("pid {}\n", std::process::id());
     let written = file.write_all(note.as_bytes()).and_then(|()| file.set_len(note.len() as u64));
     match written.context("write the lock file", &path) {
-        // A full disk is not an error here: the note is used only in error messages, and the start frees space right
-        // after this.
+        // Ignore a full disk here: the lock file's contents are used only in error messages, and startup frees space
+        // right after this.
         Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(file),
         Err(error) => Err(error),
     }

@@ -90,7 +90,7 @@ fn the_directory_of_another_member_or_cluster_is_refused_and_untouched() {
     let error = DataDir::open(dir.path(), other).expect_err("other cluster");
     assert!(matches!(error, StorageError::WrongCluster { .. }), "{error}");
     assert_eq!(snapshot(dir.path()), before);
-    // The identity in `create` is not a requirement for an existing directory.
+    // The identity passed in `create` is ignored for an existing directory.
     let other = DirIdentity { member_id: MemberId(1), ..OURS };
     assert_eq!(DataDir::open(dir.path(), create(other)).expect("opens").identity(), OURS);
 }
@@ -194,7 +194,7 @@ fn a_directory_of_the_first_format_gets_a_disk_id_that_stays() {
     assert_eq!(data.disk_id(), disk_id);
 }
 
-/// Creates a directory that passes for a complete database, with `name` as its content.
+/// Creates a directory that looks like a complete database. Each of its files contains `name`.
 fn stage(data: &DataDir, name: &str) -> PathBuf {
     let staged = data.snap_dir().join(name);
     fs::create_dir(&staged).expect("dir");
@@ -228,7 +228,7 @@ fn staged_files(name: &str) -> Vec<(String, Vec<u8>)> {
     ["000001.sst", "CURRENT"].map(|file| (file.to_owned(), name.into())).to_vec()
 }
 
-/// Runs the steps of an installation before `end`, as if the process had stopped there.
+/// Runs an installation but stops just before step `end`, as if the process had crashed there.
 fn install_until(data: &DataDir, staged: &Path, end: Option<Step>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut before = |step| {
@@ -279,7 +279,7 @@ fn two_engines_installed_shortly_after_each_other_do_not_disturb_those_in_use() 
 
 #[test]
 fn an_installation_cut_short_anywhere_leaves_the_old_engine_or_the_new_one() {
-    // First from `db`, then from an engine that was installed itself.
+    // Replace the original `db` in the first round, and a previously installed engine in the second.
     for installed_before in [false, true] {
         for (at, end) in Step::ALL.into_iter().map(Some).chain([None]).enumerate() {
             let dir = tempfile::tempdir().expect("temp dir");

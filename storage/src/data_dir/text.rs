@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::error::{IoContext, StorageError};
 
-/// Bytes that are read of a file; valid files have only a few lines.
+/// Maximum number of bytes read from a file. Valid files are only a few lines long.
 const BYTES_MAX: u64 = 4096;
 const CHECKSUM: &str = "crc32c";
 
@@ -20,7 +20,7 @@ pub(super) fn encode(title: &str, fields: &[(&str, String)]) -> Vec<u8> {
     format!("{text}{CHECKSUM} {crc:08x}\n").into_bytes()
 }
 
-/// Reads a file. A longer one is truncated, so that its checksum does not match.
+/// Reads up to `BYTES_MAX` bytes of a file. A longer file is cut short and then fails its checksum.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, StorageError> {
     let mut bytes = Vec::new();
     File::open(path)
@@ -37,7 +37,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Starts after the title line, which must match.
+    /// Checks that the first line equals `title`, and positions the reader after it.
     pub fn new(path: &'a Path, bytes: &'a [u8], title: &str) -> Result<Self, StorageError> {
         let text = std::str::from_utf8(bytes).map_err(|_| damaged(path, "file is not text"))?;
         let mut lines = text.lines();
@@ -47,14 +47,14 @@ impl<'a> Fields<'a> {
         Ok(Self { path, text, lines })
     }
 
-    /// Returns the value of the next line, which must have this name. The value is not verified before
+    /// Returns the value of the next line, which must have this name. The value is not verified until you call
     /// [`Self::check`].
     pub fn next(&mut self, name: &str) -> Result<&'a str, StorageError> {
         let value = self.lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.ok_or_else(|| self.damaged(&format!("line \"{name}\" is missing")))
     }
 
-    /// Checks that a matching checksum follows, and nothing after it.
+    /// Checks that the next line is a matching checksum, and that it is the last line.
     pub fn check(mut self) -> Result<(), StorageError> {
         let stored = self.next(CHECKSUM)?;
         let (content, _) =

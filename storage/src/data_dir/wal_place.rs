@@ -1,7 +1,7 @@
 //! The location of the write-ahead log: a directory inside the data directory, or a link to one on another disk.
 //!
-//! Outside of the data directory each member has a folder named by its id. So several members can share a volume, and
-//! other files there, such as `lost+found`, are not taken for a log.
+//! Under `--wal-dir`, each member uses a subdirectory named after its id. This lets several members share a volume, and
+//! keeps unrelated entries such as `lost+found` from being mistaken for a log.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,8 +13,8 @@ use super::is_empty;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-/// Creates `place`, the entry of the log in the data directory: a directory, or a link into `wal_dir`. A log that
-/// exists is never moved.
+/// Creates `place`, the data directory's `wal` entry, as either a directory or a symlink into `wal_dir`. An existing
+/// log is never moved.
 ///
 /// # Errors
 /// The log is in another directory, its directory is missing, or the directory for a new log is not empty.
@@ -27,7 +27,7 @@ pub fn prepare(
     let linked = fs::read_link(place).ok();
     let wanted = match wal_dir {
         Some(dir) => folder_of(member, dir, files::parent(place))?,
-        // A new member may have been started with other options before.
+        // A new member has no log yet, so ignore any link left by an earlier attempt with different options.
         None if is_new => None,
         None => linked.clone(),
     };
@@ -52,8 +52,8 @@ pub fn prepare(
     }
 }
 
-/// Returns the directory for the log of a member in `wal_dir`, which is created if it is missing. `None` if it lies
-/// inside of the data directory: the log then uses its default location.
+/// Returns the path of the member's subdirectory of `wal_dir`, creating `wal_dir` if necessary. Returns `None` if
+/// `wal_dir` is inside the data directory, in which case the log uses its default location.
 fn folder_of(member: MemberId, wal_dir: &Path, data_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let resolve = |path: &Path| fs::canonicalize(path).context("find the directory", path);
     let absolute = std::path::absolute(wal_dir).context("find the directory", wal_dir)?;
@@ -100,7 +100,7 @@ mod tests {
         let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
         // The system creates this at the root of a volume.
         fs::create_dir_all(wal.join("lost+found")).expect("dir");
-        // An attempt without the option, before anything was written.
+        // Open once without `--wal-dir`, but write nothing.
         assert!(open(&data, None).expect("create").is_new());
         let opened = open(&data, Some(&wal)).expect("create");
         assert!(opened.is_new());

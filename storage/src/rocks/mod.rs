@@ -1,7 +1,7 @@
-//! The engine on RocksDB: one column family for each [`Family`], without RocksDB's own log.
+//! The RocksDB storage engine. It has one column family per [`Family`], and RocksDB's own WAL is disabled.
 //!
 //! The member's write-ahead log makes writes durable. RocksDB only has to recover a prefix of them, which atomic
-//! flushes guarantee. Rows must be flushed before the log removes the entries that they come from.
+//! flushes guarantee. A log entry must not be purged until the rows it produced have been flushed.
 
 mod options;
 mod slot;
@@ -29,9 +29,9 @@ use crate::files;
 pub use options::RocksOptions;
 pub use slot::EngineSlot;
 
-/// Disk space of an empty database, in bytes: the files that describe it.
+/// Size of an empty database's metadata files, in bytes.
 const EMPTY_BYTES: u64 = 16 << 10;
-/// Bytes that must stay free on the disk beside what a checkpoint or a flush writes.
+/// Free bytes required in addition to what a checkpoint or a flush writes.
 const CHECKPOINT_SPARE_BYTES: u64 = 1 << 20;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
@@ -80,8 +80,8 @@ impl RocksEngine {
         &self.path
     }
 
-    /// Returns a view of the rows of all families at this moment, while writes continue. Replaced rows are kept until
-    /// the view is dropped.
+    /// Returns a point-in-time view of all column families. Writes can continue, but overwritten rows are retained
+    /// until the view is dropped.
     pub fn view(&self) -> RocksView<'_> {
         RocksView { engine: self, snapshot: self.db.snapshot() }
     }
@@ -90,8 +90,7 @@ impl RocksEngine {
     /// hard-linked, not copied. All families are flushed together first, so that the copy includes everything written
     /// so far.
     ///
-    /// The free space is checked before: after a flush that failed for lack of space, RocksDB would reject writes as
-    /// well.
+    /// Checks for free space first, because a flush that runs out of space makes RocksDB reject writes as well.
     pub fn checkpoint(&self, path: &Path) -> Result<(), StorageError> {
         if path.exists() {
             let exists = std::io::ErrorKind::AlreadyExists.into();
@@ -100,7 +99,7 @@ impl RocksEngine {
         self.check_room_for_checkpoint(path)?;
         let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         made.map_err(|error| {
-            // RocksDB removes its staging directory beside `path` itself.
+            // Only `path` needs cleaning up: RocksDB removes its own staging directory.
             let _ = files::remove(path);
             engine_error(path, &error)
         })
@@ -121,7 +120,7 @@ impl RocksEngine {
     }
 
     fn check_room_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
-        // Tables are hard-linked; only the write buffers and the list of the tables are written.
+        // SST files are hard-linked, so only the write buffers and the MANIFEST need new space.
         let mut wanted = self.flush_bytes();
         for entry in fs::read_dir(&self.path).context("list the database", &self.path)? {
             let entry = entry.context("list the database", &self.path)?;
@@ -154,7 +153,7 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Compacts all rows, to free the space of removed ones. Takes long; reads and writes continue meanwhile.
+    /// Runs a full compaction to reclaim the space of deleted rows. This is slow, but does not block reads or writes.
     pub fn compact_all(&self) -> Result<(), StorageError> {
         self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
         let mut options = CompactOptions::default();
@@ -186,7 +185,7 @@ impl RocksEngine {
         error.0.contains("No space left") || error.0.contains("NoSpace")
     }
 
-    /// Converts a failed write into the error for the operator.
+    /// Converts a write failure into an operator-facing error.
     pub(crate) fn failed(&self, error: EngineError) -> StorageError {
         write_error(&self.path, error.0)
     }
@@ -195,8 +194,9 @@ impl RocksEngine {
         self.db.cf_handle(family.name()).expect("all families are made when it is opened")
     }
 
-    /// Enlarges the write buffers of a large store, if the machine has the memory. Rows of `rev` arrive in key order,
-    /// so their tables are never merged and keep the size of the buffer that they were flushed from.
+    /// Enlarges the write buffers of a large store, if there is enough memory, so that it produces fewer and larger SST
+    /// files. The `rev` family is written in key order, so RocksDB never merges its files: each stays the size of the
+    /// buffer it was flushed from.
     fn enlarge_tables(&self) {
         let (small, large) = (self.options.write_buffer_bytes, 4 * self.options.write_buffer_bytes);
         if self.write_buffers.get_buffer_size() < large
@@ -227,7 +227,7 @@ impl RocksEngine {
     }
 }
 
-/// Returns the options for reading rows below `to`.
+/// Returns read options with `to` as the exclusive upper bound.
 fn read_options(to: Option<&[u8]>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_total_order_seek(true);
@@ -250,7 +250,7 @@ fn visit_rows(
             ScanStep::Stop => return Ok(()),
         }
     }
-    // The iteration ended at the last row or with an error.
+    // The iterator also stops on an error, so check its status.
     rows.status()
 }
 

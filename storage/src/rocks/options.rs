@@ -1,4 +1,4 @@
-//! Configuration of RocksDB, with the reasons.
+//! RocksDB settings and the reasons for them.
 
 use folkmoot_core::env::Family;
 use rocksdb::{
@@ -12,7 +12,7 @@ const MIB: usize = 1 << 20;
 /// Limits on the engine's memory, files and threads. All other settings are fixed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RocksOptions {
-    /// Bytes of rows that are written but not yet flushed, over all families. A large store gets four times as many.
+    /// Total write buffer (memtable) size across all column families, in bytes. It is quadrupled for a large store.
     pub write_buffer_bytes: usize,
     /// Bytes of the block cache, which also contains the indexes.
     pub block_cache_bytes: usize,
@@ -33,7 +33,8 @@ impl Default for RocksOptions {
     }
 }
 
-/// Number of table files that are kept open if the process's limit allows it: opening one costs more than a read.
+/// Number of SST files to keep open, if the file descriptor limit allows. Opening a file costs more than reading from
+/// it.
 const OPEN_TABLES_MAX: usize = 8192;
 /// Open tables may use at most the process's file descriptor limit divided by this number.
 const OPEN_TABLES_SHARE: usize = 4;
@@ -42,8 +43,8 @@ const CACHE_SHARE: u64 = 16;
 const CACHE_BYTES: std::ops::RangeInclusive<u64> = 32 << 20..=512 << 20;
 
 impl RocksOptions {
-    /// Returns limits that fit the machine, or the cgroup around this process: its file descriptors and its memory. A
-    /// `block_cache_bytes` other than 0 is used as given.
+    /// Derives the limits from the file descriptors and memory available to this process, taking cgroup limits into
+    /// account. A non-zero `block_cache_bytes` overrides the derived cache size.
     pub fn for_machine(block_cache_bytes: usize) -> Self {
         let open_tables = (machine::open_files_max() / OPEN_TABLES_SHARE).min(OPEN_TABLES_MAX);
         let block_cache_bytes = match block_cache_bytes {
@@ -60,14 +61,14 @@ fn cache_bytes(memory_bytes: Option<u64>) -> usize {
     usize::try_from(share.clamp(*CACHE_BYTES.start(), *CACHE_BYTES.end())).expect("bounded")
 }
 
-/// Returns the options of the database, and the block cache and the limit of write buffers that its families share.
+/// Returns the database options, along with the block cache and write buffer manager that all column families share.
 pub(super) fn database(
     options: &RocksOptions,
 ) -> Result<(Options, Cache, WriteBufferManager), rocksdb::Error> {
     let mut db = Options::default();
     db.create_if_missing(true);
     db.create_missing_column_families(true);
-    // Without its own log, RocksDB recovers a prefix of the writes only if all families are flushed together.
+    // With its WAL disabled, RocksDB recovers a prefix of the writes only if all families are flushed together.
     db.set_atomic_flush(true);
     // There is one writer.
     db.set_allow_concurrent_memtable_write(false);
@@ -77,8 +78,8 @@ pub(super) fn database(
     db.set_max_open_files(options.open_files_max);
     db.set_max_file_opening_threads(1);
     db.set_skip_stats_update_on_db_open(true);
-    // Tables are synced in pieces while they are written, so that a concurrent log sync never waits for a whole
-    // table.
+    // Sync SST files incrementally as they are written, so that a concurrent Raft log sync never waits behind a whole
+    // file.
     db.set_bytes_per_sync(MIB as u64);
     // RocksDB's text log: warnings only, four files of one megabyte.
     db.set_log_level(LogLevel::Warn);
@@ -95,7 +96,7 @@ pub(super) fn database(
 
     let mut cache = LruCacheOptions::default();
     cache.set_capacity(options.block_cache_bytes);
-    // Few shards, so that the index of a large table fits into one.
+    // Use few shards, so that each is big enough to hold a large SST file's index.
     cache.set_num_shard_bits(2);
     Ok((db, Cache::new_lru_cache_opts(&cache), write_buffers))
 }
@@ -105,17 +106,18 @@ pub(super) fn family(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
-    // Outside of the cache, indexes and filters would take memory without a limit.
+    // Keep indexes and filters in the block cache; otherwise their memory use would be unbounded.
     table.set_cache_index_and_filter_blocks(true);
     table.set_cache_index_and_filter_blocks_with_high_priority(true);
     table.set_format_version(5);
-    // No bloom filters: keys of `rev` are dense, and `idx` is read by seeking to a key's newest version, for which a
-    // filter of whole keys is useless. Both are rarely read, because the state machine has its own index.
+    // No bloom filters. The `rev` family's keys are dense, so lookups rarely miss. The `idx` family is read by seeking
+    // to a key's newest version, and whole-key filters do not help seeks. Both are rarely read anyway, because the
+    // state machine has its own index.
 
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_level_compaction_dynamic_level_bytes(true);
-    // New tables are soon moved down or merged: compressing them would be wasted.
+    // Do not compress levels 0 and 1: their files are soon merged or moved down, so the effort would be wasted.
     let mut compression = [DBCompressionType::Lz4; 7];
     compression[0] = DBCompressionType::None;
     compression[1] = DBCompressionType::None;

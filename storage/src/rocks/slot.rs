@@ -8,8 +8,8 @@ use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, Wri
 
 use super::RocksEngine;
 
-/// The current engine. A call runs to its end on the engine that was current when it began: no scan returns rows of
-/// two engines.
+/// Holds the current engine. Each call completes on the engine that was current when it began, so a scan never mixes
+/// rows from two engines.
 ///
 /// Two calls may run on different engines; a caller that needs one engine for several calls uses [`Self::current`].
 /// Only the thread that swaps engines may write, so that nothing is written to a replaced engine.
@@ -24,13 +24,13 @@ impl EngineSlot {
     }
 
     /// Returns the current engine, for views, checkpoints and compaction. The engine stays open while the `Arc` is
-    /// held, and its directory must not be removed before.
+    /// held, and its directory must not be removed until the `Arc` is dropped.
     pub fn current(&self) -> Arc<RocksEngine> {
         self.current.load_full()
     }
 
-    /// Replaces the engine and returns the old one. Calls that began before may still use it: it is closed when its
-    /// last reference is dropped.
+    /// Replaces the engine and returns the old one. In-flight calls may still be using it; it is closed when its last
+    /// reference is dropped.
     #[must_use = "the directory may be removed only after the last reference is dropped"]
     pub fn swap(&self, engine: Arc<RocksEngine>) -> Arc<RocksEngine> {
         self.current.swap(engine)

@@ -9,8 +9,8 @@ use super::*;
 const ROWS_MAX: usize = 40;
 const READERS: usize = 3;
 
-/// A change of the current engine. Each change writes the next generation: this many rows, whose value is the
-/// generation's number.
+/// A change to the current engine. Each change writes a new generation of rows, all holding the generation number as
+/// their value. The variant's field is the row count.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     /// Write the next generation to the current engine, in one batch.
@@ -96,8 +96,7 @@ proptest! {
                     Change::Rewrite(rows) => slot.write(&generation(number, rows)).expect("write"),
                     Change::Swap(rows) => replaced.push(slot.swap(engine(number, rows))),
                 }
-                // Readers finish a scan between two changes, so that they are in the middle of the next one at every
-                // change.
+                // Wait for every reader to finish a scan, so that the next change hits it in the middle of a new one.
                 let seen: Vec<usize> = scans.iter().map(|scans| scans.load(Ordering::Acquire)).collect();
                 for (reader, handle) in readers.iter().enumerate() {
                     while scans[reader].load(Ordering::Acquire) == seen[reader] && !handle.is_finished() {

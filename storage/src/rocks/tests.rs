@@ -195,7 +195,7 @@ enum Step {
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    // Few short keys, with the lowest and highest bytes, so that steps often hit the same key.
+    // Draw from a small set of short keys, so that steps often hit the same key. Include the edge bytes 0 and 255.
     let byte = prop_oneof![Just(0u8), Just(1), Just(97), Just(98), Just(255)];
     proptest::collection::vec(byte, 0..4)
 }

@@ -1,8 +1,9 @@
-//! Snapshots between members: the files of an engine.
+//! Snapshots sent between members. A snapshot is a copy of the engine's RocksDB files.
 //!
-//! The sender makes a checkpoint and sends its files. The receiver stores them in a directory, verifies it, marks it,
-//! and installs it with [`DataDir::install_engine`](crate::DataDir::install_engine). The transfer itself is not part
-//! of this module. A received snapshot is not used before it is verified, and verifying changes nothing.
+//! The sender makes a checkpoint and sends its files. The receiver stores them in a directory, verifies it, records the
+//! snapshot's index in it, and installs it with [`DataDir::install_engine`](crate::DataDir::install_engine). The
+//! transfer itself is not part of this module. A received snapshot is not used before it is verified, and verifying
+//! changes nothing.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -18,12 +19,12 @@ use crate::error::{IoContext, StorageError};
 use crate::files;
 use crate::rocks::{RocksEngine, RocksOptions};
 
-/// Key in [`Family::Meta`] that marks rows that came as a snapshot. Its value is the snapshot's index as a
+/// Key in [`Family::Meta`] that marks a database as installed from a snapshot. Its value is the snapshot's index as a
 /// little-endian `u64`.
 const INSTALLED_KEY: &[u8] = b"installed";
-/// RocksDB's file that names the list of its tables. It is written last: without it there is no complete database.
+/// The RocksDB file that points to the current MANIFEST. It is written last, so a database without it is incomplete.
 const CURRENT: &str = "CURRENT";
-/// Limits for an engine that is opened only for a check, beside the one in use.
+/// Small resource limits for opening a snapshot briefly, alongside the live engine.
 const SMALL: RocksOptions = RocksOptions {
     write_buffer_bytes: 1 << 20,
     block_cache_bytes: 4 << 20,
@@ -40,7 +41,7 @@ pub struct SnapshotFile {
     pub bytes: u64,
 }
 
-/// A snapshot to be sent. The caller of [`make`] removes its directory.
+/// A snapshot ready to be sent. The caller of [`make`] is responsible for removing its directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotFiles {
     /// Directory of the files.
@@ -49,13 +50,13 @@ pub struct SnapshotFiles {
     pub files: Vec<SnapshotFile>,
     /// Size of all files.
     pub total_bytes: u64,
-    /// Applied position of the rows in these files, whatever was written meanwhile.
+    /// The applied position stored in the snapshot itself. The live engine may already be further ahead.
     pub applied: Applied,
 }
 
-/// Makes a snapshot of everything written so far in `dir`, which must not exist and should be on the engine's file
-/// system. The engine's tables are hard-linked, not copied, and later writes do not change them. After an error
-/// nothing is left at `dir`.
+/// Creates a snapshot in `dir`, containing everything written so far. `dir` must not exist and should be on the
+/// engine's file system. The engine's tables are hard-linked, not copied, and later writes do not change them. After an
+/// error nothing is left at `dir`.
 pub fn make(engine: &RocksEngine, dir: &Path) -> Result<SnapshotFiles, StorageError> {
     engine.checkpoint(dir)?;
     list(dir).inspect_err(|_| {
@@ -114,8 +115,8 @@ pub fn verify(dir: &Path, expect_cluster: ClusterId) -> Result<Applied, StorageE
     Ok(applied)
 }
 
-/// Marks a verified snapshot, durably, as taken at `index`, so that a start can distinguish an engine that is ahead
-/// of the log from one whose log was lost. Must be called before the snapshot is installed.
+/// Durably records in a verified snapshot that it was taken at `index`. If the engine is ahead of the log at startup,
+/// this marker shows that the cause is a snapshot and not a lost log. Must be called before the snapshot is installed.
 pub fn mark_installed(dir: &Path, index: LogIndex) -> Result<(), StorageError> {
     check_has_database(dir)?;
     let engine = RocksEngine::open(dir, SMALL)?;
@@ -124,7 +125,7 @@ pub fn mark_installed(dir: &Path, index: LogIndex) -> Result<(), StorageError> {
     engine.write(&batch).and_then(|()| engine.flush()).map_err(|error| engine.failed(error))
 }
 
-/// Rejects a directory in which opening an engine would create a new database.
+/// Fails unless `dir` contains a database. Without this check, opening the engine would silently create an empty one.
 pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
     if dir.join(CURRENT).is_file() {
         return Ok(());

@@ -34,7 +34,8 @@ pub(crate) fn write_entry(engine: &dyn Engine, index: u64) {
     engine.write(&batch).expect("write");
 }
 
-/// Opens an engine with memory for all rows of a test, so that a snapshot has one table for each family.
+/// Opens an engine whose write buffers can hold all of a test's rows, so that a snapshot has one SST file per column
+/// family.
 fn open(dir: &Path) -> RocksEngine {
     RocksEngine::open(dir, RocksOptions { write_buffer_bytes: 16 << 20, ..SMALL }).expect("open")
 }
@@ -58,7 +59,7 @@ fn files_of(dir: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Copies the files, as the receiver has them after the transfer.
+/// Simulates a transfer by copying the snapshot's files to `dir`.
 fn receive(snapshot: &SnapshotFiles, dir: &Path) {
     fs::create_dir(dir).expect("new");
     for SnapshotFile { name, bytes } in &snapshot.files {
@@ -137,7 +138,7 @@ fn a_snapshot_has_files_that_every_member_accepts_and_needs_nothing_else() {
 #[test]
 fn snapshots_made_while_rows_are_written_hold_a_prefix_of_them() {
     let dir = tempfile::tempdir().expect("temp dir");
-    // Little memory, so that RocksDB flushes and compacts meanwhile.
+    // Use small write buffers, so that RocksDB flushes and compacts while snapshots are being taken.
     let engine = RocksEngine::open(&dir.path().join("sender"), SMALL).expect("open");
     write_entry(&engine, 1);
     let done = AtomicBool::new(false);
@@ -257,7 +258,8 @@ fn a_cut_or_damaged_table_is_refused_wherever_the_damage_is() {
             let mut bytes = whole.clone();
             bytes[at] ^= 0xff;
             fs::write(&path, &bytes).expect("write");
-            // Some bytes are never read: then the rows must be intact.
+            // Verification can pass if the damaged byte is one that RocksDB never reads. In that case the rows must be
+            // intact.
             if verify(&copy, CLUSTER).is_ok() {
                 let engine = RocksEngine::open_read_only(&copy, SMALL).expect("open");
                 assert_eq!(count(&engine, Family::Rev), 200, "{} at={at}", table.name);

@@ -1,5 +1,5 @@
-//! File operations of the log: a directory of flat files with explicit syncs. A trait, so that tests can use a disk
-//! that loses unsynced data.
+//! The write-ahead log's file system interface: a flat directory of files with explicit syncs. It is a trait so that
+//! tests can substitute a disk that loses unsynced data.
 
 use std::collections::hash_map::RandomState;
 use std::fs::{self, File, OpenOptions};
@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use crate::disk_room::DiskRoom;
 
-/// Number of attempts to reserve space for a new segment on a full disk. The engine may fill a small disk for a moment,
-/// until it removes the tables that it has merged.
+/// Number of attempts to reserve space for a new segment on a full disk. Retrying helps because a RocksDB compaction
+/// can briefly fill a small disk before it deletes its input files.
 const ROOM_TRIES: u32 = 100;
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 
@@ -84,7 +84,7 @@ impl Disk for RealDisk {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let metadata = entry.metadata()?;
-            // Files with other names do not belong to the log and stay untouched.
+            // Skip non-UTF-8 names and anything but regular files: they cannot belong to the log.
             if let Ok(name) = entry.file_name().into_string()
                 && metadata.is_file()
             {
@@ -120,7 +120,7 @@ impl Disk for RealDisk {
     }
 
     fn nonce(&self) -> u64 {
-        // The standard library's hash keys come from the system's random numbers.
+        // `RandomState` is seeded from the operating system's random number generator.
         RandomState::new().build_hasher().finish()
     }
 

@@ -1,22 +1,21 @@
-//! Files of the write-ahead log. [`folkmoot_core::wal`] defines their bytes; this module creates and syncs the files,
-//! and keeps the chain of segments.
+//! The write-ahead log's files. [`folkmoot_core::wal`] defines the format; this module creates and syncs the files, and
+//! maintains the chain of segments.
 //!
-//! A directory contains segments (`<number>.wal`, or `<number>.first.wal` if the log starts there and older ones are
-//! obsolete), preallocated spare files that can become segments (`<number>.spare`) and unfinished spares
-//! (`<number>.new`), with hexadecimal numbers.
+//! The directory contains segments (`<number>.wal`), preallocated spares that can become segments (`<number>.spare`),
+//! and unfinished spares (`<number>.new`). Numbers are hexadecimal. A segment named `<number>.first.wal` marks the
+//! start of the log, and any older segments are obsolete.
 //!
 //! Invariants:
 //! - [`Wal::append`] with `sync` returns `Ok` only after `fdatasync`.
-//! - A segment gets its name only after its header and everything before it are durable. Frames are written to it
-//!   only after its name is durable.
+//! - A spare is renamed to `.wal` only after its header and all earlier segments are durable. Frames are written to it
+//!   only after the rename is durable.
 //! - Old segments are removed only after the new first segment has durably been renamed to `.first.wal`.
-//! - After a failed write or sync every call fails with the same error: the system may drop the data and report
-//!   success the next time.
-//! - Frames that were read at start, but are not proven to be on the disk, are written again and synced before
-//!   [`Wal::open`] returns.
+//! - After a failed write or sync every call fails with the same error: the OS may already have dropped the data, so a
+//!   retry could falsely succeed.
+//! - Recovered frames that might exist only in the page cache are rewritten and synced before [`Wal::open`] returns.
 //!
-//! The log relies on a disk that writes each 512-byte sector as a whole, and on the lock of the data directory: only
-//! one process may use the log.
+//! The log assumes that the disk writes each 512-byte sector atomically. It also assumes that only one process uses it,
+//! which the data directory's lock ensures.
 
 mod disk;
 #[cfg(test)]
@@ -40,11 +39,11 @@ use crate::error::{IoContext, StorageError};
 
 pub use self::disk::{Disk, RealDisk, WalFile};
 
-/// Writes cover whole pages, so that the system never has to read a page of a recycled file first.
+/// Writes are padded to whole pages, so that the OS never needs a read-modify-write on a recycled file.
 const PAGE_BYTES: usize = 4096;
 /// Batches are merged into frames of about this size at most.
 const FRAME_BYTES_TARGET: usize = 16 << 20;
-/// The write buffer is released above this capacity.
+/// The write buffer is freed after use if it has grown beyond this capacity.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// Size of a new segment while the disk has no space for a full-sized one. A segment is larger if its first frame needs
 /// it.
@@ -59,7 +58,7 @@ pub struct WalOptions {
     pub segment_bytes: u64,
     /// Size of the very first segment, small so that a new member starts at once.
     pub first_segment_bytes: u64,
-    /// Entries up to this index are left out of [`Recovered`], because the engine has them durably.
+    /// Entries up to this index are left out of [`Recovered`], because the engine has already persisted their effects.
     pub discard_through: LogIndex,
 }
 
@@ -128,8 +127,8 @@ impl Wal {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Opens a log on any [`Disk`], without a thread that prepares spare segments: the caller calls
-    /// [`Self::prepare_spare`].
+    /// Opens a log on any [`Disk`]. No background thread is started, so the caller must prepare spare segments itself
+    /// with [`Self::prepare_spare`].
     pub fn open_on(
         disk: D,
         identity: Identity,
@@ -150,7 +149,7 @@ impl<D: Disk> Wal<D> {
         }
         let recovered = recovery.finish().map_err(log_error)?;
 
-        // The log is complete and belongs to this member: from here on files may change.
+        // The log is intact and belongs to this member, so it is now safe to modify files.
         let spares = SparePool::open(disk.clone(), options.segment_bytes, &files)?;
         // Obsolete segments, left by an interrupted purge.
         let waste = segments.clone().into_iter().take_while(|(number, _)| *number < first_sequence);
@@ -198,11 +197,11 @@ impl<D: Disk> Wal<D> {
         Ok((wal, recovered))
     }
 
-    /// Writes the batches, merged into one frame and one write; above 16 MiB they are split into several frames. With
-    /// `sync`, they and everything before them are durable when it returns `Ok`. Without it a power failure may lose
-    /// them: this is for records that no response depends on, such as a lone commit index.
+    /// Appends the batches as one frame in a single write, or as several frames if they exceed 16 MiB. With `sync`, the
+    /// batches and all earlier writes are durable once this returns `Ok`. Without `sync`, a power failure may lose
+    /// them, so use that only for records that no response depends on, such as a commit index update.
     ///
-    /// With no batches and `sync`, makes earlier writes durable.
+    /// To sync earlier writes only, pass no batches and set `sync`.
     pub fn append<'a>(
         &mut self,
         batches: impl IntoIterator<Item = &'a WalBatch>,
@@ -211,7 +210,7 @@ impl<D: Disk> Wal<D> {
         self.guarded(|wal| wal.append_all(&mut batches.into_iter(), sync))
     }
 
-    /// Removes segments that contain only entries up to `up_to`. The engine must have these entries durably.
+    /// Removes segments that contain only entries up to `up_to`. The engine must already have persisted their effects.
     pub fn purge(&mut self, up_to: LogIndex) -> Result<(), StorageError> {
         self.guarded(|wal| match wal.chain.first_needed(up_to) {
             Some(first) => wal.start_with(first),
@@ -219,8 +218,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Prepares a spare segment if there is none, which takes as long as writing a whole segment. Returns whether it
-    /// did. Only for logs opened with [`Self::open_on`]; others have a thread for it.
+    /// Prepares a spare segment if none is ready, and returns whether it did. This takes as long as writing a whole
+    /// segment. Needed only for logs opened with [`Self::open_on`]; other logs do this on a background thread.
     pub fn prepare_spare(&self) -> Result<bool, StorageError> {
         self.spares.prepare()
     }
@@ -318,7 +317,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Continues in a new segment with space for a frame of this size.
+    /// Switches to a new segment with room for a frame of `frame` bytes.
     fn rotate(&mut self, frame: u64) -> Result<(), StorageError> {
         self.sync()?;
         let needed = (SEGMENT_HEADER_BYTES as u64 + frame).next_multiple_of(PAGE_BYTES as u64);
@@ -346,8 +345,9 @@ impl<D: Disk> Wal<D> {
 
     /// Removes the segments before segment `first`.
     ///
-    /// The removal takes several steps, and a crash between them could leave an oldest segment at which recovery cannot
-    /// start. So the new start is marked first, with a single rename; from then on older segments are obsolete.
+    /// The removal takes several steps, and a crash between them could leave the log beginning with a segment that
+    /// recovery cannot start from. So the new start is marked first, with a single rename; from then on older segments
+    /// are obsolete.
     fn start_with(&mut self, first: u64) -> Result<(), StorageError> {
         let segment = self.segments.get_mut(&first).expect("the chain lists the same segments");
         let name = segment_name(first, true);
@@ -389,7 +389,7 @@ fn list_segments(files: &[(String, u64)]) -> (Segments, u64) {
     (segments, first)
 }
 
-/// Turns an obsolete segment into a spare, or removes it, durably: its contents may be overwritten afterwards.
+/// Recycles an obsolete segment as a spare, or deletes it. The change is synced, so the file is then safe to overwrite.
 fn remove_segment<D: Disk>(
     disk: &D,
     segments: &mut Segments,
@@ -450,8 +450,8 @@ fn start_segment<D: Disk>(
 /// Rewrites the frames that may exist only in the page cache, and zeroes the remains of an interrupted write after the
 /// end of the log.
 ///
-/// After a failed sync the system may drop the data and still treat it as clean: reading it back and syncing would
-/// prove nothing.
+/// Syncing alone would not be enough. After a failed sync, the OS may mark pages clean without having written them, so
+/// the data reads back correctly but a new sync skips it.
 fn make_tail_durable<D: Disk>(
     file: &D::File,
     tail: &folkmoot_core::wal::Tail,

@@ -1,9 +1,9 @@
 //! A simulated disk in memory that loses unsynced data.
 //!
-//! Each file's content and the names in the directory exist twice: as the running system sees them, and as a power
-//! failure would leave them. A sync copies the first to the second. A power failure keeps any subset of the 512-byte
-//! sectors written since the last sync, and any subset of the changes of names since the last directory sync. A
-//! failed sync writes some sectors and forgets the others, as Linux does: the next sync succeeds without them.
+//! File contents and directory entries each have two versions: the cached one that the running system sees, and the
+//! durable one. A sync copies the cached version to the durable one. A power failure keeps a random subset of the
+//! unsynced 512-byte sectors and of the unsynced directory changes. A failed sync writes only some sectors but marks
+//! them all clean, as Linux does, so the next sync succeeds without writing the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
@@ -31,7 +31,7 @@ pub(super) struct DiskState {
     pub syncs_until_failure: Option<u64>,
     /// Limit on the total size of all files, in bytes.
     pub capacity: usize,
-    /// Whether file syncs have an effect. Turned off to show that the tests detect it.
+    /// Whether file syncs have any effect. Turned off to verify that the tests catch missing syncs.
     pub syncs_files: bool,
     /// Whether directory syncs have an effect.
     pub syncs_names: bool,
@@ -102,7 +102,7 @@ impl DiskState {
     /// Simulates a power failure and a restart of the machine.
     pub fn cut_power(&mut self) {
         let random = &mut self.random;
-        // Independent draws would rarely lose or keep everything, so these cases are drawn on purpose.
+        // Deciding per sector would rarely lose everything or keep everything, so pick those two cases explicitly.
         let mood = random.below(4);
         let reaches = move |random: &mut Random| match mood {
             0 => false,
@@ -123,7 +123,7 @@ impl DiskState {
         self.restart();
     }
 
-    /// Simulates a restart of the process: the system keeps what it has in memory.
+    /// Simulates a process restart. Unsynced data survives in the page cache.
     pub fn restart(&mut self) {
         self.operations_left = None;
         self.syncs_until_failure = None;

@@ -1,9 +1,8 @@
 //! Spare segments, prepared before they are needed.
 //!
-//! Overwriting blocks that were written before changes no metadata of the file, which makes a sync about a third
-//! faster than in new or reserved space. So spares are filled with zeros, and obsolete segments become spares again.
-//! Filling takes long, so a separate thread does it; if no spare is ready, the log continues in a file with reserved
-//! space.
+//! Overwriting already-written blocks changes no file metadata, so a sync is about a third faster than after writing to
+//! new or `fallocate`d space. Spares are therefore filled with zeros, and obsolete segments are recycled as spares.
+//! Filling is slow, so it runs on a separate thread. If no spare is ready, the log falls back to an `fallocate`d file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -16,7 +15,7 @@ use crate::thread::lower_current_thread;
 
 /// Largest number of spare segments kept; further obsolete segments are removed.
 const SPARES_KEPT: usize = 2;
-/// Zeros written between two syncs, in bytes: little, so that a concurrent log sync waits only briefly.
+/// Bytes of zeros to write between syncs. Kept small so that a concurrent log sync is delayed only briefly.
 const FILL_BYTES: usize = 1 << 20;
 
 const SPARE_SUFFIX: &str = ".spare";
@@ -66,7 +65,7 @@ impl<D: Disk> SparePool<D> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // The state is plain data and valid after every step: a panic in another thread does not harm it.
+        // Ignore poisoning: the state is plain data that is valid after every step.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -198,8 +197,7 @@ impl SpareThread {
             lower_current_thread();
             for () in requests {
                 if let Err(error) = pool.prepare() {
-                    // Without spares, the log creates its segments with reserved space, and fails only if that is
-                    // impossible too.
+                    // Not fatal: without spares, the log falls back to `fallocate`d segments.
                     tracing::warn!(%error, "cannot prepare a spare log segment");
                 }
             }
@@ -223,7 +221,7 @@ impl Drop for SpareThread {
         (self.close)();
         self.wanted = None;
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread was reported when it happened.
+            // If the thread panicked, the panic has already been reported.
             let _ = thread.join();
         }
     }

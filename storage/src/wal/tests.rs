@@ -327,8 +327,8 @@ fn live(seed: u64, prepare: fn(&SimDisk), coverage: &mut Coverage) -> Result<Sim
     Ok(disk)
 }
 
-/// Finds the state that was recovered, and keeps only this one. Returns whether newer states, which were not
-/// acknowledged, are lost.
+/// Finds the model state that matches the recovered log, and discards the other states. Returns whether any newer,
+/// unacknowledged states were lost.
 fn settle(states: &mut Vec<Model>, recovered: &Recovered) -> Result<bool, String> {
     let found = states.iter().rposition(|state| state.explains(recovered)).ok_or_else(|| {
         let last = recovered.last();
@@ -345,7 +345,7 @@ fn live_until_crash(wal: &mut Wal<SimDisk>, random: &mut Random, states: &mut Ve
         let newest = states.last().expect("at least one");
         match random.below(10) {
             0 => {
-                // Only the durable state may be purged.
+                // Purge only entries that are durably committed.
                 let durable = states[0].state.commit.0;
                 if wal.purge(LogIndex(random.below(durable + 1))).is_err() {
                     return;

@@ -8,8 +8,8 @@ use folkmoot_storage::archive::{ARCHIVE_FORMAT, ArchiveSummary, verify_archive, 
 
 use crate::input::Input;
 
-/// An archive with valid checksums is accepted if and only if its rows are whole, in order and counted correctly. A
-/// written archive verifies, but not after it was changed or shortened.
+/// Checks that an archive with valid checksums is accepted if and only if its rows are complete, sorted and correctly
+/// counted. Also checks that the writer's output passes verification, but fails it once modified or truncated.
 pub fn snapshot_archive(data: &[u8]) {
     let mut input = Input(data);
     let (archive, rows) = forge(&mut input);
@@ -32,10 +32,10 @@ pub fn snapshot_archive(data: &[u8]) {
     assert!(verify_archive(&archive[..]).is_err(), "changed archive accepted");
 }
 
-/// Encodes an archive from the documented format. Returns it, and its rows if it is valid.
+/// Builds an archive by hand, following the documented format. Returns its bytes and, if it is valid, its rows.
 fn forge(input: &mut Input<'_>) -> (Vec<u8>, Option<WriteBatch>) {
     let mut is_valid = true;
-    // Returns the number, or rarely a wrong one.
+    // Usually returns `number` unchanged, but occasionally returns a wrong value to make the archive invalid.
     let mut claim = |input: &mut Input<'_>, number: usize| {
         let claimed = if input.rarely() { input.number(200) as u32 } else { number as u32 };
         is_valid &= claimed == number as u32;
@@ -63,7 +63,7 @@ fn forge(input: &mut Input<'_>) -> (Vec<u8>, Option<WriteBatch>) {
         let uncounted = if input.rarely() { input.bytes() } else { &[] };
         is_whole &= uncounted.is_empty();
         payload.extend(uncounted);
-        // A wrong count could make the additional bytes valid rows.
+        // If extra bytes were appended, keep the true count: a wrong one could make them parse as valid rows.
         let count = if is_whole { claim(input, count) } else { count as u32 };
         let words = [family.number().into(), claim(input, number), 0, count, claim(input, payload.len())];
         let header = [&b"BLK\n"[..], &words.map(u32::to_le_bytes).concat()].concat();

@@ -1,5 +1,5 @@
-//! The settings parser of the binary, included as source because a binary cannot be imported. `args` and `failure`
-//! replace the two modules through which it depends on the client commands.
+//! The CLI's settings parser, included by path because a binary crate cannot be a dependency. `args` and `failure` are
+//! stubs for the two modules that would otherwise pull in the client commands.
 
 #![allow(dead_code, reason = "the targets use neither the help nor the warnings")]
 

@@ -1,4 +1,4 @@
-//! Request bodies of the JSON gateway. `serde_json` and `prost-reflect` are the references.
+//! Fuzzes the JSON gateway's request parsing, using `serde_json` and `prost-reflect` as reference implementations.
 
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -16,7 +16,7 @@ use serde_json::{Deserializer, Value};
 
 use crate::input::Input;
 
-/// Paths after `/v3/`, with their messages.
+/// Gateway paths under `/v3/`, each with its request message type.
 const CALLS: [(&str, &str); 8] = [
     ("kv/txn", "etcdserverpb.TxnRequest"),
     ("kv/put", "etcdserverpb.PutRequest"),
@@ -31,8 +31,8 @@ const CALLS: [(&str, &str); 8] = [
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap());
 
-/// A body converts alike however the bytes are cut. Only valid JSON is accepted, and becomes the message that proto3
-/// JSON prescribes.
+/// Checks that a body converts to the same messages no matter how it is split into chunks. Only valid JSON may be
+/// accepted, and the result must follow the proto3 JSON mapping.
 pub fn gateway_json(data: &[u8]) {
     let mut input = Input(data);
     let ((path, name), piece_bytes) = (CALLS[usize::from(input.byte()) % CALLS.len()], input.piece_bytes());
@@ -59,7 +59,7 @@ pub fn gateway_json(data: &[u8]) {
     }
 }
 
-/// Returns whether the reference has read a number as a float that is too large to be exact.
+/// Returns whether `serde_json` parsed any number as a float so large that it may have lost precision.
 fn may_be_rounded(value: &Value) -> bool {
     match value {
         Value::Array(values) => values.iter().any(may_be_rounded),
@@ -68,7 +68,7 @@ fn may_be_rounded(value: &Value) -> bool {
     }
 }
 
-/// Returns the gRPC messages of a body, and its error.
+/// Converts a JSON body to gRPC messages. If the conversion fails, the last item is the error.
 fn convert(path: &str, text: &[u8], piece_bytes: usize) -> Vec<Result<Bytes, String>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(text.len() + 1);
     text.chunks(piece_bytes).for_each(|piece| sender.try_send(Bytes::copy_from_slice(piece)).unwrap());

@@ -1,4 +1,5 @@
-//! The replacement of invalid `:authority` values. An independent HPACK decoder is the reference.
+//! Fuzzes `AnyAuthority`, the shim that rewrites invalid HTTP/2 `:authority` values, against an independent HPACK
+//! decoder.
 
 use std::io;
 use std::pin::Pin;
@@ -15,8 +16,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 
-/// The output does not depend on how the bytes are cut. Only invalid `:authority` values change, and keep their length.
-/// The value in the first request is valid afterwards.
+/// Checks that the shim's output does not depend on how the input is split into chunks. Only invalid `:authority`
+/// values may change, and their length must stay the same. The first request must end up with a valid value.
 pub fn hpack_shim(data: &[u8]) {
     let mut input = Input(data);
     let (piece_bytes, read_bytes) = (input.piece_bytes(), input.piece_bytes());
@@ -59,7 +60,7 @@ fn compare_fields(requests: &[(&[u8], &[u8])]) {
             assert_eq!((name, old.len()), (new_name, new.len()));
             assert!(old == new || (name == b":authority" && !is_valid(old) && is_valid(new)));
         }
-        // The shim passes a block on if its integers are padded with zeros.
+        // Skip header blocks with zero-padded HPACK integers, which the shim forwards unchanged.
         if number == 0 && !sent.windows(2).any(|pair| pair == [0x80, 0]) {
             let authority = after.iter().find(|(name, _)| name == b":authority");
             assert!(authority.is_none_or(|(_, value)| is_valid(value)), "{authority:?}");

@@ -1,8 +1,8 @@
-//! Reads choices from the bytes of a fuzzer. A change here changes the meaning of all committed inputs.
+//! Decodes a fuzzer's input bytes into choices. Changing this file changes the meaning of all checked-in inputs.
 
 use bytes::Bytes;
 
-/// The unread part of an input. After its end, all bytes are zero.
+/// The unread part of a fuzzer input. Reading past the end yields zeros.
 pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -18,7 +18,7 @@ impl<'a> Input<'a> {
         self.byte() % 2 == 1
     }
 
-    /// Returns true for one byte in eight.
+    /// Consumes one byte and returns true with probability 1/8.
     pub fn rarely(&mut self) -> bool {
         self.byte() % 8 == 7
     }
@@ -60,7 +60,7 @@ impl<'a> Input<'a> {
         vec![byte; usize::from(byte)].into()
     }
 
-    /// Returns the size of the pieces in which bytes arrive.
+    /// Returns a chunk size, from 1 to 256, for splitting up a byte stream.
     pub fn piece_bytes(&mut self) -> usize {
         usize::from(self.byte()) + 1
     }

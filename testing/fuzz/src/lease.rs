@@ -16,8 +16,9 @@ use crate::txn::{delete, put};
 /// With this timeout, the minimum time to live is one second.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A lease never ends early, expires at most one slot late, and cannot be renewed after its deadline. Its keys are those
-/// that name it, also after a restart, and end with it.
+/// Checks that a lease never expires early, expires at most one timer slot late, and cannot be renewed after its
+/// deadline. Its key set must match the keys attached to it, even after a restart, and those keys must be deleted with
+/// it.
 pub fn lease(data: &[u8]) {
     let mut input = Input(data);
     let mut run = LeaseRun {
@@ -42,7 +43,7 @@ struct LeaseRun {
     now: Instant64,
     /// Deadline of each lease; `None` after this leader has proposed its expiry.
     expected: BTreeMap<LeaseId, Option<Instant64>>,
-    /// Expiries that are not applied yet, also those of earlier leaders.
+    /// Expiry commands that were proposed but not yet applied, including those from earlier leaders.
     proposed: Vec<Command>,
 }
 

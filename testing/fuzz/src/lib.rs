@@ -2,7 +2,7 @@
 //!
 //! `make fuzz` runs them under libFuzzer (`fuzz/`). `make test` replays the inputs in `inputs/`.
 //!
-//! A target computes checksums and signatures itself, so that its inputs reach the code behind them.
+//! Targets compute valid checksums and signatures themselves, so that fuzzed inputs get past those checks.
 
 // The files included from `cli` have unit tests that compile only there.
 #![cfg(not(test))]

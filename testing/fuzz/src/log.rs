@@ -44,12 +44,12 @@ pub fn log_record(data: &[u8]) {
     }
 }
 
-/// Recovery returns the log that was written. With one damaged sector it fails, or returns the log as it was after an
-/// earlier frame. It never cuts off a frame that a later write proves durable.
+/// Checks that recovery returns the log that was written. If one sector is damaged, recovery must either fail or return
+/// the log as of an earlier frame. It must never drop a frame that a later write recorded as synced.
 pub fn log_recovery(data: &[u8]) {
     let mut input = Input(data);
     let mut log = Recovered::default();
-    // The log after each frame, from frame 0 on.
+    // The log's state after each frame, starting with the empty log.
     let mut states = vec![log.clone()];
     let mut newest = header(1, 1, &log);
     let mut segments = vec![newest.encode().to_vec()];
@@ -89,7 +89,7 @@ pub fn log_recovery(data: &[u8]) {
     }
 }
 
-/// Changes the log as Raft may, and returns the records of the changes.
+/// Makes random changes to the log that are legal under Raft, and returns their encoded records.
 fn extend(log: &mut Recovered, input: &mut Input<'_>) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for _ in 0..=input.byte() % 4 {

@@ -1,4 +1,4 @@
-//! The replicated state machine on an engine in memory, for the targets `txn`, `watch` and `lease`.
+//! The replicated state machine on an in-memory engine, shared by the `txn`, `watch` and `lease` targets.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use folkmoot_core::raft::CommittedEntry;
 use folkmoot_core::types::{ClusterId, KeyValue, LogIndex, MemberId, Term};
 use folkmoot_proto::etcdserverpb as pb;
 
-/// Steps of one input. Longer inputs are slow and reach little more.
+/// Maximum number of steps per input. Longer inputs are slow and add little coverage.
 pub const STEPS_MAX: usize = 64;
 /// The cache is small, so that most stored values are read from the engine.
 const OPTIONS: Options = Options { value_cache_bytes: 256 };

@@ -13,8 +13,8 @@ use crate::input::Input;
 
 const PAYLOAD_BYTES_MAX: usize = 6000;
 
-/// Frames decode alike however the bytes are cut, and encode to the same bytes. A changed frame, or one of the other
-/// direction, is never delivered.
+/// Checks that frames decode identically no matter how the stream is split into chunks, and re-encode to the same
+/// bytes. A frame that was modified, or encoded for the opposite direction, must never be delivered.
 pub fn peer_frame(data: &[u8]) {
     let mut input = Input(data);
     let (piece_bytes, mut fault) = (input.piece_bytes(), Input(input.bytes()));
@@ -72,8 +72,8 @@ fn decode_frames(salt: Salt, wire: &[u8], piece_bytes: usize) -> (Vec<Frame>, Op
     (frames, None)
 }
 
-/// A handshake decodes alike however the bytes are cut, and a changed one is rejected. Each body that decodes survives
-/// a round trip.
+/// Checks that a handshake decodes identically no matter how it is split into chunks, and that a modified one is
+/// rejected. Each body that decodes survives a round trip.
 pub fn peer_handshake(data: &[u8]) {
     let mut input = Input(data);
     let (piece_bytes, mut fault) = (input.piece_bytes(), Input(input.bytes()));

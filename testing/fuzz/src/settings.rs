@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::cli::line::{Request, parse};
 use crate::cli::settings::{Chosen, Given, Setting, choose};
 
-/// The same values give the same configuration as flags, as variables and in a file. An error names its flag. The input
-/// has one word per line.
+/// Checks that values produce the same configuration whether they are passed as flags, as environment variables or in a
+/// file. An error must name the offending flag. The input has one command-line argument per line.
 pub fn flags(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let Ok(Request::Serve(mut flags)) = parse(text.split('\n').map(Into::into)) else { return };
@@ -27,7 +27,8 @@ pub fn flags(data: &[u8]) {
     let variable = |flag: &str| format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
     let variables = values.clone().map(|(flag, value)| (variable(flag), value)).collect();
     assert_eq!(checked(choose(Vec::new(), variables).unwrap()), expected);
-    // Some settings have another name in a file, and YAML has line breaks beyond ASCII.
+    // Skip non-ASCII input, because YAML treats some non-ASCII characters as line breaks. The file may also be
+    // rejected, because some settings are named differently there.
     if text.is_ascii()
         && let Some(found) = from_file(values.collect::<Value>().to_string().as_bytes())
     {
@@ -35,7 +36,8 @@ pub fn flags(data: &[u8]) {
     }
 }
 
-/// A file gives a configuration, or an error that names the file. A comment before it changes nothing.
+/// Checks that any file yields either a configuration or an error naming the file, and that prepending a comment
+/// changes nothing.
 pub fn config_file(data: &[u8]) {
     if let Some(expected) = from_file(data)
         && !data.starts_with("\u{feff}".as_bytes())
@@ -56,8 +58,8 @@ fn from_file(text: &[u8]) -> Option<String> {
         .map(checked)
 }
 
-/// Validates a configuration, and returns it in a form that can be compared. Other members must be able to parse the
-/// URLs that a valid one advertises.
+/// Validates a configuration, and returns it in a form that can be compared. If it is valid, also checks that its
+/// advertised URLs can be parsed.
 fn checked(Chosen { config, .. }: Chosen) -> String {
     if let Ok(settings) = config.validate() {
         for url in settings.advertise_peer.iter().chain(&settings.advertise_client) {

@@ -15,7 +15,7 @@ use crate::input::Input;
 
 const SECRET: &str = "secret of the fuzz target";
 
-/// Verifiers with their algorithms, each with a token that it has issued.
+/// One entry per algorithm: the algorithm, its verifier, and a valid token.
 static VERIFIERS: LazyLock<[(Algorithm, Jwt, String); 3]> = LazyLock::new(|| {
     let random = SystemRandom::new();
     let pem =
@@ -74,7 +74,8 @@ pub fn auth_token(data: &[u8]) {
             let revision = input.number(200).cast_unsigned().max(1);
             let user = String::from_utf8_lossy(input.0);
             let token = jwt.sign(&user, revision).unwrap();
-            // Coverage does not lead the fuzzer to valid claims with an invalid signature.
+            // Coverage guidance would never lead the fuzzer to valid claims with a bad signature, so build those
+            // explicitly.
             let (valid, own) = token.rsplit_once('.').unwrap();
             for forged in ["", &own[..16], &"A".repeat(own.len()), &URL_SAFE_NO_PAD.encode(signature)] {
                 assert_eq!(jwt.verify(&format!("{valid}.{forged}")), None);

@@ -13,8 +13,8 @@ use pb::request_op::Request;
 use crate::input::Input;
 use crate::member::{Member, STEPS_MAX};
 
-/// A rejected transaction changes nothing. Responses and the state hash depend neither on restarts nor on the member at
-/// which the client waits. The keys at each revision are those that the events describe.
+/// Checks that a rejected transaction changes nothing. Responses and the state hash must not depend on restarts, or on
+/// which member the client is connected to. The keys at each revision must match a replay of the events.
 pub fn txn(data: &[u8]) {
     let mut input = Input(data);
     // The reference never stores its rows and never restarts.

@@ -1,4 +1,4 @@
-//! The watch hub, on the history of a real store.
+//! Fuzzes the watch hub, which dispatches events to watchers, against a real store's history.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use crate::txn::{delete, put};
 
 const STREAMS: [StreamId; 2] = [StreamId(1), StreamId(2)];
 
-/// Each watcher receives each event of its range once, in order and in whole revisions, however slowly its client reads.
-/// Progress never overtakes an event. Only its client or a compaction ends a watcher.
+/// Checks that each watcher receives every event in its range exactly once, in order and in whole revisions, no matter
+/// how slowly its client reads. A progress notification must never overtake an event. A watcher may be cancelled only
+/// by its client or by a compaction.
 pub fn watch(data: &[u8]) {
     let mut input = Input(data);
     let member = Member::new();
@@ -40,7 +41,7 @@ pub fn watch(data: &[u8]) {
 struct WatchRun {
     member: Member,
     hub: Hub,
-    /// The watcher with id 1 is the first.
+    /// Indexed by watch id minus 1.
     watchers: Vec<Watcher>,
 }
 
@@ -135,7 +136,7 @@ impl WatchRun {
                 self.publish();
                 self.hub.compacted(self.member.compact_revision());
             }
-            // The revisions that are not published yet arrive in a snapshot.
+            // Simulate installing a snapshot that contains the revisions the hub has not seen yet.
             _ => {
                 member.store();
                 hub.reset(member.revision(), member.compact_revision());

@@ -9,7 +9,8 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 
-/// An authority that signs certificates and writes them to a folder. Its functions panic if a file cannot be written.
+/// A certificate authority that writes the certificates it signs to a folder. Its methods panic if a file cannot be
+/// written.
 pub struct Authority {
     folder: PathBuf,
     name: String,
@@ -67,7 +68,7 @@ impl Authority {
         authority
     }
 
-    /// Creates an authority whose certificate this one has signed.
+    /// Creates an intermediate CA signed by this one.
     pub fn subordinate(&self, name: &str) -> Self {
         let serial = serial();
         let issuer = CertifiedIssuer::signed_by(authority_params(name, serial), key(), &self.issuer);
@@ -81,8 +82,8 @@ impl Authority {
         self.folder.join(format!("{}.pem", self.name))
     }
 
-    /// Issues a certificate with this common name for these hosts: `<name>.pem` and `<name>.key`, which are replaced if
-    /// they exist.
+    /// Issues a certificate for `hosts` with the common name `name`. Writes `<name>.pem` and `<name>.key`, replacing
+    /// any existing files.
     pub fn issue(&self, name: &str, hosts: &[&str]) -> Issued {
         let serial = serial();
         self.write(name, &params(name, hosts, serial), serial)
@@ -106,7 +107,7 @@ impl Authority {
         issued
     }
 
-    /// Writes the list of revoked certificates, `<name of the authority>.crl`, which replaces an earlier one.
+    /// Writes a certificate revocation list to `<authority name>.crl`, replacing any earlier one.
     pub fn revoke(&self, revoked: &[&Issued]) -> PathBuf {
         self.write_revoked(revoked.iter().map(|issued| issued.serial))
     }

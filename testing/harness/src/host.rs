@@ -24,7 +24,7 @@ impl Host {
     /// Starts the thread. It first runs `enter`, which may move it into a namespace.
     ///
     /// # Errors
-    /// The error of `enter`, or the operating system refused a thread.
+    /// `enter` fails, or the thread cannot be spawned.
     pub fn start<T: Send + 'static>(
         name: &str,
         enter: impl FnOnce() -> Result<T, String> + Send + 'static,

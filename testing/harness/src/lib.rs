@@ -1,8 +1,8 @@
-//! Members of Folkmoot and etcd as processes, for tests and tools.
+//! Runs Folkmoot and etcd members as child processes, for tests and tools.
 //!
-//! [`Member`] starts, pauses and stops a process. [`Port`] reserves a port, also while no server listens on it.
-//! [`Proxy`] injects faults into the connections to a member. [`Host`] starts processes in another network namespace.
-//! [`Authority`] signs certificates.
+//! [`Member`] starts, pauses and stops a process. [`Port`] keeps a port reserved even while no server is listening on
+//! it. [`Proxy`] injects faults into the connections to a member. [`Host`] starts processes in another network
+//! namespace. [`Authority`] signs certificates.
 
 mod authority;
 mod host;

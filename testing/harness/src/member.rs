@@ -15,7 +15,7 @@ use crate::{Host, Port};
 
 /// Interval between two attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Lines of the log in an error message.
+/// Number of trailing log lines to include in an error message.
 const LOG_LINES: usize = 30;
 
 /// The kinds of programs that run as a member. Both take etcd's flags.
@@ -56,7 +56,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Returns the program of a kind at a path.
+    /// Creates a `Program` from its kind and executable path.
     pub fn new(kind: Kind, path: impl Into<PathBuf>) -> Program {
         Program { kind, path: path.into() }
     }
@@ -79,7 +79,7 @@ pub struct Settings {
     pub tls: bool,
     /// Address for other members.
     pub peer: SocketAddr,
-    /// Address of a proxy that other members connect to instead.
+    /// If set, other members connect to this proxy instead of to `peer`.
     pub peer_proxy: Option<SocketAddr>,
     /// [`Settings::entry`] of all members, separated by commas.
     pub initial_cluster: String,
@@ -92,7 +92,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the settings of a single member. Its log is beside the data directory.
+    /// Returns the settings for a single-member cluster. The log file is placed next to the data directory.
     pub fn new(
         program: Program,
         name: &str,
@@ -181,7 +181,7 @@ impl Member {
         Member { settings, process: None, status: None, started: Instant::now(), log_start: 0, _ports: None }
     }
 
-    /// Creates a member that is alone in its cluster, on reserved ports, without starting it.
+    /// Creates the only member of a new cluster and reserves its ports. Does not start it.
     ///
     /// # Errors
     /// No port is free.

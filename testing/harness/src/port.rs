@@ -8,8 +8,8 @@ use std::os::unix::net::{SocketAddr as SocketName, UnixDatagram};
 
 use tokio::net::TcpSocket;
 
-/// The lowest port, and the number of ports. They lie below the range from which the system assigns ports to
-/// connections, so no connection can take the port of a stopped member.
+/// The first port and the size of the range to pick from. The range lies below the OS's ephemeral ports, so an outgoing
+/// connection cannot take a stopped member's port.
 const FIRST: u16 = 10_000;
 const COUNT: u64 = 20_000;
 const TRIES_MAX: usize = 1000;
@@ -31,7 +31,7 @@ impl Port {
     /// No port is free.
     pub fn reserve() -> io::Result<Port> {
         for _ in 0..TRIES_MAX {
-            // Each `RandomState` has different keys.
+            // Every new `RandomState` has different keys, so hashing a constant gives a random number.
             let number = FIRST + (RandomState::new().hash_one(0) % COUNT) as u16;
             let name = SocketName::from_abstract_name(format!("folkmoot-port-{number}"))?;
             if let Ok(reservation) = UnixDatagram::bind_addr(&name)
@@ -55,8 +55,8 @@ impl Port {
     }
 }
 
-/// Returns whether a server could listen on this port. The test socket only binds and does not listen: a child process
-/// started at the same time inherits it for a moment, and a listening socket would keep the port occupied.
+/// Returns whether a server could listen on this port. The probe socket binds but does not listen. A concurrently
+/// spawned child process can briefly inherit it, and would keep the port busy if it were listening.
 fn is_free(number: u16) -> bool {
     let bind = |socket: TcpSocket| {
         socket.set_reuseaddr(true)?;

@@ -1,4 +1,4 @@
-//! A port that forwards connections to a member, with faults.
+//! A fault-injecting TCP proxy between clients and one member (called the store below).
 //!
 //! Data that is held back is not lost: it arrives in order when the fault ends, as if TCP had retransmitted it, even if
 //! the client has closed the connection. Connections that are cut are reset, and their data in flight is lost.
@@ -61,8 +61,8 @@ impl Faults {
     pub const BLACK_HOLE: Faults = Faults { discard: true, ..Faults::NONE };
     /// Resets connections and closes the port.
     pub const CUT: Faults = Faults { refuse: true, ..Faults::NONE };
-    /// Holds back requests. Their chunks arrive one by one afterwards, as on a congested network: the server handles a
-    /// request before the next chunk, or the end of the connection, cancels it.
+    /// Holds back requests. Once released, the chunks arrive spaced apart, as on a congested network. This gives the
+    /// server time to handle a request before a later chunk or the connection's close cancels it.
     pub const HOLD: Faults =
         Faults { hold_to_store: true, spacing: Duration::from_millis(200), ..Faults::NONE };
 
@@ -84,7 +84,7 @@ enum Direction {
 #[derive(Debug)]
 struct State {
     faults: Faults,
-    /// Incremented to cut connections: those of an earlier era are reset.
+    /// Incrementing this resets all connections that were opened under an earlier value.
     era: u64,
 }
 
@@ -93,7 +93,7 @@ struct Counts {
     connections: AtomicUsize,
     carried_bytes: AtomicU64,
     requests: AtomicU64,
-    /// All bytes to the store that were ever held back.
+    /// A record of all client-to-store bytes that have ever been held back.
     held: Mutex<Vec<u8>>,
 }
 
@@ -152,7 +152,7 @@ impl Proxy {
         });
     }
 
-    /// Returns a future that completes when the port is open or closed, as the faults require.
+    /// Returns a future that completes once the listener has been opened or closed to match `Faults::refuse`.
     pub fn settled(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut open, state) = (self.open.clone(), self.state.subscribe());
         async move {
@@ -190,12 +190,12 @@ impl Proxy {
         self.counts.requests.load(SeqCst)
     }
 
-    /// Returns the number of bytes to the store that were held back so far.
+    /// Returns how many client-to-store bytes have been held back so far.
     pub fn held(&self) -> usize {
         self.counts.held().len()
     }
 
-    /// Returns whether these bytes are among those held back after the first `after` bytes.
+    /// Returns whether `bytes` occurs in the held-back data, starting the search at offset `after`.
     pub fn holds(&self, after: usize, bytes: &[u8]) -> bool {
         self.counts.held()[after..].windows(bytes.len()).any(|window| window == bytes)
     }
@@ -279,7 +279,7 @@ impl Route {
             store = connect => store,
         };
         let Some(mut store) = store else { return reset(&client) };
-        // Small frames must be sent at once. If the option cannot be set, they are only slower.
+        // Disable Nagle's algorithm. A failure only delays small frames, so it is ignored.
         let _ = (client.set_nodelay(true), store.set_nodelay(true));
         let is_cut = {
             let (from_client, to_client) = client.split();
@@ -290,7 +290,7 @@ impl Route {
                 tokio::pin!(requests);
                 tokio::select! {
                     _ = &mut requests => {}
-                    // Requests of a client that has left may still be held back.
+                    // The client has disconnected, but its held-back requests must still be delivered.
                     has_client_left = responses => if has_client_left {
                         requests.await;
                     },

@@ -78,7 +78,7 @@ func create(ctx context.Context, store storage.Interface) {
 	}
 	err := store.Create(ctx, prefix+name(0), &corev1.Pod{}, nil, 0)
 	check(storage.IsExist(err), "the second creation returned", err)
-	// The API server stores events of the cluster with a time to live, many of them under one lease.
+	// The API server stores Kubernetes Events with a TTL, and many of them share one lease.
 	must(store.Create(ctx, "/pods/other/short", &corev1.Pod{}, nil, 3600))
 }
 

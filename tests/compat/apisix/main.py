@@ -1,7 +1,7 @@
 """The requests of Apache APISIX, as its client lua-resty-etcd sends them through the JSON gateway.
 
-A gateway and its admin API log in, write the first directories, read the configuration, and watch it for changes, all
-with HTTP/1.1 and tokens of users.
+APISIX and its admin API log in, create the initial directories, read the configuration, and watch it for changes, all
+over HTTP/1.1 with token authentication.
 
 usage: main.py URL,URL,URL
 """
@@ -25,7 +25,7 @@ def decode(text):
 
 
 class Client:
-    """Sends JSON on one connection, as a worker of nginx does."""
+    """Sends JSON on one connection, as an nginx worker does."""
 
     def __init__(self, url):
         self.address = urllib.parse.urlsplit(url).netloc
@@ -96,7 +96,7 @@ def configure(client):
     found = client.call("/kv/range", {"key": encode("/apisix/"), "range_end": encode("/apisix0")})
     assert [decode(kv["key"]) for kv in found["kvs"]] == ["/apisix/consumers/", "/apisix/routes/", "/apisix/upstreams/"]
 
-    # The admin API writes a route, and the gateway receives it.
+    # The admin API writes a route, and APISIX's watch receives it.
     events = client.watch("/apisix/", int(found["header"]["revision"]) + 1)
     route = {"uri": "/hello", "upstream": {"type": "roundrobin", "nodes": {"127.0.0.1:1980": 1}}}
     key, value = encode("/apisix/routes/1"), encode(json.dumps(route))
@@ -113,7 +113,7 @@ def configure(client):
     assert event["type"] == "DELETE" and decode(event["kv"]["key"]) == "/apisix/routes/1", event
     events.close()
 
-    # Each gateway reports itself under a lease.
+    # Each APISIX instance registers itself under a lease.
     lease = client.call("/lease/grant", {"TTL": 60, "ID": 0})["ID"]
     key = encode("/apisix/data_plane/server_info/1")
     client.call("/kv/put", {"key": key, "value": encode("{}"), "lease": lease})

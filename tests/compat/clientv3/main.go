@@ -89,7 +89,7 @@ func elections(ctx context.Context, client *clientv3.Client) {
 	check(string((<-observed).Kvs[0].Value) == "first", "the leader is not", "first")
 	won := make(chan error)
 	go func() { won <- follower.Campaign(ctx, "second") }()
-	// The session ends with its lease, so the leader is replaced.
+	// Closing the session revokes its lease, so the other candidate becomes leader.
 	must(first.Close())
 	must(<-won)
 	check(string((<-observed).Kvs[0].Value) == "second", "the leader is not", "second")
@@ -107,7 +107,7 @@ func transactions(ctx context.Context, client *clientv3.Client) {
 					stm.Put(key, strconv.Itoa(amount+change))
 				}
 				return nil
-				// With the default isolation, a member that lags behind can fail the reads.
+				// Use RepeatableReads: with the default isolation level, reads can fail on a lagging member.
 			}, concurrency.WithAbortContext(ctx), concurrency.WithIsolation(concurrency.RepeatableReads))
 			must(err)
 		}
@@ -137,7 +137,7 @@ func caches(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// names registers the members of the store as a service and calls it by name.
+// names registers the cluster's members as endpoints of a service, then calls that service by name.
 func names(ctx context.Context, client *clientv3.Client) {
 	manager, err := endpoints.NewManager(client, "service")
 	must(err)

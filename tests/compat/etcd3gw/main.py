@@ -1,4 +1,4 @@
-"""etcd3gw, the client of OpenStack for the JSON gateway: keys, transactions, leases, locks and watches.
+"""etcd3gw, OpenStack's client for the JSON gateway: keys, transactions, leases, locks and watches.
 
 usage: main.py URL,URL,URL
 """

@@ -1,5 +1,5 @@
-// Command kubernetes runs the API server and the controller manager of Kubernetes on a store, creates a Deployment, and
-// prints every write that they make for the Deployment.
+// Command kubernetes runs the Kubernetes API server and controller manager against the given endpoints, creates a
+// Deployment, and prints every resulting write.
 //
 //	kubernetes URL,URL,URL
 //	kubernetes apiserver|controller-manager [FLAG...]      runs only this part
@@ -38,7 +38,7 @@ const (
 	token    = "secret"
 	replicas = 2
 	patience = 90 * time.Second
-	// Time without a write after which the controllers have done their work.
+	// The controllers are considered done once there has been no write for this long.
 	quiet = 3 * time.Second
 )
 
@@ -112,7 +112,7 @@ func printWrites(ctx context.Context, writes clientv3.WatchChan, prefix string) 
 			must(response.Err())
 			for _, event := range response.Events {
 				key := "/registry" + strings.TrimPrefix(string(event.Kv.Key), prefix)
-				// The servers also renew leases of their own.
+				// Skip the writes with which Kubernetes components renew their own leases.
 				if strings.Contains(key, "/leases/") || strings.Contains(key, "/masterleases/") {
 					continue
 				}
@@ -186,7 +186,7 @@ func managerFlags(dir, address string) []string {
 	}
 }
 
-// start runs a part of Kubernetes and returns a function that ends it.
+// start runs a Kubernetes component and returns a function that stops it.
 func start(dir, part string, flags []string) (stop func()) {
 	file, err := os.Create(filepath.Join(dir, part+".log"))
 	must(err)

@@ -1,6 +1,6 @@
-"""Two members of a Patroni cluster, with the store class of Patroni and without PostgreSQL.
+"""Two members of a Patroni cluster, using Patroni's real etcd backend but no PostgreSQL.
 
-They elect a primary, keep it while the leader of the store is killed, and elect the other one when the primary dies.
+They elect a primary, keep it when the store's leader is killed, and fail over when the primary dies.
 
 usage: main.py URL,URL,URL        with the process ids of the servers in COMPAT_PIDS, in the same order
 """
@@ -49,7 +49,7 @@ class Member(threading.Thread):
             try:
                 leader = self.cycle()
             except DCSError as error:
-                # Patroni also keeps its role if the store does not respond in time, and decides in the next cycle.
+                # Like real Patroni, keep the current role if the store times out, and decide again in the next cycle.
                 logging.warning("%s: %s", self.name, error)
                 leader = None
             self.cycles += 1
@@ -74,7 +74,7 @@ class Member(threading.Thread):
 
 
 def wait_until(what, condition):
-    """Returns after how many seconds the condition holds."""
+    """Waits until the condition holds, and returns the elapsed seconds."""
     start = time.monotonic()
     while not condition():
         if time.monotonic() > start + PATIENCE:

@@ -1,9 +1,9 @@
 //! A keepalive stream and the leases that it renews.
 //!
-//! The leases are queued in the order of their last renewal, oldest first. Before the steady phase, a lease is
-//! renewed when it is due. In the steady phase, renewals are evenly spaced regardless of the lease's age, at a rate
-//! that renews every lease once per interval. The stream checks the clock every millisecond; the latency of a
-//! keepalive counts from the check at which it was due.
+//! The leases are queued in the order of their last renewal, oldest first. While leases are still being granted, a
+//! lease is renewed when it is due. In the measured "steady" phase that follows, renewals are evenly spaced regardless
+//! of the lease's age, at a rate that renews every lease once per interval. The stream checks the clock every
+//! millisecond; the latency of a keepalive is measured from the first tick at which it was due.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ const PULSE: Duration = Duration::from_millis(1);
 /// Assignment of ids to leases, and of leases to streams.
 #[derive(Debug, Clone, Copy)]
 pub struct Ids {
-    /// Id before the first lease's id.
+    /// Lease ids start at `base + 1`.
     pub base: i64,
     /// Number of streams; the leases are distributed round-robin.
     pub streams: usize,

@@ -32,8 +32,8 @@ pub const PRIORITY: u8 = 0x20;
 /// Returns the first bytes that the client sends on a connection.
 pub fn preface() -> BytesMut {
     let mut out = BytesMut::from(PREFACE);
-    // Disables server push, and makes the window of a stream as large as that of the connection, so that only
-    // the latter needs updates.
+    // Disable server push. Make the stream window as large as the connection window, so that only the connection needs
+    // WINDOW_UPDATE frames.
     head(&mut out, 12, SETTINGS, 0, 0);
     for (name, value) in [(2u16, 0u32), (4, WINDOW_MAX)] {
         out.put_u16(name);
@@ -44,8 +44,9 @@ pub fn preface() -> BytesMut {
     out
 }
 
-/// Returns the header blocks of the first request and of all later ones. The server stores all fields of the first
-/// except method and scheme in its dynamic table. The later block refers to them by index, where 62 is the newest.
+/// Returns two header blocks: one for the first request, and one for all later requests. The first block adds every
+/// field except method and scheme to the server's HPACK dynamic table. The second refers to those entries by index;
+/// index 62 is the newest entry.
 pub fn blocks(path: &str, authority: &str, access: &Access) -> (Vec<u8>, Vec<u8>) {
     let mut block = vec![0x83, if access.tls.is_some() { 0x87 } else { 0x86 }];
     let mut later = block.clone();

@@ -90,7 +90,7 @@ impl Pump {
                 self.outbound.clear();
             }
         }
-        // TLS buffers the records that the socket has not accepted.
+        // Flush, because the TLS layer may still hold records that the socket did not accept earlier.
         match Pin::new(&mut self.socket).poll_flush(context) {
             Poll::Ready(Err(error)) => Poll::Ready(error.to_string()),
             _ => Poll::Pending,
@@ -220,7 +220,7 @@ impl Pump {
         let mut grpc_status = None;
         let mut refused = None;
         let mut message = String::new();
-        // Every block must be decoded, because later blocks refer to its fields.
+        // Decode every header block, because it can add HPACK table entries that later blocks refer to.
         let read = self.headers.decode_with_cb(block, |name, value| match &*name {
             b"grpc-status" => grpc_status = Some(String::from_utf8_lossy(&value).parse().unwrap_or(2)),
             b"grpc-message" => message = String::from_utf8_lossy(&value).into_owned(),

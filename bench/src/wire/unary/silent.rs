@@ -11,7 +11,7 @@ use super::format::{
 };
 use crate::wire::{Access, CallError, dial, failed};
 
-/// A connection without a task: it takes no CPU time from the server.
+/// A connection that no task polls, so that it uses no CPU on the machine shared with the server.
 #[derive(Debug)]
 pub struct SilentConnection(TcpStream);
 
@@ -44,8 +44,8 @@ impl SilentConnection {
         Ok(connection)
     }
 
-    /// Closes the connection. Returns the number of unread bytes, counted up to about `max`, or `None` if the
-    /// server has closed the connection before that many.
+    /// Closes the connection and returns how many bytes were waiting to be read, stopping at about `max`. Returns
+    /// `None` if it finds first that the server has already closed the connection.
     pub fn close(self, max: usize) -> Option<usize> {
         let mut unread = 0;
         while unread < max {

@@ -1,4 +1,4 @@
-//! Execution of requests by the simulated store, with the bugs in it.
+//! How the simulated store executes requests, including the injected bugs.
 
 use folkmoot_check::history::*;
 use rand::RngExt;
@@ -162,7 +162,7 @@ impl World {
                 OpRequest::Range(range) => Some(range.revision),
                 _ => None,
             });
-            // Unlike etcd, check old revisions in both branches, also in the one that is not executed.
+            // Unlike etcd, validate the read revisions in both branches, including the branch that is not executed.
             for revision in ranges.filter(|revision| *revision > 0) {
                 if revision > self.revision {
                     return Outcome::Refused(Refusal::FutureRevision);

@@ -93,7 +93,7 @@ impl World {
                         released: None,
                     });
                     let hold = self.history.holds.len() - 1;
-                    // Some clients hold the lock for longer than their lease lives.
+                    // Some clients keep holding the lock after their lease has expired.
                     let most = if self.chance(20) { 4 * SECOND } else { SECOND };
                     let until = now + self.rng.random_range(0..most);
                     self.history.holds[hold].released = Some(deadline);

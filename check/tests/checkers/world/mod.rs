@@ -1,5 +1,5 @@
-//! Simulation in virtual time: a store, optionally with an injected [`Bug`], lagging members, lost replies, leases,
-//! broken watch streams and locks. It records a [`History`] by the rules for recorders.
+//! Simulates a store and its clients in virtual time, and records a [`History`] for the checkers. The simulation covers
+//! lagging members, lost replies, leases, broken watch streams and locks, and can inject a [`Bug`] into the store.
 
 #![allow(dead_code)]
 
@@ -24,7 +24,7 @@ const SECOND: Nanos = 1000 * MS;
 /// Time after the client's timeout in which a request may still take effect.
 const LINGER: Nanos = 2 * SECOND;
 
-/// Bug that the store has with some probability.
+/// A bug to inject into the store. It triggers at random.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
     None,
@@ -56,7 +56,7 @@ pub enum Bug {
     LeaseEarly,
     /// A lease ends long after its time.
     LeaseLate,
-    /// The end of a lease does not delete all its keys.
+    /// An expired or revoked lease leaves one of its keys behind.
     LeaseLeavesKey,
     /// A lease is renewed after its end.
     RenewAfterEnd,

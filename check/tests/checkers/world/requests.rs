@@ -1,4 +1,4 @@
-//! Requests of the simulated clients, and lost replies.
+//! Generates the simulated clients' requests, and decides which replies get lost.
 
 use bytes::Bytes;
 use folkmoot_check::history::*;

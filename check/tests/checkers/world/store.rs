@@ -107,7 +107,7 @@ impl Keys {
         if kvs.is_empty() { test(None) } else { kvs.iter().all(|kv| test(Some(kv))) }
     }
 
-    /// Executes a request about keys. Its changes get `revision`.
+    /// Executes a key-value request. Any changes are made at `revision`.
     pub fn run(&mut self, request: &Request, revision: Revision) -> Result<(ReplyBody, Vec<Event>), Refusal> {
         let mut events = Vec::new();
         let missing = |keys: &Self, put: &PutRequest| {

@@ -1,4 +1,4 @@
-//! Watches of the simulated store, broken streams, and the bugs in them.
+//! Watch delivery in the simulated store, including broken streams and the injected watch bugs.
 
 use folkmoot_check::history::*;
 use rand::RngExt;

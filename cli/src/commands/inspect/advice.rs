@@ -13,10 +13,10 @@ const QUOTA_PERCENT: i64 = 80;
 const DEFRAGMENT_BYTES_MIN: i64 = 100 << 20;
 /// Maximum lag of a healthy member, in log entries. A leader keeps about this many entries in memory.
 const LAG_MAX: u64 = 5_000;
-/// Length of the history, in revisions, beyond which the cluster seems to lack regular compaction.
+/// A history longer than this many revisions suggests that the cluster is not compacted regularly.
 const HISTORY_MAX: i64 = 1_000_000;
 
-/// A problem, and the command that solves it or shows more.
+/// A problem, and the command that solves it or helps to diagnose it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Advice {
     /// The problem, and what to do.
@@ -29,7 +29,7 @@ fn advice(problem: impl Into<String>, command: impl Into<String>) -> Advice {
     Advice { problem: problem.into(), command: command.into() }
 }
 
-/// Returns the highest index of the log that a member reports.
+/// Returns the highest Raft log index that any member reports.
 pub fn last_index(members: &[MemberReport]) -> u64 {
     let statuses = members.iter().filter_map(|member| member.status().ok());
     statuses.map(|status| status.raft_index).max().unwrap_or(0)
@@ -288,7 +288,7 @@ mod tests {
         let found = problems(&members, &[]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].command, "folkmoot endpoint hashkv --cluster --rev 10");
-        // Hashes after different compactions differ, too.
+        // Members compacted at different revisions are expected to have different hashes, so this is not a problem.
         members[0].hash = Some(Ok(HashKvResponse { hash: 8, compact_revision: 3, ..Default::default() }));
         assert!(problems(&members, &[]).is_empty());
     }

@@ -1,4 +1,4 @@
-//! The state of each member, from its own responses.
+//! Queries each member directly for its status, key count, hash and clients.
 
 use std::collections::HashMap;
 
@@ -19,9 +19,9 @@ pub struct MemberReport {
     pub member: Member,
     /// The connection, or the reason why there is none.
     reached: Finding<Reached>,
-    /// Number of keys at the common revision.
+    /// Number of keys at the revision at which all members are compared.
     pub keys: Finding<i64>,
-    /// Hash of the history up to the common revision. `None` if it was not requested.
+    /// Hash of the history up to that revision. `None` if it was not requested.
     pub hash: Option<Finding<HashKvResponse>>,
     /// Its busiest clients. Empty for etcd, and for a user without the role `root`.
     pub clients: Vec<serde_json::Value>,
@@ -62,7 +62,7 @@ impl MemberReport {
     }
 }
 
-/// Requests the status of all members. Endpoints of the command line are tried first: the URLs that a member
+/// Requests the status of all members. Endpoints given on the command line are tried first: the URLs that a member
 /// advertises may not be reachable from here.
 pub async fn reach(context: &Context, members: Vec<Member>) -> Result<Vec<MemberReport>> {
     let given = endpoints(context, false).await?;

@@ -39,7 +39,7 @@ pub struct InspectArgs {
     /// Stop after this number of keys
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     max_keys: u64,
-    /// Stop to read keys after this time
+    /// Stop reading keys after this time
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     max_time: Duration,
     /// Number of clients, prefixes and values to show

@@ -22,7 +22,7 @@ const VALUE_TITLES: [&str; 2] = ["KEY", "VALUE SIZE"];
 const KEY_CHARS_MAX: usize = 60;
 
 impl Report {
-    /// Returns tables with at most `top` prefixes and values, and the problems at the end.
+    /// Renders the report as text: tables of at most `top` prefixes and values, followed by the problems found.
     pub fn text(&self, top: usize) -> Vec<u8> {
         let last = last_index(&self.members);
         let rows: Vec<_> = self.members.iter().map(|member| member_row(member, last)).collect();
@@ -69,7 +69,7 @@ impl Report {
         })
     }
 
-    /// Returns the `top` clients of all members with the most calls.
+    /// Returns the `top` clients by number of calls, across all members.
     fn busiest_clients(&self, top: usize) -> Vec<Value> {
         let mut all = Vec::new();
         for member in &self.members {
@@ -164,7 +164,7 @@ fn member_document(member: &MemberReport, last: u64) -> Value {
     document
 }
 
-/// Returns a key or prefix as it can be typed in a transaction, without the quotes around it.
+/// Escapes a key or prefix as for `folkmoot txn` input, but without the surrounding quotes.
 fn name(key: &[u8]) -> String {
     let quoted = quote(key);
     quoted[1..quoted.len() - 1].to_owned()

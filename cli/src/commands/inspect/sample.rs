@@ -24,7 +24,7 @@ pub struct Limits {
     pub largest: usize,
 }
 
-/// Use of space and writes by a group of keys.
+/// Size and write count of a group of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Number of keys.
@@ -46,7 +46,7 @@ impl AddAssign for Usage {
 /// Findings about the keys that were read.
 #[derive(Default)]
 pub struct Sample {
-    /// Number of keys in the store that could have been read.
+    /// Total number of keys under the prefix, including those that were not sampled.
     pub total: u64,
     /// The keys that were read.
     pub read: Usage,
@@ -67,8 +67,8 @@ impl Sample {
         all
     }
 
-    /// Adds `kvs`, whose keys lack the prefix `common`. Copies the bytes that it keeps, because a slice would keep the
-    /// whole response in memory.
+    /// Adds `kvs`, whose keys have had the prefix `common` stripped. Copies the bytes that it keeps, because a slice
+    /// would keep the whole response in memory.
     fn add(&mut self, common: &[u8], kvs: &[KeyValue], largest: usize) {
         for kv in kvs {
             let value_bytes = kv.value.len() as u64;
@@ -98,7 +98,7 @@ fn directory(key: &[u8]) -> &[u8] {
     &key[..end]
 }
 
-/// Reads keys with this prefix in their order, as of this revision, until there are no more or a limit is reached.
+/// Reads keys with this prefix in key order, as of this revision, until there are no more or a limit is reached.
 pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -> Result<Sample> {
     let store = store.namespace(prefix);
     let begun = Instant::now();
@@ -109,7 +109,7 @@ pub async fn read(store: &Client, prefix: &str, revision: i64, limits: Limits) -
             return Ok(sample);
         }
         let rest = Get::new(Keys::range((from, Bound::Unbounded)));
-        // Any member may respond: the revision fixes the state.
+        // A serializable read is enough, because all members return the same data at a fixed revision.
         let page = rest.limit(limit.cast_signed()).at_revision(revision).serializable();
         let page = store.get(page).await?;
         if sample.read.keys == 0 {

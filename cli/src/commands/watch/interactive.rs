@@ -49,8 +49,8 @@ pub async fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Returns the lines of standard input. They are read by a thread that ends with the process: a pending read cannot be
-/// cancelled, so the runtime would wait for it.
+/// Returns the lines of standard input. A detached thread reads them. A blocked read cannot be cancelled, so a tokio
+/// task would keep the runtime from shutting down.
 fn lines() -> io::Result<mpsc::Receiver<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     thread::Builder::new().name("stdin".into()).spawn(move || {
@@ -72,6 +72,6 @@ fn report(end: &Result<()>) {
 }
 
 fn note(text: &str) {
-    // There is no other place to report to if standard error is closed.
+    // Ignore write errors: if stderr is closed, there is nowhere to report them.
     let _ = writeln!(io::stderr(), "Error: {text}");
 }

@@ -63,7 +63,8 @@ pub struct WatchArgs {
     child: ChildArgs,
 }
 
-/// Makes the key optional with `--interactive`. `mut_arg` would also change the order of the arguments.
+/// Makes the key optional with `--interactive`. Applied through clap's `mut_args`, because `mut_arg` would reorder the
+/// arguments.
 fn without_key(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "key" => arg.required(false).required_unless_present("interactive"),
@@ -135,8 +136,8 @@ impl WatchArgs {
         Ok((store, watcher))
     }
 
-    /// Starts the command for an event. Sets etcdctl's variables, too, for existing scripts; etcdctl quotes their
-    /// text values.
+    /// Starts the command for an event. For existing scripts, also sets etcdctl's environment variables, quoting the
+    /// text values as etcdctl does.
     fn start(&self, Event { kind, kv, .. }: Event) -> Result<Running> {
         let kind = match kind {
             EventKind::Put => "PUT",

@@ -1,4 +1,4 @@
-//! The documents equal etcdctl's output byte for byte.
+//! Tests that the JSON output matches etcdctl's byte for byte.
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb::{AlarmMember, LeaseStatus, Member};

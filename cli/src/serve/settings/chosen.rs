@@ -29,7 +29,7 @@ impl std::fmt::Debug for Setting {
     }
 }
 
-/// The configuration, and what the operator should know about it.
+/// The resulting configuration, plus any warnings for the operator.
 #[derive(Debug)]
 pub struct Chosen {
     /// The configuration. The server checks whether its values fit together.
@@ -42,7 +42,8 @@ pub struct Chosen {
     pub unknown_variables: Vec<String>,
 }
 
-/// Chooses the values: those of the configuration file if there is one, otherwise those of flags and variables.
+/// Builds the configuration from the configuration file if one is given, and otherwise from flags and environment
+/// variables.
 ///
 /// # Errors
 /// A value is invalid, a setting is given twice, or the file cannot be read. The message names the setting.

@@ -101,7 +101,7 @@ impl<'de> DeserializeSeed<'de> for ValueOf {
     }
 }
 
-/// A list, or one text with commas.
+/// A list, written either as a sequence or as one comma-separated string.
 struct List;
 
 impl<'de> Visitor<'de> for List {

@@ -1,5 +1,5 @@
-//! The settings of `serve` under etcd's names: one table for flags, environment variables, etcd's configuration file,
-//! the help and `docs/configuration.md`.
+//! The settings of `serve`, named as in etcd. A single table drives the flags, the environment variables, the
+//! configuration file, the help text and `docs/configuration.md`.
 
 mod chosen;
 mod file;
@@ -16,14 +16,14 @@ use folkmoot_server::config::Config;
 pub use chosen::{Chosen, Given, choose};
 pub use table::SETTINGS;
 
-/// Reason why a value is not accepted, without the value and the name of the setting.
+/// The result of applying a value. The error gives only the reason; the caller adds the value and the setting's name.
 type Outcome = Result<(), String>;
 
-/// Placeholder of a setting that is on or off. As in Go, its flag takes a value only after an equals sign.
+/// Help placeholder for a boolean setting. As in Go, its flag takes a value only after an equals sign.
 const SWITCH: &str = "true|false";
-/// Placeholder of a duration. In a file, a number without a unit means nanoseconds.
+/// Help placeholder for a duration. In the configuration file, a number without a unit means nanoseconds.
 const DURATION: &str = "DURATION";
-/// Group of settings from former versions of etcd, which the help does not show.
+/// Group for the settings of older etcd versions. It is hidden from the help.
 const FORMER: &str = "Former settings";
 /// Prefix that some flags had before etcd 3.6.
 const EXPERIMENTAL: &str = "experimental-";
@@ -40,7 +40,7 @@ pub struct Setting {
     default: &'static str,
     help: &'static str,
     group: &'static str,
-    /// Path in the configuration file, with dots; empty if it is the name of the flag.
+    /// Dotted path in the configuration file; empty if it is the same as the flag name.
     file: &'static str,
     /// Differences from etcd; empty if there is none.
     differs: &'static str,

@@ -1,4 +1,4 @@
-//! `docs/configuration.md`, written from the table of settings.
+//! Generates `docs/configuration.md` from the settings table.
 
 use std::fmt::Write as _;
 
@@ -54,7 +54,7 @@ fn page() -> String {
 fn row(setting: &Setting) -> String {
     let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{text}`") };
     let default = match setting.default {
-        // A description instead of a value.
+        // This default is a description, not a literal value, so it is not formatted as code.
         text if text.contains(' ') && !text.starts_with('{') => text.to_owned(),
         text => code(text),
     };

@@ -4,8 +4,8 @@
 //! parts are optional. `in` is the path in etcd's configuration file, if that differs from the flag name. `differs`
 //! describes a difference from etcd. `warns` is like `differs`, but is also logged when the setting is used.
 //!
-//! A setting may only be ignored, with `warns`, if that changes neither data, identity, addresses nor security.
-//! Otherwise it is obeyed, or its value is rejected.
+//! Ignoring a setting (with `warns`) is allowed only if doing so cannot affect data, identity, addresses or security.
+//! Every other setting must be either honoured or rejected.
 
 use folkmoot_server::config::{Gate, LogRotation};
 

@@ -97,7 +97,7 @@ fn a_setting_has_one_source() {
     let refusal = |values: &[(&str, &str)], variables: &[(&str, &str)]| {
         choose(flags(values), environment(variables)).expect_err("is given twice")
     };
-    // As in etcd, even if the values are equal.
+    // As in etcd, setting both a flag and its variable is an error, even if the values are equal.
     let reason = refusal(&[("name", "a")], &[("ETCD_NAME", "a")]);
     assert!(reason.starts_with("conflicting environment variable is shadowed"), "{reason}");
     assert!(reason.ends_with(": ETCD_NAME"), "{reason}");

@@ -13,7 +13,7 @@ pub fn text_into(target: &mut String, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Sets a path; an empty text stands for none.
+/// Sets a path; an empty string clears it.
 pub fn path_into(target: &mut Option<PathBuf>, text: &str) -> Outcome {
     *target = (!text.is_empty()).then(|| text.into());
     Ok(())
@@ -121,7 +121,7 @@ pub fn log_format(target: &mut LogFormat, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Sets a feature gate by the flag that it had before etcd 3.6.
+/// Sets a feature gate from the standalone flag that controlled it before etcd 3.6.
 pub fn former_gate(config: &mut Config, flag: &'static str, gate: Gate, text: &str) -> Outcome {
     let mut is_on = false;
     switch_into(&mut is_on, text)?;
@@ -129,7 +129,8 @@ pub fn former_gate(config: &mut Config, flag: &'static str, gate: Gate, text: &s
     Ok(())
 }
 
-// Values that have no effect are checked all the same: etcd rejects them, too.
+// The `any_*` functions are for settings that have no effect. They still validate the value, because etcd would reject
+// an invalid one.
 
 pub fn any_text(_: &mut Config, _: &str) -> Outcome {
     Ok(())

@@ -23,7 +23,7 @@ pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Runs a command against these endpoints, which must succeed, and returns its output.
+/// Runs a command against these endpoints, asserts that it succeeds, and returns its output.
 pub fn run_text<const N: usize>(endpoints: &str, arguments: [&str; N]) -> String {
     let mut command = support::folkmoot(arguments);
     support::text(&support::run(command.env("FOLKMOOT_ENDPOINTS", endpoints), ""))
@@ -114,7 +114,7 @@ impl Members {
         Self::prepare(count, token).started()
     }
 
-    /// Starts a new cluster at the addresses of one that was killed.
+    /// Starts a new cluster that reuses the addresses of `other`, which must have been killed.
     pub fn start_at(other: &Self, token: &str) -> Self {
         let member = |old: &Member| {
             let mut settings = old.process.settings.clone();
@@ -138,7 +138,7 @@ impl Members {
         entries.join(",")
     }
 
-    /// Returns a member that can join this cluster after it was added.
+    /// Returns an unstarted member that is configured to join this cluster after `member add`.
     pub fn joiner(&self, name: &str) -> Member {
         let mut member = Member::new(name, &self.0[0].process.settings.token, &self.0[0].folder);
         let settings = &mut member.process.settings;

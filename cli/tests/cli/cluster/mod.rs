@@ -257,7 +257,8 @@ fn a_rejected_member_change_names_the_unreachable_member() {
     let leader = members.leader();
     let away = (leader + 1) % 3;
     members.0[away].process.signal(Signal::KILL);
-    // The peer URL is in use, so the request changes nothing before the leader notices the loss.
+    // Use a peer URL that is already taken, so that `member add` cannot succeed while the leader has not yet noticed
+    // the killed member.
     let url = members.0[leader].process.settings.peer_url();
     let endpoint = members.0[leader].endpoint();
     let refused = eventually("the loss to be noticed", || {
@@ -310,7 +311,8 @@ fn a_joining_member_may_be_killed_at_any_time() {
 fn new_members_may_be_killed_while_they_wait_for_each_other() {
     let mut members = Members::prepare(3, "one");
     for signal in [Signal::KILL, Signal::TERM] {
-        // One of three new members waits for the others; each signal must end it.
+        // Started alone, a member of a new three-member cluster waits for its peers. Either signal must stop it during
+        // that wait.
         members.0[0].spawn();
         eventually("the open data directory", || {
             members.0[0].log().contains("opened the data directory").then_some(())

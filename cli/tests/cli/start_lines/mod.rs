@@ -1,4 +1,5 @@
-//! Usual start lines of etcd start a member. `cli/src/serve/settings/tests.rs` checks their settings.
+//! Tests that real-world etcd command lines ("start lines") start a member. `cli/src/serve/settings/tests.rs` checks
+//! the settings that they parse to.
 
 mod table;
 
@@ -33,7 +34,7 @@ fn is_healthy(address: SocketAddr) -> bool {
     )
 }
 
-/// Adapts a line to a single member on this machine, whose certificates are in its working directory.
+/// Rewrites a start line to run a single local member, with its certificates in the working directory.
 fn on_this_machine(text: &str) -> String {
     let replacements = [
         ("10.0.0.5", "127.0.0.5"),
@@ -121,7 +122,7 @@ fn usual_start_lines_start_a_member() {
         let reserved = [(); 3].map(|()| Port::reserve().expect("there are free ports"));
         let ports = reserved.each_ref().map(|port| port.address().port());
         let folder = tempfile::tempdir().expect("there is room for a folder");
-        // The folder itself also contains the log of the test.
+        // Keep the data in a subdirectory, because the test writes its log to the folder itself.
         let data_dir = folder.path().join("data");
         let data_dir = data_dir.to_str().expect("is text");
         let filled = |text: &str| match line.starts {
@@ -138,7 +139,7 @@ fn usual_start_lines_start_a_member() {
         command.arg0("etcd").current_dir(folder.path());
         let variables = filled(line.variables);
         command.envs(variables.lines().filter_map(|variable| variable.split_once('=')));
-        // The usual ports may be in use on this machine.
+        // Override any default ports, which may be in use on this machine.
         if line.file.is_empty() {
             let has = |setting: &str| {
                 let variable = setting.to_uppercase().replace('-', "_");

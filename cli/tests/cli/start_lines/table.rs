@@ -1,15 +1,15 @@
 //! etcd command lines taken from manifests, systemd units and tests of public projects, reduced to the settings.
 //!
-//! Ports and directories are placeholders: `{client}`, `{peer}`, `{metrics}` and `{dir}`. The expected settings are
-//! those with the ports 2379, 2380 and 2381 and the directory `/etcd`.
+//! Ports and directories are placeholders: `{client}`, `{peer}`, `{metrics}` and `{dir}`. The expected settings assume
+//! the ports 2379, 2380 and 2381 and the directory `/etcd`.
 
 use std::time::Duration;
 
 use folkmoot_server::config::{Config, LogLevel};
 
-/// A start line.
+/// One real-world way of starting etcd, and the settings that it should produce.
 pub struct StartLine {
-    /// Project that has such lines.
+    /// The project that this command line comes from.
     pub of: &'static str,
     /// Words after `etcd`.
     pub flags: &'static str,
@@ -19,7 +19,7 @@ pub struct StartLine {
     pub file: &'static str,
     /// Changes the defaults to the expected settings.
     pub expected: fn(&mut Config),
-    /// Whether a member starts with this line alone, without certificates, other members or special addresses.
+    /// Whether the line runs as is, without needing certificates, other members or special addresses.
     pub starts: bool,
 }
 

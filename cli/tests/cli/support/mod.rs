@@ -1,5 +1,5 @@
-//! A member in a process of its own, and commands that connect to it. Tests wait for log lines and output instead of
-//! fixed times.
+//! Test helpers that run a member as a child process and run CLI commands against it. Tests wait for log lines and
+//! output instead of sleeping.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -58,7 +58,7 @@ impl Drop for Process {
 pub struct Lines(BufReader<ChildStdout>);
 
 impl Lines {
-    /// Waits for the next line; returns an empty text at the end.
+    /// Waits for the next line; returns an empty string at EOF.
     pub fn next(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("is text");
@@ -168,13 +168,13 @@ impl Server {
         serde_json::from_str(&text(&run(command.args(["-w", "json"]), ""))).expect("is one document")
     }
 
-    /// Starts a command without waiting for its end.
+    /// Starts a command without waiting for it to exit.
     pub fn spawn<const N: usize>(&self, arguments: [&str; N]) -> Process {
         spawn(&mut self.command(arguments))
     }
 }
 
-/// Returns a `folkmoot` command with an environment of `PATH` only.
+/// Returns a `folkmoot` command whose environment contains only `PATH`.
 pub fn folkmoot<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(arguments: I) -> Command {
     let mut command = Command::new(FOLKMOOT);
     command.env_clear().args(arguments);
@@ -206,7 +206,7 @@ pub fn eventually(what: &str, mut look: impl FnMut() -> bool) {
     }
 }
 
-/// Starts a command without waiting for its end.
+/// Starts a command without waiting for it to exit.
 pub fn spawn(command: &mut Command) -> Process {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Process(command.spawn().expect("the binary was built"))

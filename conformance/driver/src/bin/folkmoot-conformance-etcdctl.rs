@@ -1,5 +1,5 @@
-//! `etcdctl` as an actor of the conformance scenarios: shows that `etcdctl lock` and `etcdctl elect` share their
-//! queues with the recipes of the SDKs. Supports no other operations.
+//! Wraps `etcdctl` as a client (actor) for the conformance scenarios, to show that `etcdctl lock` and `etcdctl elect`
+//! interoperate with the SDKs' locks and elections. Supports no other operations.
 
 use std::collections::HashMap;
 use std::process::{ExitCode, Stdio};

@@ -168,7 +168,8 @@ impl Crate {
     fn members_of(&self, place: &(Vec<String>, String)) -> BTreeSet<String> {
         let mut members = self.members.get(place).cloned().unwrap_or_default();
         for (module, name, methods) in &self.methods {
-            // The `impl` block is in the module of the type, or in a module without another type of this name.
+            // Attribute an `impl` block to this type if it is in the type's own module, or in a module that defines no
+            // other type of the same name.
             let beside = *module == place.0;
             let elsewhere = !beside && !self.types.contains(&(module.clone(), name.clone()));
             if *name == place.1 && (beside || elsewhere) {

@@ -1,5 +1,5 @@
 import { Buffer } from 'node:buffer';
-/** A client; not `export class Other {}`. */
+/** A client. The parser must ignore this comment: `export class Other {}`. */
 export declare class Client<T extends object = {}> extends Base implements AsyncDisposable {
     #private;
     private readonly native;

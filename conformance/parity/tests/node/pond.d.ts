@@ -1,4 +1,4 @@
-/** Where ducks are. */
+/** A sample class for the parser's tests. */
 export declare class Pond {
     #private;
     feed(grams: number, options?: FeedOptions): Promise<void>;

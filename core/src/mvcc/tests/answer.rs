@@ -1,4 +1,4 @@
-//! Answers of commands that write: when their records are read, what they contain, and how large they become.
+//! Tests the responses to write commands: their contents, their size limit, and when their records are read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -56,7 +56,7 @@ fn with_many_keys() -> World {
     world
 }
 
-/// Returns the values of a range response, each with the number of consecutive keys that have it.
+/// Returns the values in a range response, run-length encoded as `(value, count)`.
 fn told(op: &ResponseOp) -> Vec<(String, usize)> {
     let ResponseOp::Range(range) = op else { panic!("{op:?}") };
     let mut told: Vec<(String, usize)> = Vec::new();

@@ -1,9 +1,10 @@
-//! Compares checksums with those that a real etcd returned for the same commands: 3.4.23, and 3.7 for `4.txt`, which
-//! also contains checksums at the compacted revision. etcd 3.4 has none there.
+//! Compares checksums with those that a real etcd returned for the same commands. The scripts were recorded with
+//! etcd 3.4.23, except for `4.txt`. That one was recorded with 3.7 because it includes checksums at the compacted
+//! revision, which 3.4 does not provide.
 //!
 //! `hash_scripts/*.txt` contain one command per line. A line `hash REVISION COMPACT_REVISION CRC` contains the result
-//! of etcd's HashKV at this point. Bytes other than letters, digits and `/` are written `%xx`; `-` is an empty
-//! string. Compactions were physical.
+//! of etcd's HashKV at this point. Bytes other than letters, digits and `/` are written `%xx`; `-` is an empty string.
+//! Compactions were recorded with the `physical` flag set.
 
 use super::*;
 

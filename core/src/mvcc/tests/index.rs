@@ -54,7 +54,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         (0u16..2000).prop_map(|n| n.to_be_bytes().to_vec()),
         prop::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..4),
-        // Common prefixes around the maximum length that a node stores.
+        // Keys whose shared prefix is close to the maximum prefix length that a node stores.
         (20usize..33, prop::option::of(0u16..300)).prop_map(|(same, n)| {
             let rest = n.map(u16::to_be_bytes);
             [&[7; 33][..same], rest.as_ref().map_or(&[][..], |rest| rest)].concat()
@@ -99,7 +99,7 @@ fn look(tree: &Tree, twin: &Twin, from: &[u8], to: &[u8]) {
 proptest! {
     #[test]
     fn the_tree_does_what_a_sorted_map_does_and_snapshots_stay_as_they_were(
-        // Enough for inner nodes below the root.
+        // Enough initial keys for the tree to have inner nodes below the root.
         start in 0u16..3000,
         with_full_nodes: bool,
         ops in prop::collection::vec(op(), 1..60),

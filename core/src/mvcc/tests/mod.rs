@@ -1,4 +1,4 @@
-//! Tests of the module as a whole. The tests of single functions are in the file of the function.
+//! Tests of the `mvcc` module as a whole. Unit tests live next to the functions they cover.
 
 mod answer;
 mod hash_script;
@@ -56,7 +56,7 @@ fn lease_exists(id: LeaseId) -> bool {
     (1..=3).contains(&id.get())
 }
 
-/// Commands of the log in tests.
+/// A command in the test log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
     Put(PutRequest),
@@ -73,7 +73,7 @@ enum Answer {
     Compact,
 }
 
-/// A store over an in-memory engine. Like a member's, it writes rows late, crashes and compacts.
+/// A store over an in-memory engine. It simulates a real member's delayed row writes, crashes and compaction.
 struct World {
     engine: Arc<MemoryEngine>,
     store: Store,
@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    /// Checks that a listing returns in pieces what a range returns at once.
+    /// Checks that reading a listing piece by piece gives the same result as a single range read.
     fn assert_lists(&self, request: &RangeRequest, response: &RangeResponse) {
         let reader = self.store.reader();
         let Some(mut listing) = reader.list(request).unwrap() else { return };
@@ -196,7 +196,7 @@ impl World {
         self.store_batches(usize::MAX);
     }
 
-    /// Returns the index of the last command in the engine, the revision and the compact revision.
+    /// Returns the position stored in the engine: `(last command index, revision, compact revision)`.
     fn position(&self) -> (u64, i64, i64) {
         let Some(row) = self.engine.get(Family::Meta, b"position").unwrap() else { return (0, 1, -1) };
         let number = |at: usize| i64::from_le_bytes(row[at..at + 8].try_into().unwrap());

@@ -1,9 +1,10 @@
-//! Range reads with etcd's results in the edge cases.
+//! Tests that range reads match etcd in edge cases.
 
 use super::*;
 use crate::mvcc::request::{sort_order, sort_target};
 
-/// a=3 (rev 2), b=1 (rev 3), c=2 (rev 4, lease 1), a=9 (rev 5): so a has version 2, create 2, mod 5.
+/// Returns a store after the puts a=3 (rev 2), b=1 (rev 3), c=2 (rev 4, lease 1) and a=9 (rev 5). Key `a` ends up with
+/// version 2, create revision 2 and mod revision 5.
 fn world() -> World {
     let mut world = World::new(1 << 20);
     world.put("a", "3");

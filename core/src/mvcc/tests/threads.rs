@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::*;
 use crate::env::{EngineError, EngineUsage, ScanStep};
 
-/// The writer changes all keys in each command. So every read must find them equal, at any revision, although values
-/// are evicted and rows are deleted all the time.
+/// Each command sets all keys to the same value. A read at any revision must therefore see equal values, even though
+/// values are constantly being evicted and rows deleted.
 #[test]
 fn readers_see_whole_commands_while_values_leave_memory_and_rows_are_removed() {
     const KEYS: usize = 300;
@@ -51,7 +51,7 @@ fn readers_see_whole_commands_while_values_leave_memory_and_rows_are_removed() {
                 panic!()
             };
             assert_eq!(one.kvs[0].value, other.kvs[0].value);
-            // Rows that the checksum covers are deleted meanwhile.
+            // The checksum must stay the same while physical compaction deletes the rows it covers.
             let compacted = reader.compact_revision();
             let hashes = [(); 2].map(|()| reader.hash_kv(compacted).map(|hash| hash.hash));
             if let [Ok(one), Ok(other)] = hashes {
@@ -176,7 +176,7 @@ fn a_read_that_names_the_current_revision_does_not_answer_with_a_newer_one() {
 #[test]
 fn a_read_of_the_past_never_shows_what_is_left_after_compaction() {
     let (engine, store, reader) = interrupted();
-    // Revision 2 is still readable at revision 3, until the read of its row is interrupted.
+    // Advance to revision 3. Revision 2 stays readable until the hook compacts it in the middle of a read.
     let mut rows = WriteBatch::new();
     store.lock().apply_put(put("b", ""), &lease_exists, &mut rows).unwrap();
     engine.rows.write(&rows).unwrap();

@@ -1,4 +1,4 @@
-//! Reference model of the store: a list of all versions, read by scanning it. It states the rules a second time, as
+//! Reference model of the store: a list of all versions, read by scanning it. It reimplements the store's rules as
 //! plainly as possible, and shares only the request types with the store.
 
 use std::collections::BTreeMap;
@@ -201,7 +201,8 @@ impl Twin {
             })
             .collect();
         let (success, failure) = if succeeded { (ops, Vec::new()) } else { (Vec::new(), ops) };
-        // The conditions are already evaluated. For `failure`, one that never holds takes their place.
+        // The conditions have been evaluated, so drop them. To force the `failure` branch, use an always-false
+        // condition.
         let compare = if succeeded { vec![] } else { vec![Compare { target: 3, ..Default::default() }] };
         TxnRequest { compare, success, failure }
     }

@@ -10,7 +10,7 @@ use crate::event::{EventKind, History};
 #[derive(Clone, Debug)]
 enum Op {
     Step(Step),
-    /// Compacts at this many revisions below the current one; rarely above it, with a negative number.
+    /// Compacts this many revisions below the current one. An occasional negative number targets a future revision.
     CompactBelow(i64),
     Read(RangeRequest),
     ReadTxn(TxnRequest),
@@ -184,7 +184,7 @@ fn assert_same_events(world: &World, twin: &Twin) {
             assert_eq!(reader.prev_kv(event).unwrap(), known, "{event:?}");
         }
     }
-    // Versions that were superseded within the compact revision itself may be deleted.
+    // Skip the compact revision itself: a version that was both written and superseded in it may already be deleted.
     let expected = twin.changes.iter().filter(|change| change.main > from);
     let expected: Vec<_> =
         expected.map(|change| (change.main, change.key.clone(), change.kv.clone())).collect();
@@ -216,7 +216,7 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
                 let ours = world.apply(step.clone()).map(|(answer, _)| answer);
                 if ours.is_ok() {
                     hash_at_compacted = hash_at(&world, revision);
-                    // As in etcd, only the checksum of a store without live keys changes with the compaction.
+                    // As in etcd, compaction leaves the checksum unchanged unless the store has no live keys.
                     assert!(hash_at_compacted == hash || twin.live(revision).is_empty(), "{step:?}");
                 }
                 assert_eq!(ours, twin.apply(&step), "{step:?}");

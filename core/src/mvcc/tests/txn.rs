@@ -1,4 +1,4 @@
-//! Commands that change keys: puts, deletions and transactions in the edge cases.
+//! Tests edge cases of puts, deletions and transactions.
 
 use super::*;
 use crate::event::EventKind;
@@ -164,7 +164,7 @@ fn numbers_that_do_not_exist_compare_as_etcd_does() {
     assert!(world.holds(compare(compare_target::VERSION, 17, "a", CompareOperand::Version(9))));
     assert!(world.holds(compare(17, compare_result::EQUAL, "a", CompareOperand::Version(9))));
     assert!(!world.holds(compare(17, compare_result::LESS, "a", CompareOperand::Version(9))));
-    // An operand of another kind counts as zero.
+    // An operand whose kind does not match the compare target counts as zero.
     assert!(world.holds(compare(
         compare_target::VERSION,
         compare_result::GREATER,

@@ -166,7 +166,7 @@ fn the_cost_is_that_of_the_dearer_branch() {
     assert_eq!(quota_cost_txn(&then(vec![deletes("x", ""), reads("y")])), 0);
 }
 
-/// The conflict rules for a flat list, by comparing every operation with every other.
+/// Brute-force reference for the duplicate-key check: compares every pair of operations in a list without nesting.
 fn flat_conflict(ops: &[RequestOp]) -> bool {
     ops.iter().enumerate().any(|(at, op)| match op {
         RequestOp::Put(put) => ops.iter().enumerate().any(|(other_at, other)| match other {

@@ -219,7 +219,7 @@ impl Proxy {
         Self { url, wire }
     }
 
-    /// Returns the member with the URL of this proxy.
+    /// Returns a peer entry for `member` whose URL points to this proxy.
     pub fn peer(&self, member: &Member) -> PeerMember {
         PeerMember { urls: vec![self.url.clone()], ..member.as_peer() }
     }

@@ -49,12 +49,12 @@ class Snapshot(Stream[bytes]):
 class Client(ClientBase):
     """A client of one store, Folkmoot or etcd, which connects to any of its members.
 
-    ``with Client("n1:2379,n2:2379") as client:`` waits for one response at the beginning, and closes the
-    client at the end. Without it, the client connects at its first call. Any number of threads can share a
+    ``with Client("n1:2379,n2:2379") as client:`` waits for the store to respond on entry, and closes the
+    client on exit. Without ``with``, the client connects at its first call. Any number of threads can share a
     client. In a forked child it opens new connections. It is pickled as its configuration.
 
-    A read is repeated at other members until ``request_timeout``. A write is sent once, and raises
-    ``Ambiguous`` if its response is lost. A call that Ctrl-C ends may have been applied or not.
+    A read is retried on other members until ``request_timeout``. A write is sent once, and raises
+    ``Ambiguous`` if its response is lost. A call interrupted by Ctrl-C may or may not have been applied.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Client(ClientBase):
         """Configure the client, without connecting yet.
 
         :param endpoints: ``host:port``, ``http://…``, ``https://…`` or ``dns:///host:port``; several
-            endpoints as a list, or as one text separated by commas. The default port is 2379. Without
+            endpoints as a list, or as one comma-separated string. The default port is 2379. Without
             endpoints, the environment variable ``FOLKMOOT_ENDPOINTS`` is used.
         :param user: user name for authentication. Tokens are renewed automatically.
         :param password: password of ``user``.
@@ -82,7 +82,7 @@ class Client(ClientBase):
         :param request_timeout: timeout of a call in seconds, 5 by default. Calls that wait by design have
             none.
         :param auto_sync: interval in seconds, at least 1, at which the client reads the member list and adds
-            new members to its endpoints. By default it does not.
+            new members to its endpoints. Disabled by default.
         """
         super().__init__(
             endpoints, user, password, tls, namespace, connect_timeout, request_timeout, auto_sync
@@ -134,8 +134,8 @@ class Client(ClientBase):
     ) -> RangeResult:
         """Read a range of keys: ``client.get_range(Keys.prefix("a/"), limit=10)``.
 
-        A ``limit`` or bound of 0 means none, and ``revision`` 0 the latest. The bounds select keys by the
-        revision of their last modification or of their creation.
+        A ``limit`` of 0 means no limit, and ``revision`` 0 means the latest. The ``min_`` and ``max_``
+        arguments filter keys by mod or create revision; 0 disables a filter.
         """
         return wait(
             self._get_range(
@@ -226,7 +226,7 @@ class Client(ClientBase):
     def session(self, *, ttl: float | None = None, allow_short_ttl: bool = False) -> Session:
         """Open a session: ``with client.session(ttl=15) as session:``.
 
-        :param ttl: seconds until the session is lost without contact to the store, 15 by default, at least 5.
+        :param ttl: seconds the session survives without reaching the store, 15 by default, at least 5.
         :param allow_short_ttl: allow a TTL below 5 s. A short interruption may then end the session.
         """
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
@@ -243,7 +243,7 @@ class Client(ClientBase):
         return LeaderWatch(wait(Call(pending, same)), conv.leader_event)
 
     def registry(self, namespace: str, *, zone: str = "") -> Registry:
-        """Return the registry of a namespace. ``zone`` is that of this process; balancers prefer it."""
+        """Return the registry of a namespace. ``zone`` is this process's zone, which balancers prefer."""
         registry = self._native.registry(enc.text(namespace, "namespace"), enc.text(zone, "zone", empty=True))
         return Registry(registry, namespace, self._options["endpoints"] or [])
 
@@ -260,7 +260,7 @@ class Client(ClientBase):
         return wait(self._lease_revoke(lease))
 
     def lease_ttl(self, lease: int, *, keys: bool = False) -> LeaseTtl | None:
-        """Return the remaining TTL of a lease, and with ``keys`` its keys; ``None`` if it does not exist."""
+        """Return a lease's remaining TTL, or ``None`` if it does not exist. ``keys`` also lists its keys."""
         return wait(self._lease_ttl(lease, keys))
 
     def lease_renew(self, lease: int) -> Lease:
@@ -300,7 +300,7 @@ class Client(ClientBase):
         return wait(self._alarms())
 
     def alarm_disarm(self, alarm: Alarm) -> tuple[Alarm, ...]:
-        """Clear an alarm; return it, or nothing if it was not active."""
+        """Clear an alarm; return the cleared alarm, or an empty tuple if it was not active."""
         return wait(self._alarm_disarm(alarm))
 
     def defragment(self, endpoint: str) -> None:

@@ -21,7 +21,7 @@ from ._stream import Stream
 T = TypeVar("T")
 
 Validate = Callable[["T | None", T], "bool | None"]
-"""Validates a new configuration, given the current and the new value, in a separate thread. To reject it, it
+"""Validator, called in a separate thread with the current and the new value. It rejects the new one if it
 raises an exception or returns ``False``. Its timeout is five seconds."""
 
 
@@ -83,7 +83,7 @@ class TypedConfig(Held, Generic[T]):
 
     @property
     def stale(self) -> bool:
-        """Whether the store is unreachable, so that the configuration may be stale."""
+        """Whether the store is unreachable, in which case the configuration may be out of date."""
         return self._native.state()[3]
 
     def watch(self) -> ConfigWatch[T]:

@@ -20,8 +20,8 @@ from ._session import Held
 from ._stream import Stream
 
 HealthCheck = Callable[[], "Health | str | bool"]
-"""Returns the health of an instance, every five seconds, in a separate thread. After three bad results in a
-row, or results that take more than three seconds, the health gets worse; after two good ones, better."""
+"""A health check, called every five seconds in a separate thread. The health is downgraded after three bad
+results in a row, and upgraded after two good ones. A check that takes over three seconds counts as bad."""
 
 
 class RegistrationWatch(Stream[RegistrationEvent]):
@@ -58,7 +58,8 @@ class Registration(Held):
     def drain(self, grace: float = 5.0) -> None:
         """Report the instance as draining, and wait ``grace`` seconds for clients to notice.
 
-        Then close the listeners and call ``deregister()``, which also ends the wait of another thread.
+        Afterwards, close your listeners and call ``deregister()``. If another thread calls it earlier, the
+        wait is cut short.
         """
         wait(Call(self._native.drain(enc.seconds(grace, "grace")), same))
 
@@ -71,7 +72,7 @@ class Registration(Held):
     ) -> None:
         try:
             if self._grace > 0 and (error is None or isinstance(error, Exception)):
-                # It was deregistered within the block.
+                # `Closed` means that the block has already deregistered the instance.
                 with suppress(Closed):
                     self.drain(self._grace)
         finally:
@@ -121,9 +122,9 @@ class Registry:
         ``with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the end,
         and deregisters it.
 
-        ``host`` is by default the address with which this machine reaches the store, and ``id`` is generated.
-        ``ttl`` is the time until the instance is removed without contact to the store, 15 s by default.
-        ``health`` is a check that runs every five seconds.
+        ``host`` defaults to the local address used to reach the store, and ``id`` to a generated one. ``ttl``
+        is how long the instance stays registered without contact with the store, 15 s by default. ``health``
+        is a check that runs every five seconds.
         """
         grace = enc.seconds(drain, "drain")
         pending = register_call(

@@ -78,12 +78,12 @@ class Held(ABC):
         except FolkmootError as problem:
             if error is None:
                 raise
-            # The exception of the block is more important.
+            # Only log this, so that it does not mask the exception raised by the block.
             log.warning("release failed: %s", problem)
 
 
 def wait_lost(pending: native.Pending[FolkmootError | None], timeout: object) -> FolkmootError | None:
-    """Wait for a loss, at most ``timeout`` seconds."""
+    """Wait for a lock or leadership to be lost, for at most ``timeout`` seconds."""
     seconds = enc.optional_seconds(timeout, "timeout")
     if seconds is None:
         return wait(Call(pending, same))
@@ -101,7 +101,7 @@ class LockGuard(Fenced, Held):
         self._native = guard
 
     def txn(self) -> Txn:
-        """Create a transaction that is applied only while the lock is held, else ``NotHeld``."""
+        """Create a transaction whose commit raises ``NotHeld`` unless the lock is still held."""
         return Txn(self._native.commit)
 
     def lost(self, timeout: float | None = None) -> FolkmootError | None:
@@ -114,12 +114,12 @@ class LockGuard(Fenced, Held):
     def unlock(self) -> bool:
         """Release the lock, and return whether it was still held. The lock of a newer holder is not affected.
 
-        While the store does not respond, it waits as long as the session lasts.
+        If the store does not respond, the call keeps waiting until the session ends.
         """
         return wait(Call(self._native.unlock(), same))
 
     def detach(self) -> None:
-        """Keep the lock until the session ends, also without a reference to this object."""
+        """Keep the lock until the session ends, even if this object is garbage-collected."""
         self._native.detach()
 
     def _leave(self) -> None:
@@ -135,9 +135,9 @@ class LockGuard(Fenced, Held):
 class Mutex:
     """A distributed lock, identified by its name.
 
-    There is one holder at a time, in the order of the requests; this also applies to threads of one process.
-    A process that is paused for longer than its session continues without noticing that the lock is lost.
-    Protect work that must not be done twice: write to the store with ``guard.txn()``, and send
+    The lock is granted to one holder at a time, in request order, even among threads of one process.
+    If a process is paused for longer than its session's TTL, it resumes without noticing that the lock is
+    lost. Protect work that must not be done twice: write to the store with ``guard.txn()``, and send
     ``guard.token`` to other resources.
     """
 
@@ -178,7 +178,7 @@ class Leadership(Fenced, Held):
         self._native = leadership
 
     def txn(self) -> Txn:
-        """Create a transaction that is applied only while the leadership is held, else ``NotLeader``."""
+        """Create a transaction whose commit raises ``NotLeader`` unless the leadership is still held."""
         return Txn(self._native.commit)
 
     def proclaim(self, value: Text) -> None:
@@ -207,7 +207,7 @@ class Leadership(Fenced, Held):
 
 
 class LeaderWatch(Stream[LeaderEvent]):
-    """Events of an election: the current leader or none, then the changes. It never skips the last one."""
+    """Yields the current leader (or none), then changes. It may skip some, but never the latest."""
 
 
 class Election:
@@ -226,7 +226,7 @@ class Election:
         """Wait to be elected: ``with election.campaign("node-1") as leadership:``.
 
         ``value`` is published while this candidate leads. After ``timeout`` seconds, the call raises
-        ``DeadlineExceeded``. A wait that ends without the leadership leaves no candidacy.
+        ``DeadlineExceeded``. If the call fails or is interrupted, the candidacy is withdrawn.
         """
         proposal = enc.data(value, "value")
         seconds = enc.optional_seconds(timeout, "timeout")
@@ -283,9 +283,9 @@ class Session(SessionBase):
     def mutex(self, name: str, *, owner: Text = b"", lock_delay: float = 0.0) -> Mutex:
         """Return the lock with this name.
 
-        ``owner`` is shown to other clients that list the contenders. ``lock_delay`` is the time in seconds
-        that waiters continue to wait after the session of a holder was lost, so that unfenced work can
-        finish.
+        ``owner`` is shown to other clients that list the contenders. ``lock_delay`` is an extra wait, in
+        seconds, after the previous holder has lost its session. It lets that holder finish work that no
+        fencing token protects.
         """
         return Mutex(self._mutex(name, owner, lock_delay), name)
 

@@ -1,4 +1,4 @@
-//! Cache of the last valid configuration on disk, for a start while the store is unavailable.
+//! On-disk cache of the last valid configuration, so that a process can start while the store is unavailable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,17 +16,17 @@ use super::tree::Items;
 
 const FORMAT: u32 = 2;
 
-/// Identifies a cached configuration. A file is used only for the same namespaces and key prefix, because several
-/// programs may share the directory.
+/// Identifies a cached configuration. Several programs may share the directory, so a cache file is used only if its
+/// namespaces and key prefix match.
 #[derive(Clone, Debug)]
 pub(crate) struct Cache {
     pub dir: PathBuf,
-    /// Namespaces, those of lowest precedence first. The file is named after the last one.
+    /// Namespaces, from lowest to highest precedence. The file is named after the last one.
     pub namespaces: Vec<String>,
     /// Key prefix of the client.
     pub prefix: Bytes,
-    /// Endpoints of the client. They select the file if the directory has files of several clusters: the cluster id
-    /// is not known before the store answers.
+    /// The client's endpoints, used to pick a file when the directory holds files from several clusters. The cluster id
+    /// cannot be used for that, because it is unknown until the store responds.
     pub endpoints: Vec<String>,
 }
 
@@ -67,13 +67,13 @@ impl Content {
 }
 
 impl Cache {
-    /// Returns the file name: the namespace, followed by a hash if there are base namespaces or a key prefix.
+    /// Returns the file name: the last namespace, plus a hash if there are other namespaces or a key prefix.
     fn file_name(&self) -> String {
         let name = self.namespaces.last().expect("there is at least one");
         if self.prefix.is_empty() && self.namespaces.len() == 1 {
             return format!("{name}.json");
         }
-        // Namespaces contain no slashes, so different lists give different texts.
+        // Namespaces contain no slashes, so different lists never join to the same string.
         let mut what = self.namespaces.join("/").into_bytes();
         what.push(b'/');
         what.extend_from_slice(&self.prefix);
@@ -98,7 +98,7 @@ impl Cache {
         let folder = self.dir.join(&file.cluster_id);
         let path = folder.join(self.file_name());
         fs::create_dir_all(&folder)?;
-        // Unique to this process and call, because several may share the directory.
+        // Use a unique temporary name, because several writers may share the directory.
         let new = path.with_extension(format!("{}.new", super::super::registry::unique()));
         let written = (|| {
             let mut out = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -108,7 +108,7 @@ impl Cache {
             fs::File::open(&folder)?.sync_all()
         })();
         if written.is_err() {
-            // The file may not exist. Only the first error is returned.
+            // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
             let _ = fs::remove_file(&new);
         }
         written
@@ -116,7 +116,7 @@ impl Cache {
 
     /// Returns the newest valid file of this configuration.
     ///
-    /// If there are several files, considers only those written by a client that shared an endpoint with this client.
+    /// If there are several files, only those that list one of this client's endpoints are considered.
     pub fn read(&self) -> Option<Cached> {
         let name = self.file_name();
         let mut found: Vec<_> = fs::read_dir(&self.dir)

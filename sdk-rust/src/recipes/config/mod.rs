@@ -1,7 +1,7 @@
 //! Typed configuration: watched, validated before use, and cached on disk.
 //!
 //! # Guarantees
-//! - Readers see all changes of one publication or none: [`Publish`] is one transaction.
+//! - Changes published together become visible together: [`Publish`] is one transaction.
 //! - A configuration that cannot be parsed, does not fit its type or is rejected by the validator is never used. The
 //!   last valid one stays in use, and readers receive a [`ConfigEvent::Rejected`].
 //! - Readers do not miss changes: after a gap in the watch, the whole configuration is read again.
@@ -12,8 +12,8 @@
 //! Processes apply a change at slightly different times. A cached configuration may be older than that of the store.
 //!
 //! # Keys
-//! An item is the key `config/<namespace>/items/<path>`, and any client may put it. See [`typed`](Config::typed) for
-//! how items become a value.
+//! Each configuration item is stored under the key `config/<namespace>/items/<path>`, and any client may write it. See
+//! [`typed`](Config::typed) for how items are combined into a typed value.
 
 mod cache;
 mod reader;
@@ -58,7 +58,7 @@ fn check_namespace(namespace: &str) -> Result<()> {
 }
 
 impl Client {
-    /// Returns the configuration namespace with this name, which has no slash and does not begin with a dot.
+    /// Returns the configuration namespace with this name. The name must not contain a slash or begin with a dot.
     pub fn config(&self, namespace: impl Into<String>) -> Config {
         Config { client: self.clone(), namespace: namespace.into() }
     }
@@ -111,13 +111,13 @@ impl Config {
         tree::check(&items, &changed)
     }
 
-    /// Starts a publication, which changes items atomically. Nothing is sent before [`Publish::commit`].
+    /// Starts an atomic batch of item changes. Nothing is sent until [`Publish::commit`].
     pub fn publish(&self) -> Publish {
         Publish { config: self.clone(), changes: Vec::new(), based_on: None }
     }
 }
 
-/// Changes of items that take effect together.
+/// A batch of item changes that take effect together.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is published until it is committed"]
 pub struct Publish {
@@ -139,7 +139,8 @@ impl Publish {
         self
     }
 
-    /// Requires that no item of the namespace was set after this revision, which [`Config::items`] returns.
+    /// Makes the commit fail if any item in the namespace was set after `revision`. Pass the revision returned by
+    /// [`Config::items`].
     pub fn based_on(mut self, revision: i64) -> Self {
         self.based_on = Some(revision);
         self
@@ -150,8 +151,8 @@ impl Publish {
     /// # Errors
     /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig): an item cannot be parsed, or conflicts with another
     ///   item.
-    /// - [`Conflict`](crate::ErrorKind::Conflict): an item was set after the revision of [`Publish::based_on`], or
-    ///   items changed during each of 64 attempts.
+    /// - [`Conflict`](crate::ErrorKind::Conflict): an item was set after the revision passed to [`Publish::based_on`],
+    ///   or all 64 attempts raced with another writer.
     /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): there are too few or too many changes, or an item
     ///   has an invalid path or is too large.
     ///
@@ -195,8 +196,8 @@ impl Publish {
         }
         let mut backoff = Backoff::default();
         for _ in 0..ATTEMPTS_MAX {
-            // The transaction fails if an item is set after this read, because the changes are checked against these
-            // items.
+            // The changes are validated against the items read here, so the transaction must fail if any item is set
+            // after this read.
             let items = match config.client.get(Get::prefix(items_prefix(&config.namespace))).await {
                 // A role without read permission publishes without this check.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && based_on.is_none() => {

@@ -1,4 +1,4 @@
-//! The reader of a configuration that follows the store. The task in [`super::watcher`] updates it.
+//! Read handle for a configuration that is kept in sync with the store by the task in [`super::watcher`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct Loaded<T> {
 #[derive(Debug)]
 pub(super) struct State<T> {
     pub loaded: Arc<Loaded<T>>,
-    /// The last rejection and its number.
+    /// The most recently rejected update, with its sequence number.
     pub rejected: Option<(u64, Rejection)>,
     /// Whether the connection to the store is lost.
     pub is_stale: bool,
@@ -40,7 +40,7 @@ impl Drop for Task {
     }
 }
 
-/// A configuration that follows the store. Each clone receives the events independently.
+/// A configuration that is kept in sync with the store. Each clone receives the events independently.
 #[derive(Debug)]
 pub struct ConfigWatch<T> {
     current: Arc<ArcSwap<T>>,
@@ -67,7 +67,7 @@ impl<T> Clone for ConfigWatch<T> {
 }
 
 impl<T> ConfigWatch<T> {
-    /// Creates the reader of a driver task, which is stopped when the last clone is dropped.
+    /// Creates a reader fed by the `driver` task. Dropping the reader's last clone stops that task.
     pub(super) fn new(
         current: Arc<ArcSwap<T>>,
         states: watch::Receiver<State<T>>,
@@ -86,12 +86,12 @@ impl<T> ConfigWatch<T> {
 
     /// Returns the last valid configuration, without taking a lock.
     ///
-    /// In a forked child, it stays as it was at the fork.
+    /// In a forked child process, the configuration stays frozen at its value at the time of the fork.
     pub fn current(&self) -> Arc<T> {
         self.current.load_full()
     }
 
-    /// Returns whether the connection to the store is lost, so that the configuration may be outdated.
+    /// Returns whether the connection to the store is lost, in which case the configuration may be outdated.
     pub fn is_stale(&self) -> bool {
         self.states.borrow().is_stale
     }

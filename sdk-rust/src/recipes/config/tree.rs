@@ -1,8 +1,8 @@
 //! Builds one tree of values from the items of a namespace. Performs no I/O.
 //!
-//! The path of an item is its place in the tree, and its suffix is its format: `.json`, `.yaml`, `.yml`, `.toml`, or
-//! `.txt` for plain text. The value of an item without a suffix is a boolean or a number if it can be parsed as one,
-//! otherwise a string. An item named `_`, such as `_.yaml`, has the values of its folder.
+//! An item's path determines its position in the tree, and its suffix determines its format: `.json`, `.yaml`, `.yml`,
+//! `.toml`, or `.txt` for plain text. An item without a suffix is parsed as a boolean or a number if possible, and is a
+//! string otherwise. The contents of an item named `_`, such as `_.yaml`, are merged directly into its parent folder.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorKind, Result};
 /// Items by path.
 pub(crate) type Items = BTreeMap<String, Bytes>;
 
-/// A value of any format. Duplicate keys are an error.
+/// A value parsed from any supported format. Parsing rejects duplicate keys.
 struct Strict(Value);
 
 impl<'de> Deserialize<'de> for Strict {
@@ -120,7 +120,7 @@ fn integer(text: &str) -> Option<Value> {
     signed.or_else(|_| text.parse::<u64>().map(Value::from)).ok()
 }
 
-/// Returns the error for an integer of more than 64 bits. As a float, it would silently become another number.
+/// Returns the error for an integer of more than 64 bits. Converting it to a float would silently lose precision.
 fn too_large(number: &str, remedy: &str) -> String {
     format!("integer exceeds 64 bits; to store it as a string, {remedy} number={number}")
 }
@@ -157,8 +157,8 @@ fn check_json_integers(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A YAML value and its position in the text. The parser also returns floats for integers that begin with a zero or
-/// need more than 64 bits, so [`resolve`] parses these again from the text.
+/// A YAML value and its position in the source text. The parser turns an integer into a float if it has a leading zero
+/// or exceeds 64 bits, so [`resolve`] reparses such numbers from the source.
 type Placed = Spanned<Yaml>;
 
 enum Yaml {
@@ -299,7 +299,7 @@ pub(crate) fn parse(path: &str, bytes: &[u8]) -> Result<(String, Value)> {
     Ok((place.to_owned(), value))
 }
 
-/// Merges `over` into `base`: objects key by key, other values as a whole.
+/// Merges `over` into `base`. Objects are merged key by key, and any other value is replaced.
 pub(crate) fn overlay(base: &mut Value, over: Value) {
     match (base, over) {
         (Value::Object(base), Value::Object(over)) => {
@@ -394,8 +394,8 @@ pub(crate) fn build(items: &Items) -> Result<Value> {
     assemble(&parsed).map_err(Clash::into_error)
 }
 
-/// Rejects items that conflict with one of `changed`. Errors and conflicts of other items are ignored, because the
-/// change did not cause them.
+/// Fails if one of the `changed` items conflicts with another item. Problems that involve only unchanged items are
+/// ignored, because this change did not cause them.
 pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
     let mut parsed = Parsed::new();
     for (path, bytes) in items {

@@ -1,4 +1,4 @@
-//! Options of a typed configuration, and the task that follows the store.
+//! The builder for a typed configuration, and the background task that keeps it in sync with the store.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -35,14 +35,14 @@ const VALIDATE_MAX: Duration = Duration::from_secs(5);
 pub enum Source {
     /// The store.
     Live,
-    /// The cache on disk, because the store was unavailable or had no valid configuration. It may be outdated.
+    /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
     DiskCache,
 }
 
 /// A new configuration.
 #[derive(Clone, Debug)]
 pub struct ConfigChange<T> {
-    /// The configuration before, as this reader received it; `None` in the first event.
+    /// The previous configuration delivered to this reader; `None` in the first event.
     pub old: Option<Arc<T>>,
     /// The new configuration.
     pub new: Arc<T>,
@@ -72,11 +72,12 @@ pub enum ConfigEvent<T> {
     Rejected(Rejection),
     /// The connection to the store was lost. The configuration stays in use and may be outdated.
     Stale,
-    /// The connection to the store was restored. Changes made in the meantime are separate events.
+    /// The connection to the store was restored. Changes made in the meantime arrive as separate events.
     Fresh,
 }
 
-/// Reason why a check rejects a configuration. For language bindings, which create the typed value in the check.
+/// Why a [`ConfigBuilder::check`] callback rejected a configuration. Language bindings use that callback both to build
+/// their typed value and to validate it.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -87,12 +88,12 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Creates the rejection of a validator.
+    /// Wraps a validator's error message.
     pub fn rejected(why: impl std::fmt::Display) -> Self {
         Self::Rejected(format!("configuration rejected by the validator: {why}"))
     }
 
-    /// Not a `From` implementation: `?` in a caller's async block would then need an explicit error type.
+    /// Converts to an [`Error`]. A `From` impl would break type inference for `?` in callers' async blocks.
     fn into_error(self) -> Error {
         match self {
             Self::Misfit(why) => Error::new(ErrorKind::InvalidConfig, misfit(why)),
@@ -112,9 +113,9 @@ type Validate<T> = Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<(), R
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigOptions {
-    /// Base namespaces, whose values apply where this namespace has none. The first one has the highest precedence.
+    /// Base namespaces that supply any values missing from this namespace. Earlier entries take precedence.
     pub extends: Vec<String>,
-    /// Directory of the cache with the last valid configuration.
+    /// Directory in which to cache the last valid configuration.
     pub cache_dir: Option<PathBuf>,
     /// Time to wait for the store before the cache is used; 5 s by default.
     pub initial_timeout: Option<Duration>,
@@ -140,10 +141,10 @@ impl<T> std::fmt::Debug for ConfigBuilder<T> {
 impl Config {
     /// Reads the namespace as a value of type `T`, and follows its changes.
     ///
-    /// All items form one tree. The path of an item is its place in the tree, and its suffix is its format: `.json`,
-    /// `.yaml`, `.yml`, `.toml`, or `.txt` for plain text. The value of an item without a suffix is a boolean or a
-    /// number if it can be parsed as one, otherwise a string. An item named `_`, such as `_.yaml`, has the values of
-    /// its folder.
+    /// The items are combined into one tree. An item's path determines its position in the tree, and its suffix
+    /// determines its format: `.json`, `.yaml`, `.yml`, `.toml`, or `.txt` for plain text. An item without a suffix is
+    /// parsed as a boolean or a number if possible, and is a string otherwise. The contents of an item named `_`, such
+    /// as `_.yaml`, are merged directly into its parent folder.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> ConfigBuilder<T> {
         ConfigBuilder {
             client: self.client.clone(),
@@ -162,9 +163,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Adds a base namespace, whose values apply where this namespace has none.
+    /// Adds a base namespace that supplies any values missing from this namespace.
     ///
-    /// Of several base namespaces, the one added first has the highest precedence.
+    /// Base namespaces added earlier take precedence over those added later.
     pub fn extends(mut self, namespace: impl Into<String>) -> Self {
         self.options.extends.push(namespace.into());
         self
@@ -172,8 +173,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Sets a validator, which receives the previous configuration, if any, and the new one.
     ///
-    /// If it returns an error or takes longer than 5 s, the last valid configuration stays in use. It runs on a
-    /// thread that it may block.
+    /// If it returns an error or takes longer than 5 s, the last valid configuration stays in use. The validator runs
+    /// on a separate thread, so it is allowed to block.
     pub fn validate<E: std::fmt::Display>(
         self,
         check: impl Fn(Option<&T>, &T) -> Result<(), E> + Send + Sync + 'static,
@@ -181,7 +182,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self.check(move |old, new| check(old, new).map_err(Refusal::rejected))
     }
 
-    /// As [`validate`](Self::validate), for a check that also decides whether the configuration fits the type.
+    /// Like [`validate`](Self::validate), but the callback can also report that the configuration does not fit the
+    /// type.
     #[doc(hidden)]
     pub fn check(
         mut self,
@@ -195,9 +197,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Sets an asynchronous validator, which may call other services. It is dropped after 5 s.
+    /// Sets an asynchronous validator, which may call other services. It is cancelled after 5 s.
     ///
-    /// Otherwise as [`validate`](Self::validate).
+    /// In all other respects, this works like [`validate`](Self::validate).
     pub fn validate_async<E: std::fmt::Display, F>(
         mut self,
         check: impl Fn(Option<Arc<T>>, Arc<T>) -> F + Send + Sync + 'static,
@@ -214,12 +216,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Caches the last valid configuration in this directory, readable only by this user.
     ///
-    /// The cache is used if the store is unavailable at the start or has no valid configuration. It is not used if
-    /// the store rejects the credentials or permissions of the client.
+    /// The cache is used if the store is unavailable at startup or has no valid configuration. It is not used if the
+    /// store rejects the credentials or permissions of the client.
     ///
-    /// Several programs may share the directory: a file is used only for the same namespaces and key prefix. If the
-    /// directory has files of several clusters, a file is used only if the client that wrote it shared an endpoint with
-    /// this client.
+    /// Several programs may share the directory, because a cache file is used only if its namespaces and key prefix
+    /// match. If the directory holds files from several clusters, the file must also list one of this client's
+    /// endpoints.
     pub fn cache_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.options.cache_dir = Some(dir.into());
         self
@@ -239,12 +241,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Reads the configuration, and starts to follow it.
+    /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
     /// If neither the store nor the cache has a valid configuration:
-    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if that of the store cannot be parsed or does not fit the
-    /// type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the store's configuration cannot be parsed or does not fit
+    /// the type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.
     ///
     /// # Cancel safety
@@ -308,7 +310,7 @@ fn is_no_answer(kind: ErrorKind) -> bool {
         || matches!(kind, ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected)
 }
 
-/// Formats the path of a deserialization error like the paths of changes.
+/// Formats the location of a deserialization error as a slash-separated path, such as `limits/rps`.
 fn place_of(path: &serde_path_to_error::Path) -> String {
     use serde_path_to_error::Segment;
     let name = |segment: &Segment| match segment {
@@ -319,7 +321,7 @@ fn place_of(path: &serde_path_to_error::Path) -> String {
     path.iter().filter_map(name).collect::<Vec<_>>().join("/")
 }
 
-/// Publishes to the readers whether the connection to the store is lost.
+/// Notifies readers when the connection to the store is lost or restored.
 fn tell_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
     state.send_if_modified(|state| {
         let is_news = state.is_stale != is_stale;
@@ -399,7 +401,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
     /// Deserializes the tree, and runs the validator.
     async fn accept(&self, tree: &Value, old: Option<Arc<T>>) -> Result<Arc<T>> {
         let value: T = serde_path_to_error::deserialize(tree).map_err(|error| {
-            // The value of an item that looks like a number is a number, unless the item has the suffix `.txt`.
+            // An item that looks like a number is parsed as one, unless its name ends in `.txt`.
             let hint = match error.inner().to_string().contains("expected a string") {
                 true => "; to store the item as a string, end its name with .txt",
                 false => "",
@@ -469,8 +471,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
             }
             // A completed future must not be polled again.
             drop(waiting);
-            // The configuration may have changed while the connection was lost, so it is read before it counts as
-            // current.
+            // The configuration may have changed while disconnected, so reload it before reporting it as fresh.
             match event {
                 ViewEvent::Stale => tell_stale(state, true),
                 ViewEvent::Fresh if !self.views.iter().any(PrefixView::is_stale) => return Ok(()),
@@ -506,8 +507,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.kind() == ErrorKind::Closed => return,
                     Err(error) => {
-                        // This includes a request that the store rejects: the current configuration is then unknown,
-                        // too.
+                        // Report the configuration as stale even if the store was reachable but rejected the request:
+                        // either way, the latest configuration is unknown.
                         tracing::debug!(%error, "configuration could not be read, will retry");
                         tell_stale(&state, true);
                         self.views.clear();
@@ -545,7 +546,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
         }
     }
 
-    /// Waits until changes pause.
+    /// Waits until no change has arrived for one debounce period, or until ten periods have passed.
     async fn settle(&mut self, state: &watch::Sender<State<T>>) {
         let until = Instant::now() + self.debounce * 10;
         while Instant::now() < until {
@@ -553,7 +554,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
             let change = pin!(self.change(state));
             match tokio::time::timeout(pause, change).await {
                 Ok(Ok(())) => {}
-                // The next wait returns the error again.
+                // An error can be ignored here, because the next call to `change` returns it again.
                 Ok(Err(_)) | Err(_) => return,
             }
         }

@@ -1,7 +1,8 @@
-//! Selection of an instance for a call. Performs no I/O: the caller passes the time and the randomness.
+//! Picks a service instance for each call. Performs no I/O: the caller supplies the time and the random generator.
 //!
-//! The rules apply in this order: health (up, otherwise degraded), zone, ejection of failing instances, policy. If
-//! less than half of the instances are usable, their health is ignored, so that the others are not overloaded.
+//! Instances are filtered first by health (`Up`, or `Degraded` if none is up) and then by zone. Instances ejected for
+//! repeated failures are skipped, and the policy picks among the rest. If fewer than half of the instances are usable,
+//! health is ignored so that the few healthy ones are not overloaded.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -22,8 +23,9 @@ pub enum Policy {
     WeightedRandom,
     /// The less loaded of two random instances.
     P2c,
-    /// The instance that belongs to the key in [`Balancer::pick_for`](crate::recipes::registry::Balancer::pick_for).
-    /// A key keeps its instance for as long as that is available.
+    /// An instance chosen by hashing the key passed to
+    /// [`Balancer::pick_for`](crate::recipes::registry::Balancer::pick_for). A key maps to the same instance for as
+    /// long as that instance is available.
     RingHash,
 }
 
@@ -102,7 +104,7 @@ impl Host {
     }
 }
 
-/// The instances of a service, with the measurements of this client.
+/// The instances of a service, with the latency and failure statistics that this client has collected for them.
 #[derive(Debug)]
 pub(crate) struct Engine {
     hosts: Vec<Host>,
@@ -141,7 +143,7 @@ impl Engine {
         if usable.is_empty() {
             usable = with(Health::Degraded);
         }
-        // Draining, starting and maintenance are intended and do not indicate a failure.
+        // Draining, starting and maintenance are deliberate states, so they do not count as failures.
         let possible: Vec<usize> = (0..self.hosts.len())
             .filter(weighty)
             .filter(|index| {
@@ -151,7 +153,7 @@ impl Engine {
         if usable.len() * 2 < possible.len() { possible } else { usable }
     }
 
-    /// Returns the instances of the client's own zone, if they can carry its share of the calls.
+    /// Returns the instances in the client's zone, if they have enough capacity for that zone's share of the calls.
     fn by_zone(&self, usable: Vec<usize>, rng: &mut impl Rng) -> Vec<usize> {
         if self.zone.is_empty() || usable.len() < ZONE_INSTANCES_MIN {
             return usable;
@@ -170,7 +172,7 @@ impl Engine {
         if share >= 0.5 {
             return own;
         }
-        // The own zone is too small: the calls beyond its capacity go to the other zones.
+        // The client's zone is too small, so the excess calls spill over to the other zones.
         if rng.random_bool(share.clamp(0.0, 1.0)) { own } else { other }
     }
 
@@ -200,7 +202,7 @@ impl Engine {
                 for index in candidates {
                     self.hosts[*index].current += i64::from(self.hosts[*index].instance.weight);
                 }
-                // The first one, if several are equal.
+                // Break ties in favor of the first candidate.
                 let best = candidates.iter().copied().rev().max_by_key(|index| self.hosts[*index].current)?;
                 self.hosts[best].current -= total;
                 Some(best)
@@ -234,7 +236,7 @@ impl Engine {
     pub fn done(&mut self, instance: &Instance, outcome: Outcome, latency: Duration, now: BootInstant) {
         let count = self.hosts.len();
         let ejected = self.hosts.iter().filter(|host| host.is_ejected(now)).count();
-        // At most a tenth of all instances, but at least one.
+        // Eject at most a tenth of the instances, but allow one ejection even in a small service.
         let may_eject = ejected < (count / 10).max(1) && count > 1;
         let same = |host: &&mut Host| {
             host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
@@ -306,8 +308,8 @@ fn eject(host: &mut Host, now: BootInstant) {
     host.ejected_until = Some(now + time);
 }
 
-/// Returns the rank of an instance for a key; the highest one wins. Each instance has a share of the keys by weight,
-/// and keeps it when others leave.
+/// Returns an instance's rendezvous-hashing score for a key; the highest score wins. Each instance gets a share of the
+/// keys proportional to its weight, and keeps those keys when other instances leave.
 fn score(key: &[u8], instance: &Instance) -> f64 {
     let digest = Sha256::new().chain_update(key).chain_update([0]).chain_update(&instance.id).finalize();
     let head: [u8; 8] = digest[..8].try_into().expect("a digest is longer");
@@ -405,7 +407,7 @@ mod tests {
             let (outcome, took) = if fails { (Outcome::Failure, 1) } else { (Outcome::Success, 20) };
             engine.done(&host, outcome, Duration::from_millis(took), at(0));
         }
-        // Failures occur only if both random choices are failing instances, and until one of these is ejected.
+        // A call fails only if both random choices are failing instances, which stops once one of them is ejected.
         assert!(failures < 40, "{failures}");
         let host = engine.hosts.iter().find(|host| host.instance.id == "2").unwrap();
         assert!(host.latency > 0.015, "a quick failure is no quick answer: {}", host.latency);

@@ -1,4 +1,5 @@
-//! Health of a registered instance: set by its process, its health check or an operator, and which of them prevails.
+//! The health status of a registered instance, and the precedence among its three sources: the instance's own process,
+//! its health check, and an operator.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,14 +14,14 @@ const HEALTH_MAX: Duration = Duration::from_secs(3);
 const FAILS: u32 = 3;
 const GOODS: u32 = 2;
 
-/// The health that the record of the instance should have.
+/// The health status to write to the instance's registry record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub health: Health,
     pub by: Who,
 }
 
-/// Source of a health.
+/// The party that set a health status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
     /// The process itself.
@@ -72,7 +73,7 @@ where
         }
         if let Some(change) = hysteresis.on(answer) {
             health.send_if_modified(|shown| {
-                // Draining and maintenance were set on purpose; a health check does not end them.
+                // Draining and maintenance were set on purpose; a health check must not override them.
                 let change_it =
                     !matches!(shown.health, Health::Draining | Health::Maintenance) && shown.health != change;
                 if change_it {

@@ -1,7 +1,7 @@
 //! An instance of a service, and its format in the store.
 //!
-//! The value is that of etcd's naming package (`Op`, `Addr`, `Metadata`), with the instance as metadata. So the
-//! resolvers of that package find these instances, and this crate finds theirs.
+//! The stored value uses the format of etcd's naming package (`Op`, `Addr`, `Metadata`), with the instance in
+//! `Metadata`. That package and this crate can therefore discover each other's instances.
 
 use std::collections::BTreeMap;
 
@@ -34,32 +34,32 @@ pub enum Health {
 #[serde(default)]
 pub struct Instance {
     v: u32,
-    /// Id within the service; generated at the registration if empty.
+    /// Id within the service; generated on registration if empty.
     pub id: String,
     /// Name of the service.
     pub service: String,
-    /// Namespace of the registry; set at the registration.
+    /// Namespace of the registry; set on registration.
     pub namespace: String,
     /// Host name or IP address.
     #[serde(rename = "addr")]
     pub host: String,
     /// Port; 0 if there is none.
     pub port: u16,
-    /// Further ports by name.
+    /// Additional named ports.
     pub ports: BTreeMap<String, u16>,
-    /// Share of the calls in relation to other instances; 100 by default, 0 for none.
+    /// Relative load-balancing weight; 100 by default. An instance with weight 0 receives no calls.
     pub weight: u32,
     /// Health of the instance.
     pub health: Health,
-    /// Version of its program.
+    /// Version of the software that the instance runs.
     pub version: String,
     /// Zone in which it runs. Balancers prefer instances of their own zone.
     pub zone: String,
     /// Further attributes.
     pub attrs: BTreeMap<String, String>,
-    /// Id of this start of the instance; generated at the registration.
+    /// Id that distinguishes this run of the instance from earlier runs; generated on registration.
     pub incarnation: String,
-    /// TTL of the registration, in seconds; set at the registration.
+    /// TTL of the registration, in seconds; set on registration.
     pub ttl: u64,
 }
 
@@ -107,7 +107,7 @@ impl Instance {
         self
     }
 
-    /// Sets the share of the calls in relation to other instances; 100 by default, 0 for none.
+    /// Sets the relative load-balancing weight; 100 by default. An instance with weight 0 receives no calls.
     pub fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
         self
@@ -125,7 +125,7 @@ impl Instance {
         self
     }
 
-    /// Sets the health at the registration; [`Health::Up`] by default.
+    /// Sets the initial health; [`Health::Up`] by default.
     pub fn health(mut self, health: Health) -> Self {
         self.health = health;
         self
@@ -174,7 +174,7 @@ impl Instance {
     /// Decodes the value of a key. Returns `None` if it has no address.
     pub(crate) fn decode(namespace: &str, service: &str, id: &str, bytes: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(bytes).ok()?;
-        // Other software stores metadata of its own format, or none.
+        // Other clients may store metadata in their own format, or none at all.
         let mut instance: Self = serde_json::from_value(value.metadata).unwrap_or_default();
         if instance.host.is_empty() {
             if value.addr.is_empty() {
@@ -188,8 +188,8 @@ impl Instance {
         Some(instance)
     }
 
-    /// Returns the record with another health, and everything else unchanged. Returns `None` if it is not a record or
-    /// its metadata has another format.
+    /// Returns a copy of an encoded record with only its health changed. Returns `None` if the record or its metadata
+    /// is not a JSON object. Missing or null metadata counts as an empty object.
     pub(crate) fn with_health(record: &[u8], health: Health) -> Option<Vec<u8>> {
         let mut value: serde_json::Value = serde_json::from_slice(record).ok()?;
         let metadata = value.as_object_mut()?.entry("Metadata").or_insert(serde_json::Value::Null);
@@ -210,7 +210,7 @@ fn split(address: &str) -> (String, u16) {
     }
 }
 
-/// Returns a unique name that sorts by time, of 48 bits of milliseconds and 80 random bits.
+/// Returns a unique name that sorts by time: a 48-bit millisecond timestamp followed by 80 random bits.
 pub(crate) fn unique() -> String {
     const DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

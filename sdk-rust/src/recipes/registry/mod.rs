@@ -5,16 +5,16 @@
 //!   restart of the store or a network partition, it is registered again automatically.
 //! - If a process dies, its instances disappear after their TTL. An instance that [drains](Registration::drain)
 //!   disappears without failed calls.
-//! - Subscribers receive all changes in order, and after a gap the difference.
-//! - While the store is unavailable, clients continue with the instances received last.
+//! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
+//! - While the store is unavailable, clients keep using the last known instances.
 //!
 //! # Limits
-//! A registered instance may not answer: after its process has died, it stays registered until the TTL expires.
+//! A registered instance might be dead: after its process dies, it stays registered until the TTL expires.
 //! Report the results of calls with [`Pick::done`], so that a balancer leaves failing instances out.
 //!
 //! # Keys
-//! An instance has the key `services/<namespace>/<service>/<id>`. etcd's naming package and its gRPC resolvers read
-//! and write the same values.
+//! An instance has the key `services/<namespace>/<service>/<id>`. etcd's naming package and its gRPC resolvers read and
+//! write the same value format.
 
 mod balance;
 mod health;
@@ -91,14 +91,14 @@ impl Registry {
     /// Sets the health of an instance, whichever process registered it.
     ///
     /// An operator takes an instance out of load balancing with [`Health::Draining`] or [`Health::Maintenance`], and
-    /// puts it back with [`Health::Up`]. The process that registered the instance keeps this health, also after a
-    /// lost session, until it sets another one itself. Its health check does not end draining or maintenance.
+    /// puts it back with [`Health::Up`]. The process that registered the instance preserves this status, even across a
+    /// lost session, until it sets a new one itself. Its health check does not override draining or maintenance.
     ///
     /// # Errors
     /// - [`NotFound`](crate::ErrorKind::NotFound): the instance is not registered.
     /// - [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition): other software wrote the record, in a format
-    ///   without a health.
-    /// - [`Conflict`](crate::ErrorKind::Conflict): the record changed during each of 16 attempts.
+    ///   that has no health field.
+    /// - [`Conflict`](crate::ErrorKind::Conflict): all 16 attempts raced with another writer.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
@@ -139,7 +139,7 @@ impl Registry {
         self.subscribe_where(service, |_| true).await
     }
 
-    /// Follows the instances of a service that the filter accepts.
+    /// Watches a service, reporting only the instances that match `filter`.
     ///
     /// An instance that stops matching the filter is reported as removed; one that starts to match is reported as
     /// added.

@@ -1,4 +1,4 @@
-//! Registration of an instance, kept up by a background task.
+//! Registration of an instance, maintained by a background task.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::session::Session;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
 
-/// Policy if another instance is registered under the id.
+/// The action to take if another instance is already registered under the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnConflict {
     /// Fail with [`AlreadyRegistered`](crate::ErrorKind::AlreadyRegistered).
@@ -37,10 +37,10 @@ pub enum OnConflict {
 pub enum RegistrationEvent {
     /// The instance was registered again after its session was lost.
     Reregistered {
-        /// Number of the session; the first one is 1.
+        /// How many sessions this registration has used, including the current one.
         epoch: u64,
     },
-    /// The registration has ended: another instance has taken the id, or its key was deleted repeatedly.
+    /// The registration has ended: another instance has taken the id, or this instance's key was deleted repeatedly.
     Conflict,
 }
 
@@ -48,9 +48,9 @@ pub enum RegistrationEvent {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RegisterOptions {
-    /// Time for which the instance stays registered without contact to the store; 15 s by default.
+    /// How long the instance stays registered after losing contact with the store; 15 s by default.
     pub ttl: Option<Duration>,
-    /// Policy if another instance is registered under the id.
+    /// The action to take if another instance is already registered under the same id.
     pub on_conflict: OnConflict,
 }
 
@@ -74,13 +74,13 @@ impl RegisterBuilder {
         self
     }
 
-    /// Sets how long the instance stays registered without contact to the store; 15 s by default.
+    /// Sets how long the instance stays registered after losing contact with the store; 15 s by default.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self
     }
 
-    /// Sets the policy if another instance is registered under the id; [`OnConflict::Fail`] by default.
+    /// Sets what happens if the id is already registered; [`OnConflict::Fail`] by default.
     pub fn on_conflict(mut self, on_conflict: OnConflict) -> Self {
         self.options.on_conflict = on_conflict;
         self
@@ -90,7 +90,7 @@ impl RegisterBuilder {
     ///
     /// The health changes after three consecutive results other than [`Health::Up`], or after two consecutive `Up`
     /// results. A check that takes longer than 3 s counts as [`Health::Down`]. Checks run on the caller's tokio
-    /// runtime, or without one on a thread that they may block.
+    /// runtime. If there is none, they run on a separate thread and are allowed to block.
     ///
     /// # Errors
     /// As for [`RegisterBuilder::open`].
@@ -180,10 +180,10 @@ struct Keeper {
     instance: Instance,
     ttl: Duration,
     on_conflict: OnConflict,
-    /// The health that the record should have. An operator may also change it, in the record itself.
+    /// The health status to write to the instance's record. Also updated when an operator edits the record directly.
     health: Arc<watch::Sender<Wanted>>,
     wanted: watch::Receiver<Wanted>,
-    /// The health in the record, as far as known.
+    /// The last known health status in the stored record.
     written: watch::Sender<Option<Health>>,
     events: mpsc::Sender<RegistrationEvent>,
 }
@@ -222,7 +222,7 @@ impl Keeper {
                 Ok(registered) => registered,
                 Err(error) => {
                     if let Some(begun) = begun.take() {
-                        // The receiver may be gone. The instance is not registered in either case.
+                        // Ignore a dropped receiver: registration has failed either way.
                         let _ = begun.send(Err(error));
                         return;
                     }
@@ -296,7 +296,8 @@ impl Keeper {
                 &self.instance.id,
                 &kv.value,
             );
-            // Registered by an earlier session of this process, whose lease has not expired yet.
+            // The key also counts as ours if an earlier session of this process wrote it and its lease has not expired
+            // yet.
             let own = kv.lease == session.lease()
                 || known.is_some_and(|known| known.incarnation == self.instance.incarnation);
             if own && self.heed(&kv.value) {
@@ -322,14 +323,14 @@ impl Keeper {
         Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
     }
 
-    /// Adopts the health in the record if an operator has changed it, and returns whether that is so.
+    /// Adopts the stored record's health if an operator has changed it. Returns whether it was adopted.
     fn heed(&self, record: &[u8]) -> bool {
         let Instance { namespace, service, id, .. } = &self.instance;
         let Some(said) = Instance::decode(namespace, service, id, record).map(|record| record.health) else {
             return false;
         };
         let written = *self.written.borrow();
-        // A health that this process has just set is not in any record yet, and prevails.
+        // If this process has set a health status that is not written yet, that status takes precedence.
         let wanted = *self.health.borrow();
         let pending = Some(wanted.health) != written && wanted.by == Who::Process;
         let foreign = written.is_some_and(|written| written != said) && !pending;
@@ -345,7 +346,7 @@ impl Keeper {
         let mut watcher = self.client.watch(crate::kv::Keys::from(self.key())).open_at(revision + 1).ok();
         let mut retry = Backoff::default();
         let mut dirty = false;
-        // Whether the record must be read, because changes after the end of a watch were missed.
+        // Whether the record must be re-read, because the watch ended and may have missed changes.
         let mut unseen = false;
         loop {
             let event = async {
@@ -489,9 +490,9 @@ impl Registration {
 
     /// Sets the health to [`Health::Draining`], and waits for `grace` so that clients stop sending calls.
     ///
-    /// Afterwards, close the listeners and call [`deregister`](Registration::deregister). `grace` starts when the
-    /// store has the new health, or after another `grace` if the store does not confirm it. The call therefore takes
-    /// at most twice as long.
+    /// Afterwards, close your listeners and call [`deregister`](Registration::deregister). This method first waits up
+    /// to `grace` for the store to confirm the new health, and then waits out the grace period. It therefore takes at
+    /// most twice `grace`.
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked) in a forked child.

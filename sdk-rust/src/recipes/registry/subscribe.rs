@@ -26,7 +26,7 @@ pub enum ServiceEvent {
         /// Revision of the store.
         revision: i64,
     },
-    /// A change of the instances.
+    /// Instances were added, updated or removed.
     Delta {
         /// New instances.
         added: Vec<Instance>,
@@ -36,11 +36,11 @@ pub enum ServiceEvent {
         removed: Vec<Instance>,
         /// Revision of the store.
         revision: i64,
-        /// Whether this is the difference after a gap, which hides the changes in between. Otherwise it is the change
-        /// of one revision.
+        /// True if this event holds the net changes across a gap in the watch, with intermediate changes omitted. False
+        /// if it holds the changes from a single revision.
         resync: bool,
     },
-    /// The connection to the store was lost. The instances received last stay in use.
+    /// The connection to the store was lost. The last known instances stay in use.
     Stale,
     /// The connection to the store was restored.
     Fresh,
@@ -64,7 +64,7 @@ pub struct Subscription {
     prefix: String,
     filter: Filter,
     known: BTreeMap<String, Instance>,
-    /// Number of values that are not instances.
+    /// Number of values that could not be decoded as instances.
     skipped: u64,
     ready: VecDeque<ServiceEvent>,
 }
@@ -102,7 +102,7 @@ impl Subscription {
         std::str::from_utf8(&kv.key).ok()?.strip_prefix(&self.prefix)
     }
 
-    /// Decodes the instance of a key. Returns `None` if it is invalid or the filter rejects it.
+    /// Decodes the instance stored under a key. Returns `None` if it is invalid or the filter rejects it.
     fn read(&mut self, kv: &KeyValue) -> Option<Instance> {
         let id = self.id(kv)?;
         let instance = Instance::decode(&self.namespace, &self.service, id, &kv.value);
@@ -110,12 +110,12 @@ impl Subscription {
         instance.filter(|instance| (self.filter.0)(instance))
     }
 
-    /// Returns the instances received last.
+    /// Returns the last known instances.
     pub fn instances(&self) -> Vec<Instance> {
         self.known.values().cloned().collect()
     }
 
-    /// Returns how many values were skipped because they are not instances.
+    /// Returns how many values were skipped because they could not be decoded as instances.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
@@ -172,7 +172,7 @@ impl Subscription {
 
 #[derive(Debug)]
 struct Shared {
-    /// Id of the process that follows the service.
+    /// Id of the process that created the balancer, used to detect a fork.
     pid: u32,
     service: String,
     engine: Mutex<Engine>,
@@ -180,16 +180,16 @@ struct Shared {
 }
 
 impl Shared {
-    /// Returns whether this is a forked child. The task that follows the service does not exist there, and the lock
-    /// may have been held at the moment of the fork.
+    /// Returns whether this is a forked child. A child cannot use the balancer: it has no subscription task, and may
+    /// have inherited `engine` in a locked state.
     fn is_foreign(&self) -> bool {
         self.pid != runtime::pid()
     }
 }
 
-/// Picks instances of a service for calls. Clones share their measurements.
+/// Picks a service instance for each call. Clones share their latency and failure statistics.
 ///
-/// While the store is unavailable, it uses the instances received last. It cannot be used in a forked child.
+/// While the store is unavailable, it uses the last known instances. It cannot be used in a forked child.
 #[derive(Clone, Debug)]
 pub struct Balancer {
     shared: Arc<Shared>,
@@ -260,7 +260,7 @@ impl Balancer {
         self.pick_for(b"")
     }
 
-    /// Picks the instance that belongs to a key. Requires [`Policy::RingHash`]; other policies ignore the key.
+    /// Picks the instance that `key` hashes to. Requires [`Policy::RingHash`]; other policies ignore the key.
     ///
     /// # Errors
     /// As for [`Balancer::pick`].
@@ -283,7 +283,7 @@ impl Balancer {
         }
     }
 
-    /// Returns the instances received last; none in a forked child.
+    /// Returns the last known instances, or an empty list in a forked child.
     pub fn instances(&self) -> Vec<Instance> {
         if self.shared.is_foreign() { Vec::new() } else { self.shared.engine.lock().instances() }
     }

@@ -1,4 +1,4 @@
-//! Tests with a small DNS server and members that answer all requests, both on the loopback interface.
+//! Tests of DNS discovery. They run a small DNS server and stub members on the loopback interface.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -116,7 +116,7 @@ impl Dns {
         answer.extend([0x81, 0x80 | code, 0, 1, 0, records.len() as u8, 0, 0, 0, 0]);
         answer.extend(&question[HEADER..at + 5]);
         for record in records {
-            // For the name in the question, valid for an hour.
+            // Record header: a pointer to the queried name, the type, the class, and a TTL of one hour.
             answer.extend([0xc0, HEADER as u8, 0, record.kind() as u8, 0, 1, 0, 0, 0x0e, 0x10]);
             let data = record.data();
             answer.extend((data.len() as u16).to_be_bytes());
@@ -126,7 +126,7 @@ impl Dns {
     }
 }
 
-/// Answers all requests with an empty message, and records their authority.
+/// Answers all requests with an empty message, and records each request's `:authority` header.
 async fn serve(io: impl AsyncRead + AsyncWrite + Unpin, asked: Arc<Mutex<Vec<String>>>) {
     let Ok(mut connection) = h2::server::handshake(io).await else { return };
     while let Some(Ok((request, mut respond))) = connection.accept().await {
@@ -144,7 +144,7 @@ async fn serve(io: impl AsyncRead + AsyncWrite + Unpin, asked: Arc<Mutex<Vec<Str
     }
 }
 
-/// The only member of a store, which serves until it is dropped.
+/// A stub server that acts as a single-member store until it is dropped.
 struct Member {
     port: u16,
     asked: Arc<Mutex<Vec<String>>>,
@@ -185,19 +185,19 @@ impl Member {
         Ok(Self { port, asked, _tasks: tasks })
     }
 
-    /// Returns the authorities of the requests since the last call.
+    /// Returns the `:authority` of each request received since this method was last called.
     fn asked(&self) -> Vec<String> {
         std::mem::take(&mut *self.asked.lock())
     }
 }
 
-/// Starts members at the same port of 127.0.0.1, 127.0.0.2 and so on.
+/// Starts members on 127.0.0.1, 127.0.0.2 and so on, all using the same port.
 #[cfg(target_os = "linux")]
 async fn members(count: u8) -> Vec<Member> {
     loop {
         let mut members = vec![Member::start().await];
         for last in 2..=count {
-            // Another process may use the port at this address.
+            // Another process might already be using the port at this address.
             let Ok(member) = Member::at(last, members[0].port).await else { break };
             members.push(member);
         }
@@ -331,7 +331,7 @@ async fn c_1_names_and_urls_may_be_mixed() {
     let (host, plain) = (format!("dns:///store.test:{one}"), format!("127.0.0.1:{three}"));
     let client = connect(&dns, &[&host, "dns+srv://store.test", &plain]).await.unwrap();
     assert_eq!(call(&client, 6, &members.iter().collect::<Vec<_>>()).await, [2, 2, 2]);
-    // A name that is not found is not an error while there is another endpoint.
+    // An unresolvable name is not an error as long as there is another endpoint.
     let client = connect(&dns, &["dns+srv://nowhere.test", &plain]).await.unwrap();
     client.get("k").await.unwrap();
 }

@@ -17,7 +17,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Body of a request that a member received, and the handle for its answer.
+/// The body of a request that the member received, and the handle for responding to it.
 type Asked = (Bytes, SendResponse<Bytes>);
 
 fn channel(port: u16) -> UnaryChannel {
@@ -111,7 +111,7 @@ fn is_over(channel: &UnaryChannel) -> bool {
     matches!(wire, Some(Ok(wire)) if wire.is_over.load(Ordering::Acquire))
 }
 
-/// Sends a put to a member that returns it.
+/// Sends a put to a member that echoes the request back.
 async fn ask(channel: &UnaryChannel, request: &PutRequest) -> Result<PutRequest, Status> {
     let call = channel.call(Method::Put, framed(request), &None, Duration::from_secs(60));
     call.await.expect("the call ends")
@@ -120,7 +120,7 @@ async fn ask(channel: &UnaryChannel, request: &PutRequest) -> Result<PutRequest,
 #[tokio::test(flavor = "multi_thread")]
 async fn many_calls_at_once_get_their_own_answers() {
     let channel = member(echo).await;
-    // More calls than permitted before the member has announced its limit.
+    // Send more calls than the initial limit, which applies until the member announces its own.
     for round in 0..10 {
         let requests = (0..500).map(|n| request(format!("{round} {n}"))).collect::<Vec<_>>();
         let answers = join_all(requests.iter().map(|request| ask(&channel, request))).await;
@@ -171,7 +171,7 @@ async fn a_refusal_is_the_members_word_and_the_connection_lives_on() {
     assert_eq!(connections.load(Ordering::SeqCst), 1);
 }
 
-/// Returns the fault of a call that a member answers in this manner.
+/// Makes a call to a member that responds using `manner`, and returns how the failure is classified.
 async fn fault_of(manner: fn(Asked)) -> Fault {
     let channel = member(move |asked| async move { manner(asked) }).await;
     fault(&ask(&channel, &request("value")).await.unwrap_err())
@@ -236,7 +236,7 @@ async fn a_lost_connection_ends_its_calls_and_the_next_call_makes_another() {
                 tokio::select! {
                     Some(Ok((_, respond))) = connection.accept() => {
                         open.push(respond);
-                        // The calls on the first connection are not answered, the one after them is.
+                        // Leave the calls on the first connection unanswered, and answer the next call.
                         if counted.fetch_add(1, Ordering::SeqCst) == 10 {
                             answer(open.pop().unwrap(), &[framed(&request("late"))], FINE);
                         }
@@ -280,7 +280,7 @@ async fn what_waits_for_its_turn_when_a_connection_is_lost_goes_out_on_the_next(
                     Some(Ok((_, respond))) = connection.accept() => respond,
                     () = lost.notified() => return,
                 };
-                // The first call is answered, so that the limit is known.
+                // Answer the first call, so that the client receives the member's concurrency limit.
                 if !is_first || !is_known {
                     is_known = true;
                     answer(respond, &[framed(&request("fine"))], FINE);
@@ -306,7 +306,7 @@ async fn what_waits_for_its_turn_when_a_connection_is_lost_goes_out_on_the_next(
     };
     let end = async {
         full().await;
-        // Lets the waiting calls start to wait.
+        // Give the remaining calls a chance to queue for a permit.
         tokio::task::yield_now().await;
         lose.notify_one();
     };
@@ -314,7 +314,7 @@ async fn what_waits_for_its_turn_when_a_connection_is_lost_goes_out_on_the_next(
     assert!(first.iter().all(|answer| matches!(answer, Err(status) if fault(status) == Fault::Broken)));
     let lost = rest.iter().filter_map(|answer| answer.as_ref().err()).collect::<Vec<_>>();
     assert!(lost.iter().all(|status| fault(status) == Fault::Broken));
-    // One call may have been about to be sent.
+    // One queued call may have raced with the connection loss.
     assert!(lost.len() <= 1, "{}", lost.len());
     assert_eq!(connections.load(Ordering::SeqCst), 2);
 }
@@ -346,7 +346,7 @@ async fn a_member_that_says_good_bye_finishes_what_is_open_and_gets_nothing_new(
 
 #[tokio::test]
 async fn who_does_not_speak_http2_ends_the_call() {
-    // Nothing, another protocol, settings on a stream, a frame that is too large, a push.
+    // The server sends: nothing, HTTP/1.1, SETTINGS on a non-zero stream, an oversized frame, a server push.
     let words: [&[u8]; 5] = [
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
@@ -401,7 +401,7 @@ async fn a_member_that_became_silent_is_left() {
     assert_eq!(fault(&status), Fault::Broken);
 }
 
-/// Returns a channel to a member that accepts two concurrent calls, and answers one for each permit of `told`.
+/// Returns a channel to a member that accepts two concurrent calls, and answers one call per permit added to `told`.
 async fn slow_member(told: Arc<Semaphore>) -> UnaryChannel {
     behind(move |socket| {
         let told = told.clone();
@@ -425,7 +425,7 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     let told = Arc::new(Semaphore::new(1));
     let channel = slow_member(told.clone()).await;
     let request = request("");
-    // After this call, the limit is known.
+    // This call ensures that the client has received the member's concurrency limit.
     ask(&channel, &request).await.unwrap();
     let mut open = Box::pin(join_all((0..2).map(|_| ask(&channel, &request))));
     assert!((&mut open).now_or_never().is_none());

@@ -1,7 +1,7 @@
-//! Real servers for the tests, and proxies that disturb the connections to them.
+//! Real servers for the tests, and proxies that inject faults into connections to them.
 //!
-//! Each test runs with every available server: etcd, and the Folkmoot binary in `FOLKMOOT_BINARY` or of the release
-//! profile.
+//! Each test runs against both etcd and Folkmoot, where available. The Folkmoot binary comes from `FOLKMOOT_BINARY`, or
+//! else from the release build.
 
 #![allow(dead_code, clippy::print_stderr)]
 
@@ -14,7 +14,7 @@ use folkmoot_client::{Client, ErrorKind, Member};
 use folkmoot_harness::{Kind, Member as Process, Program, Proxy};
 use tempfile::TempDir;
 
-/// Timeout for events that must happen, with a wide margin.
+/// A generous timeout for events that a test expects to happen.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Polls until there is a result; panics after [`PATIENCE`].
@@ -90,7 +90,7 @@ impl Server {
         server
     }
 
-    /// Returns a server that is alone in its cluster and was not started yet.
+    /// Configures a single-member cluster without starting it.
     pub fn prepare(kind: Kind, name: &str) -> Self {
         let folder = tempfile::tempdir().expect("there is room for a folder");
         let path: PathBuf = match kind {
@@ -118,7 +118,7 @@ impl Server {
         client(&self.endpoint()).await
     }
 
-    /// Returns a client with the credentials of [`create_root`].
+    /// Returns a client logged in as the user created by [`create_root`].
     pub async fn root(&self) -> Client {
         let builder = Client::builder().endpoints([self.endpoint()]).auth("root", "secret");
         builder.connect().await.expect("the server answers")
@@ -180,7 +180,7 @@ impl Cluster {
         self.members[index].launch();
     }
 
-    /// Removes a member, and starts a new one in its place with other ports.
+    /// Replaces a member with a new one that listens on different ports.
     pub async fn replace(&mut self, client: &Client, index: usize) {
         let old = &mut self.members[index];
         let url = old.process.settings.peer_url();
@@ -199,7 +199,7 @@ impl Cluster {
         let settings = &mut new.process.settings;
         let url = settings.peer_url();
         let members = eventually("the new member", async || {
-            // An attempt may have been applied although it failed.
+            // Ignore the result and check the member list, because a call that fails may still have been applied.
             drop(client.member_add(vec![url.clone()], false).await);
             let members = client.members().await.ok()?;
             members.iter().any(|member| member.peer_urls[0] == url).then_some(members)

@@ -37,17 +37,17 @@ const HANDLING_BOUNDS: &[u64] = &[
 
 /// Counters of the calls of one runtime.
 pub struct CallMetrics {
-    /// Counters of each call, in the order of [`METHODS`].
+    /// Per-method counters, in the order of [`METHODS`].
     pub methods: [MethodMetrics; METHOD_COUNT],
     /// Bytes of received messages.
     pub received_bytes: Counter,
     /// Bytes of sent messages.
     pub sent_bytes: Counter,
-    /// Durations of each call, in the order of [`METHODS`]; only with `--metrics=extensive`.
+    /// Per-method call durations, in the order of [`METHODS`]; only with `--metrics=extensive`.
     pub handling: Option<Box<[Histogram]>>,
 }
 
-/// Counters of one kind of call.
+/// Counters for one gRPC method.
 #[derive(Default)]
 pub struct MethodMetrics {
     /// Calls that began.
@@ -73,7 +73,7 @@ impl CallMetrics {
     }
 }
 
-/// A running call. A request to any other path than those in [`METHODS`] is not counted.
+/// A running call. Requests to paths that are not in [`METHODS`] are not counted.
 pub struct Call {
     metrics: Arc<RuntimeMetrics>,
     /// Index of the method in [`METHODS`]; `None` once the call has ended.
@@ -93,7 +93,7 @@ impl Call {
         Self { metrics: Arc::clone(metrics), method, start }
     }
 
-    /// Counts the end of the call. Only the first end counts.
+    /// Records that the call ended with `code`. Does nothing if it has already ended.
     pub fn end(&mut self, code: Code) {
         let Some(method) = self.method.take() else { return };
         self.metrics.calls.methods[method].handled[code as usize].increment();
@@ -102,7 +102,7 @@ impl Call {
         }
     }
 
-    /// Returns the response with a body that ends this call.
+    /// Wraps the response body, so that the call is recorded as ended when the body ends.
     pub fn respond<B: Body>(mut self, response: Response<B>) -> Response<CountedResponse<B>> {
         if response.body().is_end_stream() {
             self.end(code_of(response.headers()));
@@ -202,7 +202,7 @@ impl<B> CountedRequest<B> {
         (self.read_bytes, self.messages.length - self.messages.missing)
     }
 
-    /// Returns whether the client may send several messages, with any pause between them.
+    /// Returns whether this is a bidirectional stream, on which the client can idle between messages indefinitely.
     pub fn is_stream(&self) -> bool {
         self.method.is_some_and(|method| METHODS[method].call_type == CallType::BidiStream)
     }
@@ -238,20 +238,20 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
     }
 }
 
-/// Finds the length-prefixed messages in the frames of a body, which may end anywhere.
+/// Tracks gRPC message boundaries in a body. A frame can end anywhere in a message or in its length prefix.
 #[derive(Default)]
 struct Messages {
-    /// Start of a prefix whose rest is in the next frame.
+    /// The part of a length prefix received so far, if the prefix spans frames.
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
-    /// Bytes of the current message that are in the next frames.
+    /// Bytes of the current message that have yet to arrive.
     missing: usize,
     /// Size of the current message.
     length: usize,
 }
 
 impl Messages {
-    /// Returns how many messages begin in a frame, and its bytes without the prefixes.
+    /// Returns the number of messages that start in this frame, and the frame's size excluding length prefixes.
     fn read(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut count, mut bytes) = (0, 0);
         while !data.is_empty() {

@@ -1,4 +1,5 @@
-//! Tests of what other files rely on: the names that etcd's users know, the dashboard, the alerts and their runbook.
+//! Checks that the exported metrics stay consistent with etcd's metric names, the dashboard, the alerts and the
+//! runbook.
 
 use std::path::Path;
 
@@ -6,10 +7,10 @@ use serde_json::Value;
 
 use super::table::{METRICS, Metric};
 
-/// etcd 3.7.4's metrics, recorded from `/metrics`: name, type, labels. Those that need several members are listed from
-/// its source.
+/// etcd 3.7.4's metrics, recorded from `/metrics`: name, type, labels. Metrics that appear only in multi-member
+/// clusters were taken from etcd's source code.
 const ETCD_METRICS: &str = include_str!("etcd-3.7.txt");
-/// Heading of the table in the runbook that lists etcd's metrics that are missing here, with reasons.
+/// Heading of the runbook table that lists which etcd metrics Folkmoot lacks, and why.
 const MISSING_HEADING: &str = "## Metrics of etcd that are missing";
 /// Labels that Prometheus adds to every metric.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
@@ -100,7 +101,7 @@ fn check_query(query: &str) {
     let selections = selections(query);
     assert!(!selections.is_empty(), "no metric in {query:?}");
     for (name, labels) in selections {
-        // Prometheus makes this one itself.
+        // Prometheus generates `up` itself.
         if name == "up" {
             continue;
         }
@@ -139,7 +140,7 @@ fn the_dashboard_shows_only_metrics_that_exist() {
     let dashboard: Value = serde_json::from_str(&read("deploy/grafana-dashboard.json")).expect("is JSON");
     let mut queries = Vec::new();
     collect_queries(&dashboard, &mut queries);
-    // The list of data sources has the type of the source as its query.
+    // Skip Grafana's data source variable, whose "query" is a data source type rather than PromQL.
     queries.retain(|query| query != "prometheus");
     assert!(queries.len() > 40, "{} queries", queries.len());
     queries.iter().for_each(|query| check_query(query));

@@ -1,4 +1,4 @@
-//! The response to a request for metrics.
+//! The `/metrics` endpoint.
 
 use http::{HeaderValue, Response, header};
 
@@ -9,8 +9,8 @@ use crate::work::{Client, Length, held_until_sent, in_background};
 
 const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// Returns all metrics of a member. The response counts against the connection's limit of unread bytes, like a range
-/// response: a client that does not read delays only its own requests.
+/// Returns all of a member's metrics. The response counts against the connection's limit on unread bytes, so a client
+/// that stops reading delays only its own requests.
 pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
     let metrics = &node.shared().metrics;
     let _running = metrics.scrapes_running.enter();

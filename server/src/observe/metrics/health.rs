@@ -41,7 +41,7 @@ impl HealthMetrics {
         if is_healthy { self.successes.increment() } else { self.failures.increment() }
     }
 
-    /// Records a check of an endpoint.
+    /// Records the result of one `/livez` or `/readyz` check.
     pub fn checked(&self, endpoint: &str, name: &str, success: bool) {
         let Some(check) = CHECKS.iter().position(|check| *check == (endpoint, name)) else { return };
         let check = &self.checks[check];

@@ -1,4 +1,4 @@
-//! Counters and histograms made of plain atomic numbers. Recording neither locks nor allocates.
+//! Counters and histograms built on plain atomics. Recording neither locks nor allocates.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Counter {
     }
 }
 
-/// A number that is set.
+/// A value that can be set to any number.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -40,22 +40,22 @@ impl Gauge {
     }
 }
 
-/// The number of things in progress.
+/// A gauge of operations in progress.
 #[derive(Debug, Default)]
 pub struct InProgress(AtomicU64);
 
 impl InProgress {
-    /// Counts one more.
+    /// Increments the count.
     pub fn begin(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts one less. Each call must follow one of [`Self::begin`].
+    /// Decrements the count. Each call must match an earlier call to [`Self::begin`].
     pub fn end(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Counts one more until the result is dropped.
+    /// Increments the count, and returns a guard that decrements it when dropped.
     pub fn enter(&self) -> Entered<'_> {
         self.begin();
         Entered(self)
@@ -67,7 +67,7 @@ impl InProgress {
     }
 }
 
-/// One of the things that [`InProgress`] counts.
+/// A guard that decrements an [`InProgress`] count when dropped.
 pub struct Entered<'a>(&'a InProgress);
 
 impl Drop for Entered<'_> {
@@ -81,11 +81,12 @@ impl Drop for Entered<'_> {
 enum Bounds {
     /// The first bound. Each further bound is twice the previous one.
     Doubling(u64),
-    /// All of them, ascending.
+    /// An explicit list of bounds, in ascending order.
     Listed(&'static [u64]),
 }
 
-/// A histogram with the buckets of a metric of etcd. It counts whole numbers: durations in nanoseconds.
+/// A histogram whose buckets match those of the corresponding etcd metric. It records integers, so durations are stored
+/// in nanoseconds.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Bounds,
@@ -97,22 +98,22 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Creates a histogram in seconds with `buckets` bounds, of which the first is `first`.
+    /// Creates a histogram exported in seconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_seconds(first: Duration, buckets: usize) -> Self {
         Self::new(Bounds::Doubling(nanos(first)), buckets, 1_000_000_000)
     }
 
-    /// Creates a histogram in milliseconds with `buckets` bounds, of which the first is `first`.
+    /// Creates a histogram exported in milliseconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_milliseconds(first: Duration, buckets: usize) -> Self {
         Self::new(Bounds::Doubling(nanos(first)), buckets, 1_000_000)
     }
 
-    /// Creates a histogram of numbers without a unit with `buckets` bounds, of which the first is `first`.
+    /// Creates a unitless histogram. It has `buckets` bounds, starting at `first` and doubling.
     pub fn of_numbers(first: u64, buckets: usize) -> Self {
         Self::new(Bounds::Doubling(first), buckets, 1)
     }
 
-    /// Creates a histogram in seconds with these bounds in nanoseconds, ascending.
+    /// Creates a histogram exported in seconds. `bounds` must be in nanoseconds and in ascending order.
     pub fn with_bounds(bounds: &'static [u64]) -> Self {
         Self::new(Bounds::Listed(bounds), bounds.len(), 1_000_000_000)
     }
@@ -136,7 +137,7 @@ impl Histogram {
     pub fn add(&self, number: u64, count: u64) {
         let bucket = match self.bounds {
             Bounds::Doubling(first) => {
-                // The number of doublings after which the first bound is at least the number.
+                // The bucket index is how many times `first` must be doubled to reach `number`.
                 let steps = number.saturating_sub(1) / first;
                 (u64::BITS - steps.leading_zeros()) as usize
             }
@@ -152,7 +153,7 @@ impl Histogram {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
-    /// Adds the counts of this histogram to `total`, which must have been read from one with the same buckets.
+    /// Adds the counts of this histogram to `total`, which must have the same buckets.
     pub fn add_to(&self, total: &mut Distribution) {
         for (count, sum) in self.counts.iter().zip(&mut total.counts) {
             *sum += count.load(Ordering::Relaxed);

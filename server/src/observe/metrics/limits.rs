@@ -1,5 +1,5 @@
-//! Refused and delayed work. It is counted for the process, not for a member, so that any place can count it without a
-//! handle. Only tests run several members in one process.
+//! Counts the work that was refused or delayed by a limit. The counters are process-wide rather than per member, so
+//! that any code can update them without a handle. Only tests run several members in one process.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use crate::work::Client;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $variant:ident = $label:literal $flag:literal,)*) => {
-        /// A limit that protects other clients.
+        /// A limit that keeps one client from harming the others.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Limit { $($(#[$doc])* $variant,)* }
 
@@ -18,7 +18,7 @@ macro_rules! limits {
             /// All of them.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// Returns the value of the label.
+            /// Returns the limit's name, as used in metric labels.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $label,)* }
             }
@@ -92,7 +92,7 @@ static LIMITED: [AtomicU64; Limit::ALL.len()] = [const { AtomicU64::new(0) }; Li
 static LOGGED: [LogThrottle; Limit::ALL.len()] =
     [const { LogThrottle::new(1, Duration::from_secs(10)) }; Limit::ALL.len()];
 
-/// Counts and logs that the running call was refused or had to wait because of a limit.
+/// Counts and logs a limit hit that caused the current call to be refused or delayed.
 pub fn limited(limit: Limit) {
     limited_for(limit, Client::current().and_then(|client| client.peer()));
 }

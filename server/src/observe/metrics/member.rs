@@ -1,4 +1,4 @@
-//! Counters of the member's own threads. Each thread writes a struct of its own.
+//! Metrics for the member's WAL, storage and core threads. Each thread writes to its own struct.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -18,7 +18,7 @@ const MS: Duration = Duration::from_millis(1);
 /// A sync of the write-ahead log that takes at least this long is logged as slow.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
-/// Counters of the log thread.
+/// Metrics for the WAL thread.
 #[repr(align(128))]
 pub struct LogMetrics {
     /// Durations of writes, without their syncs.
@@ -29,9 +29,9 @@ pub struct LogMetrics {
     pub written_bytes: Counter,
     /// Size of the log files.
     pub size_bytes: Gauge,
-    /// Runs during writes.
+    /// Time spent writing.
     pub writing: BusyClock,
-    /// Runs during syncs.
+    /// Time spent syncing.
     pub syncing: BusyClock,
 }
 
@@ -49,7 +49,7 @@ impl Default for LogMetrics {
 }
 
 impl LogMetrics {
-    /// Records a sync, and logs it if it took long: all writes wait for it.
+    /// Records a sync, and logs it if it was slow, because all writes wait for it.
     pub fn synced(&self, took: Duration) {
         self.syncs.observe(took);
         if took >= SLOW_SYNC {
@@ -65,9 +65,9 @@ impl LogMetrics {
 /// Counters of the storage thread, and of work on the whole store.
 #[repr(align(128))]
 pub struct EngineMetrics {
-    /// Durations of writes of row batches.
+    /// Time taken to write each row batch.
     pub commits: Histogram,
-    /// Snapshots that are replacing the store.
+    /// Snapshot installations in progress.
     pub installing: InProgress,
     /// Keys whose old versions were removed by compactions.
     pub compacted_keys: Counter,
@@ -81,7 +81,7 @@ pub struct EngineMetrics {
     pub defragmentations: Histogram,
     /// `Defragment` calls in progress.
     pub defragmenting: InProgress,
-    /// Durations of copies of the store for `Snapshot` calls.
+    /// Time taken to copy the store for each `Snapshot` call.
     pub snapshots: Histogram,
     /// Durations of `Hash` calls.
     pub hashes: Histogram,
@@ -121,15 +121,15 @@ impl EngineMetrics {
 pub struct CoreMetrics {
     member_id: MemberId,
     heartbeat: Duration,
-    /// Durations of applied commands. The commands of one log entry share its duration evenly.
+    /// Time taken to apply each command. A log entry's time is split evenly among its commands.
     pub applies: Durations,
     /// Log entries that took long to apply.
     pub slow_applies: Counter,
-    /// Times to live of granted leases, in seconds.
+    /// TTLs of granted leases, in seconds.
     pub lease_ttls: Histogram,
-    /// Heartbeats that this member sent late while it led.
+    /// Heartbeats that this member sent late while it was the leader.
     pub late_heartbeats: Counter,
-    /// Runs while an entry is applied.
+    /// Time spent applying entries.
     pub applying: BusyClock,
 }
 
@@ -181,7 +181,7 @@ impl ApplyObserver for ApplyTimer {
         if let Ok(Reply::LeaseGrant { ttl, .. }) = result {
             self.metrics.core.lease_ttls.add(u64::try_from(*ttl).unwrap_or(0), 1);
         }
-        // As in etcd, a compaction that has already happened is no failure.
+        // As in etcd, compacting an already compacted revision does not count as a failure.
         let command = (kind, matches!(result, Ok(_) | Err(Error::Compacted)));
         match self.commands.last_mut() {
             Some((last, count)) if *last == command => *count += 1,
@@ -245,7 +245,7 @@ mod tests {
             |kind, success| metrics.core.applies.get(Operation::Command(kind), success).map(Histogram::count);
         assert_eq!((count(Kind::Put, true), count(Kind::Put, false)), (Some(3), None));
         assert_eq!((count(Kind::Txn, false), count(Kind::Compact, true)), (Some(1), Some(1)));
-        // An entry without commands begins a term.
+        // An entry with no commands, like the one that starts a new term.
         timer.begins();
         timer.applied(LogIndex(4));
         assert_eq!(metrics.core.slow_applies.get(), 1);

@@ -1,6 +1,6 @@
 //! Tables of the gRPC methods and status codes.
 
-/// Direction in which a call may carry several messages.
+/// Whether a gRPC method is unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallType {
     /// One request, one response.
@@ -22,7 +22,7 @@ impl CallType {
     }
 }
 
-/// A call of the API.
+/// A gRPC method of the API.
 pub struct Method {
     /// Path of its requests.
     pub path: &'static str,
@@ -36,8 +36,8 @@ impl Method {
         self.path[1..].split_once('/').expect("the table has paths of two parts")
     }
 
-    /// Returns whether the method's metrics are exported before its first call. As in etcd, those of locks and
-    /// elections are not.
+    /// Returns whether the method's metrics are exported before its first call. As in etcd, this is false for the lock
+    /// and election methods.
     pub fn is_always_listed(&self) -> bool {
         !self.path.starts_with("/v3")
     }

@@ -1,14 +1,14 @@
 //! Metrics in Prometheus' text format, with etcd's names.
 //!
-//! [`METRICS`] is the table of all of them. Numbers that the member publishes anyway, such as leader, indexes and sizes,
-//! are read when the metrics are requested, and cost nothing otherwise. Only events and durations are recorded while
-//! the member works: in plain atomic numbers at a fixed place, by one thread each. [`RuntimeMetrics`] has those of a
-//! runtime, [`Metrics`] those of the other threads. Recording needs no lock, no allocation and no look-up by label.
+//! [`METRICS`] lists every metric. Values that the member already publishes, such as the leader, indexes and sizes, are
+//! read at scrape time and cost nothing otherwise. Only events and durations are recorded as they happen, each in a
+//! fixed atomic that one thread writes. [`RuntimeMetrics`] holds these for one tokio runtime, and [`Metrics`] for the
+//! other threads. Recording needs no lock, allocation or label lookup.
 //!
-//! The text format is written here, in `text`. A crate for metrics would register each number with its labels and keep
-//! its own copy, although most numbers exist already; it would add more code than it saves.
+//! The `text` module writes the format by hand. A metrics crate would add more code than it saves, because every
+//! existing value would have to be registered with it and copied into it.
 //!
-//! Label values never come from clients: a client could otherwise create any number of them.
+//! Label values never come from clients: a client could otherwise create an unbounded number of time series.
 
 mod calls;
 #[cfg(test)]
@@ -53,21 +53,21 @@ use crate::watch::WakeQueue;
 
 /// Counters of one member.
 pub struct Metrics {
-    /// Of the log thread.
+    /// Metrics for the WAL thread.
     pub log: LogMetrics,
-    /// Of the storage thread, and of work on the whole store.
+    /// Metrics for the storage thread and for whole-store operations.
     pub engine: EngineMetrics,
-    /// Of the core thread.
+    /// Metrics for the core thread.
     pub core: CoreMetrics,
-    /// Of the traffic with other members.
+    /// Metrics for peer traffic.
     pub peers: PeerTable,
-    /// Of the health endpoints.
+    /// Metrics for the health endpoints.
     pub health: HealthMetrics,
-    /// Acceptors of connections with TLS, by the purpose of their certificates.
+    /// TLS acceptors, each labelled with what its certificate is used for.
     pub acceptors: Vec<(&'static str, Acceptor)>,
-    /// Requests for metrics in progress.
+    /// Scrapes in progress.
     scrapes_running: InProgress,
-    /// Answered requests for metrics.
+    /// Completed scrapes.
     scrapes: Counter,
     extensive: bool,
     runtimes: Mutex<Vec<Arc<RuntimeMetrics>>>,
@@ -90,7 +90,7 @@ impl Metrics {
         }
     }
 
-    /// Adds the counters of a runtime, whose watch streams `wake_queue` wakes.
+    /// Creates and registers the counters for one runtime. `wake_queue` supplies its count of pending watch events.
     pub fn add_runtime(&self, wake_queue: Arc<WakeQueue>) -> Arc<RuntimeMetrics> {
         let runtime = Arc::new(RuntimeMetrics::new(self.extensive, wake_queue));
         self.runtimes.lock().push(Arc::clone(&runtime));

@@ -10,11 +10,11 @@ use super::instruments::Histogram;
 /// Type of an operation, as in the labels `op` and `type`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// A range of keys.
+    /// A range read.
     Range,
     /// A transaction that only reads.
     ReadonlyTxn,
-    /// A command of the log.
+    /// A command that goes through the Raft log.
     Command(Kind),
 }
 
@@ -52,21 +52,21 @@ impl Operation {
 
 /// A histogram for each operation that occurred, separately for success and failure.
 pub struct Durations {
-    /// By number of the operation; in each pair, failures are first.
+    /// Indexed by operation. Each pair is `[failure, success]`.
     histograms: [[OnceLock<Histogram>; 2]; OPERATIONS_MAX],
     first: Duration,
     buckets: usize,
 }
 
 impl Durations {
-    /// Creates histograms in seconds with `buckets` bounds, of which the first is `first`.
+    /// Creates a table of histograms in seconds. Each has `buckets` bounds, starting at `first` and doubling.
     pub fn new(first: Duration, buckets: usize) -> Self {
         let histograms = std::array::from_fn(|_| [OnceLock::new(), OnceLock::new()]);
         Self { histograms, first, buckets }
     }
 
-    /// Returns the histogram of an operation with this result, and creates it on first use. `None` if the table is too
-    /// small.
+    /// Returns the histogram of an operation with this result, and creates it on first use. Returns `None` if the
+    /// operation's index is out of range.
     pub fn of(&self, operation: Operation, success: bool) -> Option<&Histogram> {
         let histogram = &self.histograms.get(operation.index())?[usize::from(success)];
         Some(histogram.get_or_init(|| Histogram::in_seconds(self.first, self.buckets)))

@@ -1,4 +1,4 @@
-//! Counters of the traffic with each other member.
+//! Per-peer traffic counters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::instruments::{Counter, Histogram, InProgress};
 
-/// Counters of one other member.
+/// Counters for one peer.
 pub struct PeerMetrics {
     /// Bytes of messages sent to it.
     pub sent_bytes: Counter,
@@ -23,7 +23,7 @@ pub struct PeerMetrics {
     pub round_trips: Histogram,
     /// Snapshots that it accepted.
     pub snapshots_sent: Counter,
-    /// Snapshots to it that were given up.
+    /// Snapshot transfers to it that were abandoned.
     pub snapshots_not_sent: Counter,
     /// Snapshots on their way to it.
     pub snapshots_sending: InProgress,
@@ -56,14 +56,14 @@ impl Default for PeerMetrics {
 }
 
 impl PeerMetrics {
-    /// Counts the start of a snapshot transfer. Call [`Self::snapshot_ended`] for each, even if a later transfer
-    /// replaces it.
+    /// Records the start of a snapshot transfer. Pair every call with [`Self::snapshot_ended`], even if a later
+    /// transfer supersedes this one.
     pub fn snapshot_begins(&self) {
         self.snapshots_sending.begin();
         *self.sending_since.lock() = Some(Instant::now());
     }
 
-    /// Counts the end of a snapshot that was being sent.
+    /// Records the end of an outgoing snapshot transfer.
     pub fn snapshot_ended(&self, success: bool) {
         self.snapshots_sending.end();
         if !success {
@@ -84,7 +84,8 @@ pub struct PeerTable {
 }
 
 impl PeerTable {
-    /// Returns the counters of a member. The transport passes only messages of members, so the table stays small.
+    /// Returns a peer's counters, creating them on first use. The table stays small, because the transport accepts
+    /// messages only from cluster members.
     pub fn of(&self, member: MemberId) -> Arc<PeerMetrics> {
         if let Some(peer) = self.peers.read().get(&member) {
             return Arc::clone(peer);

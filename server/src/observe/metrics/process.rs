@@ -7,7 +7,7 @@ use folkmoot_storage::machine;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Ticks per second in `/proc`, the same on all platforms that Linux programs are built for today.
+/// Clock ticks per second in `/proc` (`USER_HZ`), which is the same on all current Linux platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Resources that the process uses. A number that the kernel does not report is 0.
@@ -17,13 +17,13 @@ pub struct ProcessUsage {
     pub cpu_seconds: f64,
     /// Open file descriptors.
     pub open_files: u64,
-    /// Largest number of open file descriptors.
+    /// Limit on open file descriptors.
     pub open_files_max: u64,
     /// Memory in use, in bytes.
     pub resident_bytes: u64,
     /// Address space in use, in bytes.
     pub virtual_bytes: u64,
-    /// Largest address space, in bytes.
+    /// Limit on the address space, in bytes.
     pub virtual_bytes_max: u64,
     /// Start of the process, in seconds since 1970.
     pub started_at: f64,
@@ -34,7 +34,7 @@ pub struct ProcessUsage {
 }
 
 impl ProcessUsage {
-    /// Reads the current numbers. Takes up to some milliseconds if many files are open.
+    /// Reads the current usage. Can take a few milliseconds if many files are open.
     pub fn read() -> Self {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         Self {
@@ -49,7 +49,7 @@ impl ProcessUsage {
         let text = |path: &str| fs::read_to_string(proc.join(path)).unwrap_or_default();
         let (memory, network) = (text("self/status"), text("self/net/netstat"));
         Self {
-            // The directory is open while it is listed.
+            // Subtract the descriptor that is used to list this directory.
             open_files: fs::read_dir(proc.join("self/fd"))
                 .map_or(0, |files| (files.count() as u64).saturating_sub(1)),
             resident_bytes: memory_bytes(&memory, "VmRSS:"),
@@ -67,7 +67,7 @@ pub fn resident_bytes() -> u64 {
     memory_bytes(&fs::read_to_string("/proc/self/status").unwrap_or_default(), "VmRSS:")
 }
 
-/// Returns a number of `/proc/self/status`, which is in kilobytes.
+/// Reads a field from `/proc/self/status` and converts it from kilobytes to bytes.
 fn memory_bytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
@@ -75,14 +75,15 @@ fn memory_bytes(status: &str, name: &str) -> u64 {
 }
 
 fn started_at(own: &str, machine: &str) -> Option<f64> {
-    // The name of the program may contain spaces and parentheses. The start is the 20th field after it.
+    // The name of the program may contain spaces and parentheses. The start time is the 20th field after it.
     let (_, fields) = own.rsplit_once(')')?;
     let ticks = fields.split_whitespace().nth(19)?.parse::<f64>().ok()?;
     let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse::<f64>().ok()?;
     Some(boot + ticks / TICKS_PER_SECOND)
 }
 
-/// Returns a number of the lines `IpExt:` of `/proc/self/net/netstat`: one with names, one with numbers.
+/// Reads a counter from `/proc/self/net/netstat`, where one `IpExt:` line holds the names and the next holds the
+/// values.
 fn octets(netstat: &str, name: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (names, numbers) = (lines.next()?, lines.next()?);

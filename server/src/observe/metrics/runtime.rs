@@ -1,4 +1,4 @@
-//! Counters of one runtime. Its thread writes them alone, so recording never waits for another processor.
+//! Counters for one tokio runtime. Only that runtime's thread writes them, so there is no contention between CPUs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::watch::WakeQueue;
 
 /// Number of minor versions of the client API that have their own counter.
 const CLIENT_MINORS: usize = 16;
-/// Time after which a read-index request counts as slow. etcd repeats it then.
+/// Time after which a read-index request counts as slow. etcd retries the request at this point.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
 /// Counters of one runtime.
@@ -24,7 +24,7 @@ pub struct RuntimeMetrics {
     pub calls: CallMetrics,
     /// Durations of requests from their arrival to their result.
     pub requests: Durations,
-    /// Durations of ranges on the published state, failures first.
+    /// Durations of local range reads, as `[failure, success]`.
     pub ranges: [Histogram; 2],
     /// Ranges read by read-only transactions.
     pub txn_ranges: Counter,
@@ -48,8 +48,8 @@ pub struct RuntimeMetrics {
 }
 
 impl RuntimeMetrics {
-    /// Creates the counters of the runtime whose watch streams `wake_queue` wakes. `extensive` adds the durations of
-    /// calls.
+    /// Creates the counters for one runtime. `wake_queue` supplies its count of pending watch events. `extensive`
+    /// enables call duration histograms.
     pub fn new(extensive: bool, wake_queue: Arc<WakeQueue>) -> Self {
         let range = || Histogram::in_seconds(Duration::from_micros(100), 20);
         Self {
@@ -81,8 +81,8 @@ impl RuntimeMetrics {
         self.clients[usize::from(is_stream)][client_minor(version)].increment();
     }
 
-    /// Returns the calls by type and API version. The version is `unknown` unless it is one of etcd's: clients must not
-    /// be able to create labels.
+    /// Returns call counts by call type and client API version. Anything other than an etcd version is reported as
+    /// `unknown`, so that clients cannot create arbitrary label values.
     pub fn client_requests(&self) -> impl Iterator<Item = (&'static str, String, u64)> {
         let of_type = |(name, counts): (&'static str, &[Counter; CLIENT_MINORS + 1])| {
             let version = |minor: usize| match minor {
@@ -100,12 +100,12 @@ impl RuntimeMetrics {
         Read { metrics: self, operation, start: Instant::now(), success: false }
     }
 
-    /// Records a range on the published state.
+    /// Records the duration of a local range read.
     pub fn range(&self, start: Instant, success: bool) {
         self.ranges[usize::from(success)].observe(start.elapsed());
     }
 
-    /// Counts a command that waits for its result since `start`.
+    /// Counts a command as pending until the returned guard is dropped. Its duration is measured from `start`.
     pub fn proposal(&self, kind: Kind, start: Instant) -> Proposal<'_> {
         self.proposals_pending.begin();
         Proposal { metrics: self, kind, start, success: None }
@@ -121,7 +121,7 @@ impl RuntimeMetrics {
         }
     }
 
-    /// Counts a connection until the result is dropped.
+    /// Counts a connection as open until the returned guard is dropped.
     pub fn connection(self: &Arc<Self>) -> OpenConnection {
         self.connections.begin();
         OpenConnection(Arc::clone(self))
@@ -137,7 +137,7 @@ fn client_minor(version: Option<&HeaderValue>) -> usize {
     }
 }
 
-/// A read request in progress. It failed unless [`Self::succeeded`] is called.
+/// A read request in progress. It counts as failed unless [`Self::succeeded`] is called.
 pub struct Read<'a> {
     metrics: &'a RuntimeMetrics,
     operation: Operation,
@@ -160,7 +160,7 @@ impl Drop for Read<'_> {
     }
 }
 
-/// A command that waits for its result. Dropped without one, it counts as failed.
+/// A pending command. It counts as failed if this guard is dropped before a result is recorded.
 pub struct Proposal<'a> {
     metrics: &'a RuntimeMetrics,
     kind: Kind,

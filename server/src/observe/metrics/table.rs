@@ -1,6 +1,6 @@
 //! The table of all metrics: name, type, labels, description, and the source of the value.
 //!
-//! The names, types and labels that etcd also has are equal to etcd's, including labels that are not in lower case.
+//! A metric that also exists in etcd has the same name, type and labels, even where etcd's labels are not lowercase.
 //! Labels are listed in alphabetical order. No label value comes from a client.
 
 use std::collections::BTreeMap;

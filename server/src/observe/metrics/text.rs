@@ -11,7 +11,7 @@ pub enum Type {
     Counter,
     /// A number that may grow and shrink.
     Gauge,
-    /// Counts of numbers below certain bounds.
+    /// Observations counted in buckets.
     Histogram,
 }
 
@@ -149,8 +149,8 @@ fn push_escaped(text: &mut String, value: &str) {
     }
 }
 
-/// Writes a number in the shortest form, as Go does: with an exponent from a million on, and below a ten-thousandth.
-/// Bounds of buckets are labels, and must be equal to etcd's as text.
+/// Formats a number as Go does: in the shortest form, using an exponent if it is at least 1e6 or below 1e-4. Bucket
+/// bounds are label values, so they must match etcd's character for character.
 fn push_number(text: &mut String, number: f64) {
     if number.is_infinite() {
         text.push_str(if number > 0.0 { "+Inf" } else { "-Inf" });

@@ -1,4 +1,4 @@
-//! The state of the member at a scrape, and the text made from it.
+//! Collects the member's state for a metrics scrape, and renders it as Prometheus text.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct View<'a> {
     pub node: &'a NodeHandle,
     /// Its published status.
     pub status: &'a Published,
-    /// Its id, as in labels.
+    /// Its id, formatted as a label value.
     pub id: String,
     /// Its counters.
     pub metrics: &'a Metrics,
@@ -36,15 +36,15 @@ pub struct View<'a> {
     pub runtimes: Vec<Arc<RuntimeMetrics>>,
     /// The counters of other members, with their ids.
     pub peers: Vec<(String, Arc<PeerMetrics>)>,
-    /// Numbers of the state machine.
+    /// State machine statistics.
     pub counts: StatusCounts,
-    /// Numbers of the key store.
+    /// Key-value store statistics.
     pub store: StoreCounts,
-    /// Numbers of the watch hub.
+    /// Watch hub statistics.
     pub watches: HubStats,
     /// Bytes of events that the watch hub has not processed yet.
     pub watch_backlog_bytes: usize,
-    /// Memory and views of the engine.
+    /// Storage engine statistics.
     pub engine: EngineState,
     /// Space on the disk of the data directory; `None` if it is unknown.
     pub disk: Option<DiskRoom>,
@@ -52,16 +52,16 @@ pub struct View<'a> {
     pub process: ProcessUsage,
 }
 
-/// Numbers of the engine.
+/// Storage engine statistics.
 pub struct EngineState {
     /// Memory of its buffers and caches, in bytes.
     pub memory_bytes: u64,
-    /// Open views.
+    /// Number of open read snapshots.
     pub views: u64,
 }
 
 impl<'a> View<'a> {
-    /// Reads the current state. Blocks for some milliseconds at most.
+    /// Reads the current state. Blocks for a few milliseconds at most.
     pub fn of(node: &'a NodeHandle) -> Self {
         let shared = node.shared();
         let metrics = shared.metrics.as_ref();
@@ -133,7 +133,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Returns all metrics of a member in Prometheus' text format. Blocks for some milliseconds.
+/// Returns all metrics of a member in Prometheus' text format. Blocks for a few milliseconds.
 pub fn render(node: &NodeHandle) -> String {
     let view = View::of(node);
     let mut text = String::with_capacity(TEXT_BYTES);
@@ -144,7 +144,7 @@ pub fn render(node: &NodeHandle) -> String {
     text
 }
 
-/// Returns the memory of each part of a member, in bytes. Blocks for some milliseconds.
+/// Returns the memory of each part of a member, in bytes. Blocks for a few milliseconds.
 pub fn memory_parts(node: &NodeHandle) -> [(&'static str, u64); 7] {
     View::of(node).memory_parts()
 }

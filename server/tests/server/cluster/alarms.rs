@@ -27,7 +27,7 @@ async fn a_member_that_outgrows_its_quota_stops_writes_on_all_though_nobody_aske
     let what = "the alarm of the member that is full";
     eventually(what, async || (alarms(&cluster, 2).await == [alarm]).then_some(())).await;
     for at in 0..3 {
-        // The request for the alarms goes through the log, so that everything before it is applied.
+        // Listing alarms goes through the Raft log, so all earlier entries are applied by the time it returns.
         assert_eq!(alarms(&cluster, at).await, [alarm]);
         assert_status(cluster.try_put(at, "b").await, Code::ResourceExhausted, NO_SPACE);
         let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };

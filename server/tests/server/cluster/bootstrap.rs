@@ -129,8 +129,8 @@ async fn a_restart_of_all_members_keeps_keys_and_members() {
     assert_eq!(cluster.put(leader, "more", "v").await, 52);
 }
 
-/// Stops a member and starts it with an empty directory and another token, on a thread: it serves only once a
-/// majority of the new cluster has started.
+/// Restarts a member with an empty directory and a different cluster token. The start runs on a separate thread,
+/// because it blocks until a majority of the new cluster is up.
 async fn found_anew(cluster: &mut Cluster, at: usize) -> std::thread::JoinHandle<Result<Server, StartError>> {
     cluster.stop(at).await;
     let config = &mut cluster.nodes[at].config;

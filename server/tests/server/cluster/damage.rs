@@ -15,7 +15,7 @@ use tonic::Code;
 use super::support::{Cluster, Node, eventually, free_port, peer_url};
 use crate::common::assert_status;
 
-/// Overwrites the middle of the engine's largest table.
+/// Overwrites the middle of the engine's largest SST file.
 fn damage(data_dir: &Path) {
     let tables = fs::read_dir(data_dir.join("db")).unwrap().map(|entry| entry.unwrap().path());
     let tables = tables.filter(|path| path.extension().is_some_and(|ext| ext == "sst"));
@@ -37,8 +37,8 @@ async fn a_leader_with_a_damaged_table_stops_and_the_next_one_brings_a_newcomer_
     cluster.maintenance(leader).await.defragment(pb::DefragmentRequest {}).await.unwrap();
     damage(&cluster.nodes[leader].config.data_dir);
 
-    // The new member needs a snapshot. The leader's cannot be read, so the member starts only after it has received
-    // another.
+    // The new member needs a snapshot. The leader's snapshot is unreadable, so the member finishes starting only once
+    // another member has sent an intact one.
     let port = free_port();
     cluster.add(leader, &peer_url(port), true).await.unwrap();
     let config = cluster.joiner(port);

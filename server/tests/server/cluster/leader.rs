@@ -49,7 +49,7 @@ async fn a_leader_that_stops_hands_over_so_that_nobody_waits_for_an_election() {
 async fn leadership_moves_to_a_follower_and_everybody_sees_it() {
     let cluster = Cluster::start(3);
     for _ in 0..3 {
-        // On a busy machine leadership may move by itself meanwhile; then the transfer is requested again.
+        // On a busy machine an election may change the leader in the meantime; if so, retry the transfer.
         let target = eventually("a move of leadership", async || {
             let leader = cluster.leader().await;
             let target = (leader + 1) % 3;

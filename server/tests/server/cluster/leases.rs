@@ -1,4 +1,4 @@
-//! Leases in a cluster: through any member, and across changes of the leader.
+//! Leases in a cluster: they work through any member and survive leader changes.
 
 use std::time::{Duration, Instant};
 
@@ -87,7 +87,7 @@ async fn a_lease_survives_the_loss_of_the_leader_and_ends_after_it() {
     assert_eq!(cluster.get(two, "kept").await.as_deref(), Some("1"));
     assert_eq!(look(&cluster, one, 6).await.ttl, -1);
     cluster.start_again(&[leader]);
-    // The restarted member has applied the deletion that the others committed, and expires no lease by itself.
+    // The restarted member applies the deletion that the others committed, but must not expire any lease on its own.
     assert_eq!(cluster.get(leader, "left").await, None);
     assert_eq!(keep(&cluster, leader, kept).await, 3);
     eventually("the end of the other lease", async || {
@@ -104,7 +104,7 @@ async fn a_lease_is_not_shortened_by_moving_leadership() {
     let granted = Instant::now();
     for _ in 0..3 {
         let leader = cluster.leader().await;
-        // Fails if leadership has moved by itself.
+        // This fails harmlessly if an election has changed the leader in the meantime.
         let _ = cluster.move_leader(leader, cluster.id((leader + 1) % 3)).await;
         let info = look(&cluster, leader, 9).await;
         assert!(info.ttl >= 1 || granted.elapsed() > Duration::from_secs(3), "{info:?}");

@@ -24,7 +24,7 @@ async fn a_member_is_added_joins_by_a_snapshot_and_serves_what_was_there() {
     assert_eq!(response.members.len(), 2);
     assert!(response.members.contains(&added));
 
-    // One of two voters has not started yet: nothing is committed before it does.
+    // The second of the two voters has not started yet, so nothing can commit until it does.
     let config = cluster.joiner(port);
     cluster.nodes.push(super::support::Node { config, server: None });
     cluster.start_again(&[1]);
@@ -90,7 +90,7 @@ async fn a_member_that_was_away_while_another_was_replaced_hears_of_the_new_lead
     cluster.stop(gone).await;
     cluster.put(added, "a", "1").await;
     assert_eq!(cluster.leader().await, added);
-    // The restarted member's own data does not contain the leader, and only the leader could send it the change.
+    // The new leader is missing from the restarted member's member table, yet only the leader can send it the update.
     cluster.start_again(&[away]);
     assert_eq!(cluster.get(away, "a").await.as_deref(), Some("1"));
     // The member votes again.
@@ -133,7 +133,7 @@ async fn new_peer_urls_change_nothing_else_and_the_member_is_found_there() {
     let config = &mut cluster.nodes[moved].config;
     config.listen_peer_urls = vec![peer_url(port)];
     config.initial_advertise_peer_urls = vec![peer_url(port)];
-    // The initial cluster still has the first URL; it is ignored after the first start.
+    // `--initial-cluster` still lists the old URL, but that flag is ignored after the first start.
     cluster.start_again(&[moved]);
     cluster.put((moved + 1) % 3, "a", "1").await;
     cluster.wait_for_value(moved, "a", "1").await;
@@ -146,7 +146,7 @@ async fn what_is_no_sensible_change_is_refused_in_etcds_words() {
     let leader = cluster.leader().await;
     let own_url = cluster.nodes[0].config.initial_advertise_peer_urls[0].clone();
     let other_url = cluster.nodes[1].config.initial_advertise_peer_urls[0].clone();
-    // The same at the leader and at a follower, which forwards the request to the leader.
+    // Expect the same errors from the leader and from a follower, which forwards the request.
     for at in [leader, (leader + 1) % 3] {
         for learner in [false, true] {
             let exists = cluster.add(at, &own_url, learner).await;
@@ -194,7 +194,7 @@ async fn members_change_only_while_a_majority_has_been_in_touch_for_a_while() {
     .await;
     assert!(started.elapsed() >= Duration::from_secs(4), "{:?}", started.elapsed());
 
-    // With one of three members lost, none may be added, and only the lost one may be removed.
+    // While one of three members is down, additions are rejected and only the member that is down can be removed.
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let (lost_id, healthy_id) = (cluster.id(lost), cluster.id((leader + 2) % 3));
@@ -218,7 +218,7 @@ async fn members_change_only_while_a_majority_has_been_in_touch_for_a_while() {
 async fn a_voter_that_has_not_started_keeps_others_from_being_added() {
     let cluster = Cluster::start_with(1, |_, config| config.strict_reconfig_check = true);
     cluster.add(0, &peer_url(free_port()), false).await.unwrap();
-    // Without the second voter nothing is committed, but the leader rejects the request before that.
+    // Nothing can commit without the second voter, but the leader rejects this request without proposing it.
     let refused = cluster.add(0, &peer_url(free_port()), false).await;
     let words = "etcdserver: re-configuration failed due to not enough started members";
     assert_status(refused, Code::Unknown, words);

@@ -1,5 +1,5 @@
-//! Clusters of several servers in this process, through the client API: start, loss and transfer of the leader,
-//! membership changes, and rejected requests.
+//! Tests in-process clusters through the client API: startup, leader failure, leadership transfer, membership changes
+//! and rejected requests.
 //!
 //! Each test has its own cluster. Tests do not wait for a fixed time: they poll until the expected state appears.
 

@@ -10,7 +10,8 @@ use crate::common::{assert_status, bytes, put_request, watch_key};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// Returns a cluster of three members of which only the returned one still runs, and reports no leader.
+/// Starts a three-member cluster, stops two members, and waits until the survivor reports no leader. Returns the
+/// cluster and the survivor's index.
 async fn lonely() -> (Cluster, usize) {
     let mut cluster = Cluster::start(3);
     let left = cluster.leader().await;
@@ -46,7 +47,8 @@ async fn without_a_majority_what_needs_one_times_out_and_the_rest_is_served() {
         (cluster.kv(left).await, cluster.kv(left).await, cluster.lease(left).await);
     let range = pb::RangeRequest { key: bytes("a"), ..Default::default() };
     let keep = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 5 }]);
-    // A learner, because the request may still be committed later: a new voter would have to be started then.
+    // Add a learner rather than a voter. The request may still commit later, and a new voter would then be needed for a
+    // quorum.
     let add = cluster.add(left, "http://127.0.0.1:1", true);
     let ready = http_get(&cluster, left, "/readyz");
     let keepalive = async {

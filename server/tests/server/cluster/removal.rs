@@ -18,7 +18,7 @@ async fn a_follower_that_is_removed_notices_and_the_rest_goes_on() {
     assert_eq!(response.members.len(), 2);
     assert!(response.members.iter().all(|member| member.id != id));
     cluster.server(gone).removed().await;
-    // The others not only refuse the member: it has also applied its own removal.
+    // Besides being rejected by the others, the member must have applied its own removal.
     eventually("the removal on who was removed", async || {
         (cluster.members(gone).await.len() == 2).then_some(())
     })
@@ -38,7 +38,8 @@ async fn a_follower_that_is_removed_notices_and_the_rest_goes_on() {
     assert_eq!(cluster.get(other, "a").await.as_deref(), Some("2"));
 }
 
-/// Removes `at` through the member `through`, stops it, and checks that the others continue.
+/// Removes member `at` by sending the request to member `through`. Then stops it and checks that the others keep
+/// working.
 async fn remove_and_go_on(cluster: &mut Cluster, at: usize, through: usize) {
     let (id, other) = (cluster.id(at), (at + 1) % 3);
     let response = cluster.remove(through, id).await.unwrap();

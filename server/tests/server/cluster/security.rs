@@ -1,4 +1,4 @@
-//! Clusters with TLS between members and for clients: replaced certificates, and the change from http to https.
+//! Clusters with peer and client TLS: certificate rotation, and migration from http to https.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::support::{Cluster, eventually};
 use crate::common::put_request;
 use crate::security::{HOST, connector, options, secure_channel};
 
-/// Uses TLS for clients, beside plain connections, and gives the member certificates of its own.
+/// Enables client TLS alongside plaintext, and issues the member its own certificates.
 fn secure(config: &mut Config, authority: &Authority) {
     config.listen_client_urls = vec![format!("https://{HOST}:0"), format!("http://{HOST}:0")];
     config.client_tls = options(authority, &authority.issue(&format!("{}-client", config.name), &[HOST]));
@@ -26,7 +26,7 @@ fn to_https(url: &mut String) {
     *url = url.replace("http://", "https://");
 }
 
-/// Writes through members until it is stopped, each time on a new connection with TLS.
+/// Keeps writing to the cluster until stopped, opening a new TLS connection for each write.
 struct Writer {
     stop: Arc<AtomicBool>,
     task: JoinHandle<u32>,
@@ -83,7 +83,7 @@ async fn certificates_are_replaced_under_load_without_a_failed_call() {
         for name in &names {
             authority.issue(name, &[HOST, &renewed]);
         }
-        // Every member uses its new certificate before the next ones come.
+        // Wait until every member serves its new certificate before rotating again.
         for address in addresses(&cluster, None) {
             eventually("the new certificate", async || {
                 let tcp = tokio::net::TcpStream::connect(address).await.unwrap();

@@ -13,7 +13,7 @@ use super::support::{Cluster, PATIENCE, config_of, configs, free_port, peer_url}
 fn refusal(config: Config) -> String {
     let (sender, receiver) = mpsc::channel();
     let start = || Server::start(config).map(|_| ()).map_err(|error| error.to_string());
-    // On a thread, because a member that waits for others instead would never return.
+    // Use a separate thread: if the member waited for its peers instead of refusing, `start` would never return.
     thread::spawn(move || sender.send(start()));
     receiver.recv_timeout(PATIENCE).expect("it says something").expect_err("is refused")
 }
@@ -53,7 +53,7 @@ async fn who_joins_must_name_the_members_that_there_are() {
     assert_says(&text, &["error validating peerURLs", "member count is unequal"]);
     let added = peer_url(free_port());
     cluster.add(0, &added, true).await.unwrap();
-    // Another member was added.
+    // A member has been added, but with a different peer URL.
     let text = refusal(cluster.joiner(port));
     assert_says(&text, &["error validating peerURLs", "no match found for existing member", &added]);
     // No member listens at the URL.
@@ -78,7 +78,7 @@ async fn who_joins_under_the_name_of_another_member_is_told_so() {
     let text = refusal(Config { initial_cluster, ..joiner.clone() });
     assert_says(&text, &[taken, "name=m0", &format!("id={:x}", cluster.id(0))]);
     assert!(!joiner.data_dir.exists());
-    // With another name for the first member, the initial cluster has two members.
+    // If `--initial-cluster` lists the first member under a different name, the two entries stay distinct.
     let initial_cluster = format!("{},m0={}", others.replace("m0=", "first="), peer_url(port));
     let told_apart = Config { initial_cluster, ..joiner };
     let starts = move || Server::start(told_apart).expect("it starts").shutdown();
@@ -96,7 +96,7 @@ async fn a_member_of_a_static_cluster_that_lost_its_data_does_not_start_from_not
     fs::remove_dir_all(&config.data_dir).unwrap();
     assert_says(&refusal(config.clone()), &["has already been bootstrapped", "remove the member"]);
     assert!(!config.data_dir.exists());
-    // The state `existing` does not help either.
+    // `--initial-cluster-state=existing` is refused as well.
     let existing = Config { initial_cluster_state: "existing".into(), ..config };
     assert_says(&refusal(existing), &["has already been bootstrapped"]);
     cluster.put((at + 1) % 3, "a", "1").await;
@@ -174,7 +174,7 @@ fn middle(log: &[u8]) -> usize {
 async fn a_log_with_damage_in_the_middle_is_refused_and_the_others_go_on() {
     let text = refusal_with_log(|segment| {
         let mut log = fs::read(segment).unwrap();
-        // Some bytes between the frames have no meaning, so a whole range is damaged.
+        // Corrupt a whole range, because a single flipped byte could land in the padding between frames.
         let middle = middle(&log);
         for at in (middle / 2..middle).step_by(16) {
             log[at] ^= 1;

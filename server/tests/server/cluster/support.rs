@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::common::{bytes, put_request};
 
-/// Longest wait for an expected state; far more than it takes on a busy machine.
+/// Timeout when waiting for an expected state. It is generous even for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -33,7 +33,7 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
     }
 }
 
-/// Returns a free port that no other test uses, also while the member with this port is down.
+/// Returns a free port. It stays reserved, so no other test can take it even while its member is down.
 pub fn free_port() -> u16 {
     folkmoot_harness::Port::reserve().expect("there is a free port").keep()
 }
@@ -122,7 +122,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].server.is_some()).collect()
     }
 
-    /// Stops a member as a signal would.
+    /// Stops a member gracefully, as SIGTERM would.
     pub async fn stop(&mut self, at: usize) {
         let server = self.nodes[at].server.take().expect("runs");
         tokio::task::spawn_blocking(|| server.shutdown()).await.expect("no panic").expect("no failure");
@@ -158,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// Adds a member through the running member `through`, and starts it. Returns its index.
+    /// Adds a new member and starts it, returning its index. The request is sent to member `through`.
     pub async fn join(&mut self, through: usize, learner: bool) -> usize {
         let port = free_port();
         self.add(through, &peer_url(port), learner).await.expect("the member is added");
@@ -203,7 +203,7 @@ impl Cluster {
         self.maintenance(through).await.move_leader(request).await.map(|_| ())
     }
 
-    /// Returns the members in the local state of this member.
+    /// Returns the member list from member `at`'s local state.
     pub async fn members(&self, at: usize) -> Vec<pb::Member> {
         let request = pb::MemberListRequest { linearizable: false };
         self.cluster(at).await.member_list(request).await.expect("a list").into_inner().members
@@ -280,7 +280,7 @@ impl Cluster {
         Ok(response.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()))
     }
 
-    /// Waits until the local state of a member has this value of a key.
+    /// Waits until `key` has `value` in member `at`'s local state.
     pub async fn wait_for_value(&self, at: usize, key: &str, value: &str) {
         eventually("the value on a member", async || {
             let found = self.read(at, key, true).await.ok()??;

@@ -47,7 +47,7 @@ async fn a_watch_on_a_follower_misses_nothing_while_leaders_come_and_go() {
     }
     cluster.start_again(&[leader]);
     let now_leads = cluster.leader().await;
-    // Fails if leadership has moved by itself.
+    // This fails harmlessly if an election has changed the leader in the meantime.
     let _ = cluster.move_leader(now_leads, cluster.id((now_leads + 1) % 3)).await;
     let mut last = 0;
     for number in 0..20 {
@@ -63,7 +63,8 @@ async fn a_watch_on_a_follower_misses_nothing_while_leaders_come_and_go() {
 // The proxy must run while this test waits for the members to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
-    // The others reach member 2 through a proxy that can be cut, and keep few log entries for it.
+    // Member 2 sits behind a proxy that the test can cut. The others retain few log entries, so it will need a
+    // snapshot.
     let dir = tempfile::tempdir().unwrap();
     let mut configs = super::support::configs(&dir, 3);
     let listening = configs[2].listen_peer_urls[0].clone();
@@ -102,7 +103,7 @@ async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
     proxy.set(Faults::NONE);
     assert_eq!(revisions(&mut watcher, 202).await, (3..=202).collect::<Vec<_>>());
     cluster.wait_for_value(2, "k", "199").await;
-    // The member takes part again, and the watch continues with entries that the member applies itself.
+    // The member is back to normal replication, and the watch continues with entries applied from the log.
     cluster.put(2, "k", "last").await;
     assert_eq!(revisions(&mut watcher, 203).await, [203]);
     let mut late = watch_all(&cluster, 2, 2).await;

@@ -105,7 +105,7 @@ impl TestServer {
     }
 }
 
-/// A watch stream, with the sender of its requests.
+/// A watch stream: its request sender and its responses.
 pub struct Watcher {
     pub requests: tokio::sync::mpsc::Sender<pb::WatchRequest>,
     pub responses: Streaming<pb::WatchResponse>,

@@ -1,4 +1,4 @@
-"""A package to read."""
+"""A sample package whose public names the tests read."""
 
 from dataclasses import dataclass
 
