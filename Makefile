@@ -103,12 +103,12 @@ programs: tools
 
 # All tests. Each part is a target. Parts with a "!" run alone: builds, and chaos, which limits the time without a
 # successful write.
-PARTS ?= programs! clients! sdk unit conformance node python sim quick-starts examples oracle crash compat software tour chaos!
+PARTS ?= programs! clients! conformance unit sdk python node examples software compat sim quick-starts oracle crash tour chaos!
 # The limits keep the whole run short on slow machines.
 test: export MINUTES = 2
 test: export ROUNDS = 2
 test: setup-test
-	CLIENTS_READY=1 scripts/parts --logs $(TARGET)/parts $(PARTS)
+	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(PARTS)
 
 # Builds the Python and Node SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in
 # parallel.
@@ -230,7 +230,7 @@ conformance: setup-test tools $(patsubst %,%-dev,$(filter python node,$(LANGUAGE
 	rm -f $(TARGET)/conformance/*.json
 	$(foreach language,$(LANGUAGES),$(foreach store,$(STORES),\
 		$(CONFORMANCE) --adapter '$(language)=$(ACTOR_$(language))' --testd $(TARGET)/release/folkmoot-testd \
-		--store '$(store)' --report $(TARGET)/conformance/$(language)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&)) true
+		--jobs 6 --store '$(store)' --report $(TARGET)/conformance/$(language)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&)) true
 	$(PARITY) check $(if $(ABSENT),--absent $(ABSENT)) $(if $(UNPLAYED),--unplayed $(UNPLAYED)) $(WRITE) $(foreach language,$(LANGUAGES),\
 		$(foreach store,$(STORES),--report $(TARGET)/conformance/$(language)-$(firstword $(subst =, ,$(store))).json))
 
