@@ -10,7 +10,7 @@ use folkmoot_storage::{DataDir, OpenOptions, RocksEngine, RocksOptions, StorageE
 /// Fails if there is no data directory, or if a member uses it.
 pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
     let dir = DataDir::open(data_dir, OpenOptions::default())?;
-    // Opening the database of a member that has never run would create one.
+    // A member that has never run has no database yet, and this must not create it.
     if dir.is_new() {
         return Ok(());
     }

@@ -19,7 +19,7 @@ use crate::show;
 
 /// Failure of an operation.
 pub enum Failure {
-    /// The client's error.
+    /// An error returned by the client library.
     Error(Value),
     /// The request is invalid. This always fails the scenario.
     Fault(String),

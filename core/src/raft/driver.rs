@@ -65,7 +65,8 @@ pub struct CommittedEntry {
     pub data: Bytes,
 }
 
-/// Output of [`RaftDriver`] for the caller to process. Combines the `raft::Ready` values of one drain.
+/// Output of [`RaftDriver`] for the caller to process. Combines all `raft::Ready` values collected by one call to
+/// [`RaftDriver::drain`].
 #[derive(Debug, Default)]
 pub struct Ready {
     /// A log write: its number, the records, and whether it must be synced.
@@ -87,13 +88,13 @@ pub struct Ready {
 pub struct Readiness {
     /// Whether it can become leader when the current leader transfers leadership to it.
     pub to_lead: bool,
-    /// Whether it can accept log entries, because its engine is not far behind.
+    /// Whether it can accept log entries. False while the engine lags too far behind the log.
     pub to_append: bool,
 }
 
-/// Committed entries that are withheld from applying because they may remove one of the cluster's only two voters.
+/// Committed entries that must not be applied yet, because they may remove a voter from a two-voter cluster.
 ///
-/// The removed voter must not learn that its removal is committed before this member has logged that fact durably.
+/// This member must first persist the commit index. Only then may the removed voter learn of its removal.
 /// Otherwise this member could forget it in a restart, and would then need the vote of a member that no longer runs.
 #[derive(Default)]
 struct HeldBack {
@@ -111,7 +112,7 @@ pub(super) struct Unpersisted {
     pub messages: Vec<Message>,
 }
 
-/// Drives one member's `RawNode`; see the module.
+/// Drives one member's `RawNode`.
 pub struct RaftDriver {
     pub(super) config: RaftDriverConfig,
     pub(super) raw: RawNode<LogTail>,
@@ -124,13 +125,13 @@ pub struct RaftDriver {
     /// Whether the next `raft::Ready` must log the commit index, even if it contains no entry.
     must_log_commit: bool,
     held_back: Option<HeldBack>,
-    /// Set if the log on disk is older than the engine's rows: the next write resets it to this point.
+    /// Set if the log on disk ends before the engine's applied index. The next write resets the log to this point.
     pending_reset: Option<LogPoint>,
     /// The snapshot that is being installed, with the log write that waits for it.
     pub(super) installing: Option<Installing>,
     /// Entries after this index are kept for a follower that is receiving a snapshot.
     pub(super) kept_from: Option<u64>,
-    /// Lowest index that all other members are known to have applied.
+    /// Index up to which all other members are known to have applied the log.
     applied_by_others: u64,
     /// Current randomised election timeout in ticks.
     election_timeout: usize,
@@ -289,7 +290,7 @@ impl RaftDriver {
         }
         let asked_to_lead = message.msg_type == MessageType::MsgTimeoutNow as i32;
         let must_not = self.campaigns_too_early() || !readiness.to_lead;
-        // The leader retries these entries later, and sends to this member more slowly until then.
+        // Drop appends while the engine is behind. The leader slows down and resends them later.
         let too_much = message.msg_type == MessageType::MsgAppend as i32 && !readiness.to_append;
         if self.installing.is_some() || asked_to_lead && must_not || too_much {
             // Dropping the message has the same effect as losing it in the network.
@@ -340,7 +341,8 @@ impl RaftDriver {
             kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
         });
         // Keep entries longer if a lagging member still needs them, so that it can catch up without a snapshot no
-        // matter which member becomes leader. The last argument ends the scan at entries that have to stay anyway.
+        // matter which member becomes leader. `surplus` stops looking for entries to drop at `for_snapshot`, since
+        // later ones are kept anyway.
         let for_lagging = self.applied_by_others.min(for_snapshot).max(store.surplus(
             index.0,
             limits::tail_entries_for_lagging(count),
@@ -365,7 +367,8 @@ impl RaftDriver {
         LogIndex(self.raw.store().start())
     }
 
-    /// Collects the output of all inputs since the last call, up to a limit on the bytes of committed entries.
+    /// Collects everything that `raft` has produced since the last call, up to a limit on the bytes of committed
+    /// entries.
     /// [`Self::has_more`] returns whether there is more.
     pub fn drain(&mut self, out: &mut Ready) -> Result<(), Fatal> {
         let mut batch = BatchBuilder::new();
@@ -488,8 +491,8 @@ impl RaftDriver {
     }
 
     /// Requests that the commit index be persisted, so that after a restart the committed entries are applied without
-    /// waiting for a leader. The commit index is logged with the next message or entry, at the latest with the next
-    /// heartbeat.
+    /// waiting for a leader. The commit index is written with the next `Ready`, which comes by the next heartbeat at
+    /// the latest.
     pub fn log_commit_index(&mut self) {
         self.must_log_commit = true;
     }
@@ -529,7 +532,7 @@ impl RaftDriver {
         }
     }
 
-    /// Reports that the transport lost its connection to `peer`, or a message for it.
+    /// Reports that the transport lost its connection to `peer` or dropped a message to `peer`.
     pub fn unreachable(&mut self, peer: MemberId) {
         self.raw.report_unreachable(peer.0);
     }

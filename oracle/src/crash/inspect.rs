@@ -66,7 +66,8 @@ pub async fn read(url: &str, known: i64) -> Result<Found, String> {
     Ok(Found { revision, compacted, history, keys, leases: leases(channel).await? })
 }
 
-/// Reads all events from revision `from` up to revision `to`. Every revision after the first has events.
+/// Reads all events from revision `from` up to revision `to`. Every revision except revision 1 has events, so the watch
+/// will reach `to`.
 async fn history(channel: Channel, from: i64, to: i64) -> Result<BTreeMap<i64, Vec<Event>>, String> {
     let mut history: BTreeMap<i64, Vec<Event>> = BTreeMap::new();
     if from.max(2) > to {

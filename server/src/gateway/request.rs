@@ -163,7 +163,7 @@ struct Values {
     input: Bytes,
     /// The start of a value that continues in `input`.
     begun: BytesMut,
-    /// Largest value in bytes.
+    /// Maximum allowed size of one JSON value, in bytes.
     limit: usize,
 }
 
