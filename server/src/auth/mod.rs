@@ -11,6 +11,7 @@
 //! - Passwords are hashed on a few threads, with a bounded queue: logins do not delay other calls.
 
 mod audit;
+mod idle;
 mod jwt;
 mod options;
 mod passwords;

@@ -17,6 +17,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
+use super::idle::preferably_when_idle;
 use crate::config::ClientLimits;
 use crate::observe::metrics::{Limit, limited};
 
@@ -131,14 +132,16 @@ impl Passwords {
         let (failures, known) = (Arc::clone(&self.failures), Arc::clone(&self.known));
         let check = move || {
             let is_known = fingerprint.is_some_and(|fingerprint| known.lock().contains(&(fingerprint, None)));
-            let is_right = match hash {
-                Some(hash) => is_known || bcrypt::verify(password.0.as_bytes(), &hash).unwrap_or(false),
+            let verify = move || match &hash {
+                Some(hash) => bcrypt::verify(password.0.as_bytes(), hash).unwrap_or(false),
                 None => {
                     // Takes the same time as the check for a user that exists.
                     let _ = std::hint::black_box(bcrypt::hash(password.0.as_bytes(), cost));
                     false
                 }
             };
+            // About three times the duration of a hash, which doubles with each step of the cost.
+            let is_right = is_known || preferably_when_idle(Duration::from_micros(200u64 << cost), verify);
             // Record the result on this thread, so that the attempt counts even if the client cancels its call.
             failures.add(source, is_right);
             let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
