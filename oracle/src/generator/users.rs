@@ -130,7 +130,15 @@ impl Generator {
             (key, range_end)
         };
         let perm_type = if self.once_in(60) { 3 } else { self.rng.random_range(0..3) };
-        self.granted.push((role.to_owned(), key.clone(), range_end.clone()));
+        let grant = (role.to_owned(), key.clone(), range_end.clone());
+        // etcd replaces a permission only if it is the first with its key. Otherwise it adds a second one, and the
+        // old access remains. Folkmoot always replaces it (docs/security.md), so such grants are not compared.
+        let shares_key =
+            |(of, start, end): &(String, Bytes, Bytes)| of == role && *start == key && *end != range_end;
+        if self.granted.contains(&grant) && self.granted.iter().any(shares_key) {
+            return;
+        }
+        self.granted.push(grant);
         let perm = Some(authpb::Permission { perm_type, key, range_end });
         let perm = if self.once_in(60) { None } else { perm };
         let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
