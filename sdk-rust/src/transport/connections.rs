@@ -439,6 +439,12 @@ impl Connections {
                     }
                     (fault, status::error(status, &link.name))
                 }
+                // An attempt that started just before the deadline says nothing about the member.
+                Err(Late { was_sent })
+                    if last.is_some() && left < ATTEMPT_MIN && (!was_sent || call.safety == Safety::Read) =>
+                {
+                    return Err(out_of_time(is_in_doubt, last));
+                }
                 Err(Late { was_sent }) => {
                     self.silent(index);
                     let text = match was_sent {

@@ -224,11 +224,8 @@ fn no_loop_needed_to_close() {
 
 #[tokio::test]
 async fn an_endpoint_that_cannot_be_reached_is_named() {
-    let client = Client::builder()
-        .endpoints(["127.0.0.1:1"])
-        .request_timeout(Duration::from_millis(300))
-        .connect()
-        .await;
+    let client =
+        Client::builder().endpoints(["127.0.0.1:1"]).request_timeout(Duration::from_secs(2)).connect().await;
     let error = client.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
     assert!(!error.maybe_applied());
