@@ -42,7 +42,8 @@ def rust(name: str) -> list[str]:
 
 def python(script: str) -> list[str]:
     """Return the command of a Python program."""
-    return [sys.executable, "-X", "faulthandler", "-u", str(HERE / script)]
+    # -E ignores PYTHONUNBUFFERED. Without a buffer, a log line of another thread can land before a line's end.
+    return [sys.executable, "-X", "faulthandler", "-E", str(HERE / script)]
 
 
 def node(script: str) -> list[str]:
