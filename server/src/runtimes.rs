@@ -27,8 +27,10 @@ use crate::work::{Admitted, Client, Usage};
 const GRACE: Duration = Duration::from_millis(500);
 /// Pause after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for other runtimes to close idle connections before rejecting a new connection.
+/// Interval at which a new connection checks whether the connections that it replaces have been closed.
 const CLOSE_PAUSE: Duration = Duration::from_millis(20);
+/// Number of these checks after which the new connection is rejected.
+const CLOSE_CHECKS_MAX: usize = 100;
 /// Metrics listeners accept this many connections beyond `--max-connections`, so that health checks still work.
 const METRICS_CONNECTIONS: usize = 16;
 
@@ -277,9 +279,14 @@ async fn admit(node: &NodeHandle, serves: Serves, accepted: &Accepted) -> Option
     let extra = if serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
     match table.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
         Err(Limit::Connections) => {
-            table.close_idle(Instant::now(), node.authenticator().is_enabled());
-            tokio::time::sleep(CLOSE_PAUSE).await;
-            table.admit(peer, extra).ok()
+            let is_closing = table.close_idle(Instant::now(), node.authenticator().is_enabled());
+            for _ in 0..if is_closing { CLOSE_CHECKS_MAX } else { 1 } {
+                tokio::time::sleep(CLOSE_PAUSE).await;
+                if let Ok(admitted) = table.admit(peer, extra) {
+                    return Some(admitted);
+                }
+            }
+            None
         }
         admitted => admitted.ok(),
     }

@@ -69,13 +69,13 @@ impl Auth {
             let state = authenticator.load();
             let hash = match state.password(&user) {
                 Ok(hash) => Some(hash),
-                // Reject overlong names at once: no such user exists, and tracking their failed logins would waste
-                // memory.
-                Err(Error::AuthFailed) if user.len() <= USER_NAME_BYTES_MAX => None,
+                Err(Error::AuthFailed) => None,
                 Err(error) => return Err(error.into()),
             };
             let checked_at = state.revision();
-            authenticator.passwords().check(&user, &password, hash, address).await?;
+            // No user has such a long name, and counting its failures would keep it in memory.
+            let name = if user.len() <= USER_NAME_BYTES_MAX { &user } else { "" };
+            authenticator.passwords().check(name, &password, hash, address).await?;
             match authenticator.new_token(&user, checked_at)? {
                 // The password may have changed since it was read.
                 NewToken::Signed(token) if authenticator.load().is_valid_login(&user, checked_at) => {

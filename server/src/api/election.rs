@@ -2,8 +2,10 @@
 //! and its value is what the leader proclaims.
 
 use bytes::Bytes;
+use folkmoot_core::auth::Call;
 use folkmoot_core::codec;
 use folkmoot_core::event::EventKind;
+use folkmoot_core::types::KeyRange;
 use folkmoot_core::watch::CreateRequest;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::v3electionpb::{
@@ -126,12 +128,15 @@ impl election_server::Election for Election {
             following: None,
         };
         let (node, check) = (self.recipe.node(), Recipe::read_check(&observer.prefix));
+        let keys = KeyRange::from_wire(observer.prefix.clone(), prefix_end(&observer.prefix));
         let leaders: Self::ObserveStream = Box::pin(unfold(observer, |mut observer| async move {
             observer.next().await.map(|response| (Ok(response), observer))
         }));
         // As in etcd, errors end the stream with an OK status. Only a permission revoked mid-stream is reported as an
         // error.
-        if node.read_index().await.is_err() || check(&node.authenticator().load(), &caller).is_err() {
+        if node.read_index().await.is_err()
+            || node.authenticator().check_early("Observe", &caller, &Call::Watch(&keys)).is_err()
+        {
             return Ok(Response::new(Box::pin(futures_util::stream::empty())));
         }
         Ok(Response::new(while_permitted(node, &caller, leaders, check)))

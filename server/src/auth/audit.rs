@@ -15,6 +15,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use folkmoot_core::auth::{Call, Caller, Change};
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
+use folkmoot_core::error::Error;
 use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 use folkmoot_core::node::Reply;
 use folkmoot_core::types::KeyRange;
@@ -138,6 +139,11 @@ impl Decision {
         self.with("about-user", show(name.as_bytes()))
     }
 
+    /// Returns whether this is a denial that a client can cause at any rate. Wrong passwords are throttled already.
+    fn is_cheap_denial(&self) -> bool {
+        !self.is_uncertain && self.error.as_ref().is_some_and(|error| *error != Error::AuthFailed.to_string())
+    }
+
     fn about_role(self, name: &str) -> Self {
         self.with("about-role", show(name.as_bytes()))
     }
@@ -241,9 +247,7 @@ impl Audit {
     pub fn record(&self, caller: &Caller, decision: Decision) {
         let user = match caller {
             Caller::User(identity) => Some(show(identity.name.as_bytes())),
-            Caller::Anonymous
-                if decision.error.is_some() && !decision.is_uncertain && self.anonymous.admit().is_none() =>
-            {
+            Caller::Anonymous if decision.is_cheap_denial() && self.anonymous.admit().is_none() => {
                 self.counters.dropped.fetch_add(1, Ordering::Relaxed);
                 return;
             }

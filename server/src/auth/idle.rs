@@ -4,42 +4,34 @@
 //! A thread with the policy `SCHED_IDLE` does not, but it hardly runs on a busy machine. So work that is late at idle
 //! priority is repeated at normal priority.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Threads at idle priority that are running, including late ones.
-static THREADS: AtomicUsize = AtomicUsize::new(0);
-/// With this many threads, further work runs at normal priority at once.
-const THREADS_MAX: usize = 4;
+use parking_lot::Mutex;
+
+/// The last thread that was late. While it runs, the machine counts as busy.
+static LATE: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
 
 /// Runs `work` at idle priority, and again on the calling thread if that takes longer than `timeout`. Blocks.
 pub fn preferably_when_idle<T: Send + 'static>(
     timeout: Duration,
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> T {
-    let (sender, result) = mpsc::channel();
-    let (counted, attempt) = (Counted, work.clone());
-    if THREADS.fetch_add(1, Ordering::Relaxed) >= THREADS_MAX {
+    if LATE.lock().as_ref().is_some_and(|thread| !thread.is_finished()) {
         return work();
     }
+    let ((sender, result), attempt) = (mpsc::channel(), work.clone());
     // If no thread can be started, the sender is dropped, which ends the wait below.
-    let _ = std::thread::Builder::new().name("password".into()).spawn(move || {
-        let _counted = counted;
+    let thread = std::thread::Builder::new().name("password".into()).spawn(move || {
         // SAFETY: zeroes are a valid `sched_param`, and the only one for this policy. 0 is the calling thread.
         unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed()) };
         let _ = sender.send(attempt());
     });
-    result.recv_timeout(timeout).unwrap_or_else(|_| work())
-}
-
-/// Decrements [`THREADS`] when dropped.
-struct Counted;
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        THREADS.fetch_sub(1, Ordering::Relaxed);
-    }
+    result.recv_timeout(timeout).unwrap_or_else(|_| {
+        *LATE.lock() = thread.ok();
+        work()
+    })
 }
 
 #[cfg(test)]

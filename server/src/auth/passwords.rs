@@ -107,14 +107,9 @@ impl Passwords {
         hash: Option<&PasswordHash>,
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
-        // Group IPv6 addresses by /64, because a single machine can use a whole /64.
-        let address = address.map(|address| match address.to_canonical() {
-            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-            address => address,
-        });
         let source = (address, Some(user.to_owned()));
         let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
-        let (of_user, of_address) = (self.failures.of(&source), self.failures.of(&(address, None)));
+        let (of_user, of_address) = (self.failures.of(&source), self.failures.of(&all_users_of(address)));
         if let Some(fingerprint) = fingerprint {
             let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
             if may_look_up && self.known.lock().contains(&(fingerprint, Some(address))) {
@@ -201,6 +196,15 @@ struct Counts {
 #[derive(Default)]
 struct Failures(Mutex<HashMap<Source, (Counts, Instant)>>);
 
+/// Returns the source that counts failures of all user names. One machine can use a whole IPv6 /64 network.
+fn all_users_of(address: Option<IpAddr>) -> Source {
+    let network = address.map(|address| match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
+    });
+    (network, None)
+}
+
 impl Failures {
     fn of(&self, source: &Source) -> Counts {
         let recent =
@@ -214,7 +218,7 @@ impl Failures {
             self.0.lock().remove(&source);
             return;
         }
-        for source in [(source.0, None), source] {
+        for source in [all_users_of(source.0), source] {
             self.update(source, |counts| counts.wrong += 1);
         }
     }

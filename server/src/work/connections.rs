@@ -136,7 +136,8 @@ impl ConnectionTable {
     /// Closes a batch of connections to make room. Unused connections go first: those that never made a call or, if
     /// `login_required` is set, never authenticated. Connections that have been idle for a while go next. Within each
     /// group, the oldest go first. Connections younger than `NEW_FOR` go last, even if unused.
-    pub fn close_idle(&self, now: Instant, login_required: bool) {
+    /// Returns whether there was a connection to close.
+    pub fn close_idle(&self, now: Instant, login_required: bool) -> bool {
         let mut state = self.state.lock();
         let mut idle = Vec::new();
         for Row { usage, opened, seen } in state.open.values_mut() {
@@ -152,9 +153,10 @@ impl ConnectionTable {
         idle.sort_unstable_by_key(|(order, _)| *order);
         // Close several at once, so that a connection flood does not trigger one scan per connection.
         let old = idle.iter().filter(|((is_new, ..), _)| !is_new).count();
-        for (_, usage) in idle.into_iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
+        for (_, usage) in idle.iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
             usage.close();
         }
+        !idle.is_empty()
     }
 
     /// Closes connections in descending order of memory use. Stops once `excess_bytes` have been freed, or once the

@@ -9,7 +9,6 @@ use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use folkmoot_harness::{Authority, Port};
 use folkmoot_server::Config;
@@ -20,7 +19,7 @@ use table::{START_LINES, fill};
 /// Sends an HTTP request, and reads until the member closes the connection.
 fn exchange(address: SocketAddr, request: &str) -> std::io::Result<String> {
     let mut connection = TcpStream::connect(address)?;
-    connection.set_read_timeout(Some(Duration::from_secs(5)))?;
+    connection.set_read_timeout(Some(PATIENCE))?;
     connection.write_all(request.as_bytes())?;
     let mut response = String::new();
     connection.read_to_string(&mut response)?;
