@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use folkmoot_harness::Member;
+use folkmoot_harness::{Kind, Member};
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -238,6 +238,10 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
             Target::Program(program) => {
                 let mut server = Member::alone(program.clone(), "default", directory.path().join(name))?;
                 server.settings.flags = config.profile.flags();
+                if program.kind == Kind::Folkmoot {
+                    // etcd has no such limit, and the wrong passwords of one script would count for the next.
+                    server.settings.flags.push("--max-login-failures=1000000".into());
+                }
                 servers::start(&mut server).await?;
                 Ok((server.settings.client_url(), Some(server)))
             }

@@ -6,6 +6,7 @@
 
 use folkmoot_proto::etcdserverpb as pb;
 
+use crate::admin::AdminRequest;
 use crate::answer::{Answer, WatchItem};
 use crate::compare;
 use crate::request::{Context, Request};
@@ -61,11 +62,13 @@ pub const TABLE: &[Known] = &[
         },
     },
     Known {
-        name: "login-limit",
-        reason: "Folkmoot answers more than a few failed logins a second without reading the password",
+        name: "nameless-user",
+        reason: "etcd treats a caller without a login as the user with the empty name, who may read that user",
         until: EVER,
-        forgive: |_, _, left, right| {
-            if says(left, &[WRONG_PASSWORD]) && says(right, &[TOO_MANY]) {
+        forgive: |request, _, left, right| {
+            let is_nameless =
+                matches!(request, Request::Admin(AdminRequest::UserGet(get)) if get.name.is_empty());
+            if is_nameless && says(left, &[USER_NOT_FOUND]) && says(right, &[NO_USER]) {
                 *left = right.clone();
             }
         },
@@ -199,8 +202,7 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const LONG_PASSWORD: &str = "bcrypt: password length exceeds 72 bytes";
-const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
-const TOO_MANY: &str = "etcdserver: too many requests";
+const USER_NOT_FOUND: &str = "etcdserver: user name not found";
 const NO_USER: &str = "etcdserver: user name is empty";
 const KEY_NOT_FOUND: &str = "etcdserver: key not found";
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";

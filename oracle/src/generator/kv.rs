@@ -212,6 +212,7 @@ impl Generator {
                         key = self.universe.key(&mut self.rng);
                     }
                     let prev_kv = self.rng.random_bool(0.5);
+                    let range_end = self.universe.unless_inverted(&key, range_end);
                     Op::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv })
                 }
                 34..39 if depth < DEPTH_MAX => Op::RequestTxn(self.txn_request(depth + 1)),

@@ -77,6 +77,11 @@ impl Universe {
             18 => [key, &b"\0"[..]].concat().into(),
             _ => Bytes::from_static(b"\0\0"),
         };
+        self.unless_inverted(key, end)
+    }
+
+    /// Returns `end`, or the end of the single key if the range is inverted and must not be.
+    pub fn unless_inverted(&self, key: &Bytes, end: Bytes) -> Bytes {
         let is_inverted = end != b"\0"[..] && end <= *key;
         if is_inverted && !self.inverts_ranges { Bytes::new() } else { end }
     }
