@@ -12,6 +12,16 @@ pub(crate) struct BootInstant(Duration);
 
 impl BootInstant {
     /// Returns the current time.
+    #[cfg(windows)]
+    pub fn now() -> Self {
+        // On Windows, `Instant` includes sleep. The offset leaves room to subtract durations.
+        static START: std::sync::LazyLock<std::time::Instant> =
+            std::sync::LazyLock::new(std::time::Instant::now);
+        Self(START.elapsed() + Duration::from_secs(86_400))
+    }
+
+    /// Returns the current time.
+    #[cfg(unix)]
     pub fn now() -> Self {
         #[cfg(target_os = "linux")]
         let clock = rustix::time::ClockId::Boottime;

@@ -66,8 +66,12 @@ pub fn private() -> Result<Handle> {
     }
 }
 
+#[cfg(not(unix))]
+fn leave_signals() {}
+
 /// Masks signals in the calling thread. Synchronous signals such as `SIGSEGV` stay unmasked, and so does `SIGPROF`,
 /// which profilers send to every thread.
+#[cfg(unix)]
 fn leave_signals() {
     const TAKEN: [libc::c_int; 8] = [
         libc::SIGABRT,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use base64::Engine as _;
@@ -101,11 +100,15 @@ impl Cache {
         // Use a unique temporary name, because several writers may share the directory.
         let new = path.with_extension(format!("{}.new", super::super::registry::unique()));
         let written = (|| {
-            let mut out = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+            let mut options = fs::OpenOptions::new();
+            #[cfg(unix)]
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+            let mut out = options.write(true).create_new(true).open(&new)?;
             out.write_all(&serde_json::to_vec_pretty(&file).expect("texts are JSON"))?;
             out.sync_all()?;
             fs::rename(&new, &path)?;
-            fs::File::open(&folder)?.sync_all()
+            // Windows cannot open a directory as a file.
+            if cfg!(unix) { fs::File::open(&folder)?.sync_all() } else { Ok(()) }
         })();
         if written.is_err() {
             // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
