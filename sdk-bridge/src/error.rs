@@ -25,7 +25,8 @@ pub struct BridgeError {
 }
 
 impl BridgeError {
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    /// Returns an error of this kind, without an endpoint.
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             code: kind.code().to_owned(),
             message: message.into(),
@@ -42,7 +43,8 @@ impl BridgeError {
         Self { details, ..Self::new(ErrorKind::InvalidArgument, message) }
     }
 
-    pub(crate) fn closed(what: &str) -> Self {
+    /// Returns the error for a call on a closed object; `what` names the object.
+    pub fn closed(what: &str) -> Self {
         Self::new(ErrorKind::Closed, format!("{what} is closed"))
     }
 

@@ -18,6 +18,7 @@ fn stub(channel: Channel) -> AuthClient<Channel> {
 
 /// Kind of access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Access {
     /// Read the keys.
     Read,
@@ -29,6 +30,7 @@ pub enum Access {
 
 /// Access of a role to one key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Permission {
     /// Kind of access.
     pub access: Access,

@@ -11,6 +11,7 @@ use crate::transport::Call;
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Member {
     /// Id of the member.
     pub id: u64,

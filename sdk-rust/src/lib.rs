@@ -45,6 +45,8 @@ mod client;
 mod clock;
 mod cluster;
 mod error;
+#[cfg(feature = "uniffi")]
+mod ffi_types;
 pub mod kv;
 mod lease;
 mod maintenance;
@@ -78,6 +80,9 @@ pub use session::{LostReason, Session, SessionBuilder, SessionState};
 pub use transport::endpoint::dial;
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
+
+#[cfg(feature = "uniffi")]
+uniffi::setup_scaffolding!("folkmoot_records");
 
 /// Compiles the examples in the README together with the tests.
 #[cfg(doctest)]

@@ -21,6 +21,7 @@ fn stub(channel: Channel) -> MaintenanceClient<Channel> {
 
 /// Status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct MemberStatus {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,
@@ -46,6 +47,7 @@ pub struct MemberStatus {
 
 /// Kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum AlarmKind {
     /// The member has used up its space quota: the store rejects puts.
     NoSpace,
@@ -55,6 +57,7 @@ pub enum AlarmKind {
 
 /// An active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Alarm {
     /// Id of the member that has the problem.
     pub member_id: u64,
@@ -64,6 +67,7 @@ pub struct Alarm {
 
 /// Hash of a member's keys and values, for comparison with other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct HashKv {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,

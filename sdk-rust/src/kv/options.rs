@@ -10,6 +10,7 @@ use crate::namespace::{Namespace, prefix_end};
 
 /// One key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Keys {
     pub(crate) key: Bytes,
     /// End of the range, exclusive. Empty for the single key, `\0` for no upper bound.
@@ -103,6 +104,7 @@ impl From<Bytes> for Keys {
 
 /// Field by which an answer is sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum SortBy {
     /// The key, in byte order.
     Key,
@@ -128,6 +130,7 @@ pub enum Order {
 /// Options of a [`Get`] as one record, for language bindings and the command line.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct GetOptions {
     /// Largest number of keys in the answer; 0 for no limit.
     pub limit: i64,
@@ -155,6 +158,7 @@ pub struct GetOptions {
 
 /// A read of one key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Get {
     keys: Keys,
     options: GetOptions,
@@ -289,6 +293,7 @@ impl Get {
 /// Options of a [`Put`] as one record, for language bindings and the command line.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct PutOptions {
     /// Id of the lease to which the key is attached; 0 for none.
     pub lease: i64,
@@ -302,6 +307,7 @@ pub struct PutOptions {
 
 /// A put of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Put {
     key: Bytes,
     value: Bytes,
@@ -361,6 +367,7 @@ impl Put {
 
 /// A deletion of one key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Delete {
     keys: Keys,
     prev: bool,

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::etcdserverpb::{compare, request_op, response_op};
+use folkmoot_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use folkmoot_proto::etcdserverpb::{request_op, response_op};
 
 use super::options::{Delete, Get, Keys, Put};
 use super::types::{DeleteResponse, GetResponse, Header, PutResponse};
@@ -13,6 +14,7 @@ use crate::transport::Consistency;
 
 /// Operator of a [`Compare`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Is {
     /// The stored value equals the given one.
     Equal,
@@ -28,53 +30,53 @@ pub enum Is {
 ///
 /// If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Compare {
     keys: Keys,
-    result: compare::CompareResult,
-    target: compare::CompareTarget,
-    union: compare::TargetUnion,
+    relation: Is,
+    operand: Operand,
+}
+
+/// The field of a key that a condition tests, and the value to compare it with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+enum Operand {
+    CreateRevision(i64),
+    ModRevision(i64),
+    Version(i64),
+    Value(Bytes),
+    Lease(i64),
 }
 
 impl Compare {
-    fn new(
-        keys: impl Into<Keys>,
-        target: compare::CompareTarget,
-        is: Is,
-        union: compare::TargetUnion,
-    ) -> Self {
-        let result = match is {
-            Is::Equal => compare::CompareResult::Equal,
-            Is::NotEqual => compare::CompareResult::NotEqual,
-            Is::Greater => compare::CompareResult::Greater,
-            Is::Less => compare::CompareResult::Less,
-        };
-        Self { keys: keys.into(), result, target, union }
+    fn new(keys: impl Into<Keys>, relation: Is, operand: Operand) -> Self {
+        Self { keys: keys.into(), relation, operand }
     }
 
     /// Compares the revision at which the key was created; 0 if it does not exist.
     pub fn create_revision(keys: impl Into<Keys>, is: Is, revision: i64) -> Self {
-        Self::new(keys, compare::CompareTarget::Create, is, compare::TargetUnion::CreateRevision(revision))
+        Self::new(keys, is, Operand::CreateRevision(revision))
     }
 
     /// Compares the revision of the last put; 0 if the key does not exist.
     pub fn mod_revision(keys: impl Into<Keys>, is: Is, revision: i64) -> Self {
-        Self::new(keys, compare::CompareTarget::Mod, is, compare::TargetUnion::ModRevision(revision))
+        Self::new(keys, is, Operand::ModRevision(revision))
     }
 
     /// Compares the number of puts since the key was created; 0 if it does not exist.
     pub fn version(keys: impl Into<Keys>, is: Is, version: i64) -> Self {
-        Self::new(keys, compare::CompareTarget::Version, is, compare::TargetUnion::Version(version))
+        Self::new(keys, is, Operand::Version(version))
     }
 
     /// Compares the value. The condition is always false for a key that does not exist.
     pub fn value(keys: impl Into<Keys>, is: Is, value: impl AsRef<[u8]>) -> Self {
         let value = Bytes::copy_from_slice(value.as_ref());
-        Self::new(keys, compare::CompareTarget::Value, is, compare::TargetUnion::Value(value))
+        Self::new(keys, is, Operand::Value(value))
     }
 
     /// Compares the id of the attached lease; 0 if there is none.
     pub fn lease(keys: impl Into<Keys>, is: Is, lease: i64) -> Self {
-        Self::new(keys, compare::CompareTarget::Lease, is, compare::TargetUnion::Lease(lease))
+        Self::new(keys, is, Operand::Lease(lease))
     }
 
     /// Requires that the key does not exist.
@@ -89,18 +91,34 @@ impl Compare {
 
     fn wire(&self, keys: &Namespace) -> pb::Compare {
         let (key, range_end) = self.keys.wire(keys);
+        let result = match self.relation {
+            Is::Equal => CompareResult::Equal,
+            Is::NotEqual => CompareResult::NotEqual,
+            Is::Greater => CompareResult::Greater,
+            Is::Less => CompareResult::Less,
+        };
+        let (target, operand) = match self.operand.clone() {
+            Operand::CreateRevision(revision) => {
+                (CompareTarget::Create, TargetUnion::CreateRevision(revision))
+            }
+            Operand::ModRevision(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision)),
+            Operand::Version(version) => (CompareTarget::Version, TargetUnion::Version(version)),
+            Operand::Value(value) => (CompareTarget::Value, TargetUnion::Value(value)),
+            Operand::Lease(lease) => (CompareTarget::Lease, TargetUnion::Lease(lease)),
+        };
         pb::Compare {
-            result: self.result.into(),
-            target: self.target.into(),
+            result: result.into(),
+            target: target.into(),
             key,
             range_end,
-            target_union: Some(self.union.clone()),
+            target_union: Some(operand),
         }
     }
 }
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Op {
     /// A read.
     Get(Get),
@@ -160,6 +178,7 @@ impl Op {
 ///
 /// All operations take effect at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Txn {
     pub(crate) compare: Vec<Compare>,
     pub(crate) success: Vec<Op>,
@@ -216,6 +235,7 @@ impl Txn {
 
 /// Answer to one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum OpResponse {
     /// Answer to a read.
     Get(GetResponse),
@@ -245,6 +265,7 @@ impl OpResponse {
 
 /// Answer to a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct TxnResponse {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,

@@ -7,6 +7,7 @@ use crate::namespace::Namespace;
 
 /// Response header: identifies the member that responded and the store's revision at that time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Header {
     /// Id of the cluster.
     pub cluster_id: u64,
@@ -31,6 +32,7 @@ impl From<Option<pb::ResponseHeader>> for Header {
 
 /// A key with its value at a certain revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct KeyValue {
     /// The key, without the client's namespace.
     pub key: Bytes,
@@ -71,6 +73,7 @@ impl KeyValue {
 
 /// Kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum EventKind {
     /// The key was put.
     Put,
@@ -80,6 +83,7 @@ pub enum EventKind {
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Event {
     /// Kind of the change.
     pub kind: EventKind,
@@ -110,6 +114,7 @@ impl Event {
 
 /// Answer to a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct GetResponse {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,
@@ -139,6 +144,7 @@ impl GetResponse {
 
 /// Answer to a put.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct PutResponse {
     /// Member that answered, and the revision of the put.
     pub header: Header,
@@ -157,6 +163,7 @@ impl PutResponse {
 
 /// Answer to a deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct DeleteResponse {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,

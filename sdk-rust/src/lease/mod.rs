@@ -23,6 +23,7 @@ fn stub(channel: Channel) -> LeaseClient<Channel> {
 
 /// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Lease {
     /// Id of the lease.
     pub id: i64,
@@ -32,6 +33,7 @@ pub struct Lease {
 
 /// Remaining time of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct LeaseTtl {
     /// Member that answered, and the store's revision at that time.
     pub header: Header,

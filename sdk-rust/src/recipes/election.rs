@@ -47,6 +47,7 @@ pub struct Election {
 
 /// The leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Leader {
     /// Key of the leader in the store.
     pub key: Bytes,
@@ -71,6 +72,7 @@ impl From<&KeyValue> for Leader {
 
 /// A change in an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum LeaderEvent {
     /// There is a new leader.
     Elected(Leader),

@@ -11,6 +11,7 @@ use crate::kv::{Compare, Delete, Keys, Put, Txn, TxnResponse};
 ///
 /// A resource outside the store can use it to reject requests of former holders.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct FencingToken {
     /// Id of the cluster. After a restore from a backup, token values may be reused under a different cluster id.
     pub cluster_id: u64,

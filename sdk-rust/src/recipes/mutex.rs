@@ -44,6 +44,7 @@ pub struct Mutex {
 
 /// The holder of a lock, or a client that waits for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Contender {
     /// Its key in the queue.
     pub key: Bytes,

@@ -80,6 +80,7 @@ impl Drop for HeldLock {
 
 /// Options for a waiter. Public so that language bindings can configure locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct WaiterOptions {
     /// Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
     pub value: Bytes,

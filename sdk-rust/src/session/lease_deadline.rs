@@ -16,6 +16,7 @@ use crate::runtime;
 /// Reason why a session was lost.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum LostReason {
     /// No keepalive was acknowledged in time. Possible causes are a network partition, a store without a leader, or a
     /// long pause of this process.
@@ -38,6 +39,7 @@ impl LostReason {
 
 /// State of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum SessionState {
     /// The store acknowledges the keepalives.
     Active,

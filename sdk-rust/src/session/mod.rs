@@ -39,6 +39,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// Options of a [`Session`] as one record, for language bindings.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct SessionOptions {
     /// How long the session survives after losing contact with the store; 15 s by default.
     pub ttl: Option<Duration>,

@@ -22,6 +22,7 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// All changes of the watched keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct WatchBatch {
     /// Member that sent the batch, and the store's revision at that time. That revision may be later than the batch's
     /// own.
@@ -46,9 +47,13 @@ pub enum WhenFull {
     Fail,
 }
 
+/// Largest number of unread batches, and of bytes in them.
+pub(crate) type BufferLimits = (usize, usize);
+
 /// Options of a watch as one record, for language bindings.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct WatchOptions {
     /// First revision to deliver; `None` starts with the next change.
     pub from_revision: Option<i64>,
@@ -63,7 +68,7 @@ pub struct WatchOptions {
     /// Ends the watch if the consumer is too slow, instead of pausing it.
     pub fail_when_full: bool,
     /// Buffer limits for the consumer, as `(batches, bytes)`.
-    pub buffer: Option<(usize, usize)>,
+    pub buffer: Option<BufferLimits>,
 }
 
 /// Options of a new watch.

@@ -32,6 +32,7 @@ const VALIDATE_MAX: Duration = Duration::from_secs(5);
 
 /// Origin of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Source {
     /// The store.
     Live,
@@ -112,6 +113,7 @@ type Validate<T> = Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<(), R
 /// Options of a typed configuration as one record, for language bindings.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct ConfigOptions {
     /// Base namespaces that supply any values missing from this namespace. Earlier entries take precedence.
     pub extends: Vec<String>,

@@ -15,6 +15,7 @@ use crate::clock::BootInstant;
 
 /// Load balancing policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Policy {
     /// Each instance in turn, evenly spread and in proportion to the weights.
     #[default]

@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 /// Health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum Health {
     /// Not ready for calls yet.
     Starting,
@@ -32,7 +33,10 @@ pub enum Health {
 /// An instance of a service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct Instance {
+    /// Version of the stored format.
+    #[cfg_attr(feature = "uniffi", uniffi(default = 1))]
     v: u32,
     /// Id within the service; generated on registration if empty.
     pub id: String,
@@ -202,10 +206,8 @@ impl Instance {
 }
 
 fn split(address: &str) -> (String, u16) {
-    match address.rsplit_once(':') {
-        Some((host, port)) if let Ok(port) = port.parse() => {
-            (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port)
-        }
+    match address.rsplit_once(':').map(|(host, port)| (host, port.parse())) {
+        Some((host, Ok(port))) => (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port),
         _ => (address.to_owned(), 0),
     }
 }

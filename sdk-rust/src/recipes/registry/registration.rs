@@ -22,6 +22,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(15);
 
 /// The action to take if another instance is already registered under the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum OnConflict {
     /// Fail with [`AlreadyRegistered`](crate::ErrorKind::AlreadyRegistered).
     #[default]
@@ -34,6 +35,7 @@ pub enum OnConflict {
 
 /// Event of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum RegistrationEvent {
     /// The instance was registered again after its session was lost.
     Reregistered {
@@ -47,6 +49,7 @@ pub enum RegistrationEvent {
 /// Options of a registration as one record, for language bindings.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct RegisterOptions {
     /// How long the instance stays registered after losing contact with the store; 15 s by default.
     pub ttl: Option<Duration>,

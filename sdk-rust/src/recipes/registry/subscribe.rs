@@ -18,6 +18,7 @@ use crate::view::{PrefixView, ViewEvent};
 
 /// Event of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum ServiceEvent {
     /// All instances. This is always the first event.
     Snapshot {
