@@ -1,0 +1,4 @@
+package io.folkmoot;
+
+/** The operations that a permission allows. */
+public enum Access { READ, WRITE, READ_WRITE }

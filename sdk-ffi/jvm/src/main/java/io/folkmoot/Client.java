@@ -1,0 +1,346 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.Records;
+import io.folkmoot.internal.calls.NativeClient;
+import io.folkmoot.internal.records.SessionOptions;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
+ *
+ * <p>Reads are retried at other members until the request timeout. A write is sent once, and fails with {@code
+ * Ambiguous} if its response is lost.
+ */
+public final class Client implements AutoCloseable {
+    private final NativeClient handle;
+    private final PutQueue puts;
+
+    Client(NativeClient handle) {
+        this.handle = handle;
+        puts = new PutQueue(handle);
+    }
+
+    public static ClientBuilder builder() {
+        return new ClientBuilder();
+    }
+
+    /** Connects to these members, or to the default of {@link ClientBuilder#endpoints}. */
+    public static Client connect(String... endpoints) {
+        return (endpoints.length == 0 ? builder() : builder().endpoints(List.of(endpoints))).connect();
+    }
+
+    /** Waits for the response of one member. */
+    public void verify() {
+        Calls.await(verifyAsync());
+    }
+
+    public CompletableFuture<Void> verifyAsync() {
+        return Calls.start(handle::verify);
+    }
+
+    /** Returns a client that adds this prefix to all keys. Closing one of the two closes both. */
+    public Client namespace(String prefix) {
+        return new Client(Calls.get(() -> handle.namespace(Bytes.of(prefix).array)));
+    }
+
+    /** Returns the id of the cluster, or 0 before a member has responded. */
+    public long clusterId() {
+        return Records.clusterId(handle);
+    }
+
+    public List<String> endpoints() {
+        return Calls.get(handle::endpoints);
+    }
+
+    /** Reads one key. */
+    public Optional<KeyValue> get(String key) {
+        return Calls.await(getAsync(key));
+    }
+
+    public CompletableFuture<Optional<KeyValue>> getAsync(String key) {
+        var get = Get.of(Keys.one(key)).toNative();
+        return Calls.start(call -> handle.get(call, get), (GetResponse found) -> found.kvs().stream().findFirst());
+    }
+
+    public GetResponse get(Get get) {
+        return Calls.await(getAsync(get));
+    }
+
+    public CompletableFuture<GetResponse> getAsync(Get get) {
+        return Calls.start(call -> handle.get(call, get.toNative()));
+    }
+
+    public PutResponse put(String key, String value) {
+        return Calls.await(putAsync(key, value));
+    }
+
+    public CompletableFuture<PutResponse> putAsync(String key, String value) {
+        return putAsync(Put.of(key, value));
+    }
+
+    public PutResponse put(Put put) {
+        return Calls.await(putAsync(put));
+    }
+
+    public CompletableFuture<PutResponse> putAsync(Put put) {
+        return Calls.start(call -> puts.add(call, put.toNative()));
+    }
+
+    public DeleteResponse delete(String key) {
+        return Calls.await(deleteAsync(key));
+    }
+
+    public CompletableFuture<DeleteResponse> deleteAsync(String key) {
+        return deleteAsync(Delete.of(Keys.one(key)));
+    }
+
+    public DeleteResponse delete(Delete delete) {
+        return Calls.await(deleteAsync(delete));
+    }
+
+    public CompletableFuture<DeleteResponse> deleteAsync(Delete delete) {
+        return Calls.start(call -> handle.delete(call, delete.toNative()));
+    }
+
+    public Txn txn() {
+        return new Txn((txn, call) -> handle.commit(call, txn), false);
+    }
+
+    /** Discards the history before this revision. With {@code physical}, waits until the space is freed. */
+    public Header compact(long revision, boolean physical) {
+        return Calls.await(compactAsync(revision, physical));
+    }
+
+    public CompletableFuture<Header> compactAsync(long revision, boolean physical) {
+        return Calls.start(call -> handle.compact(call, revision, physical));
+    }
+
+    /** Starts a watch. It delivers each later change once and in order, also across lost connections. */
+    public EventStream<WatchBatch> watch(Watch watch) {
+        return Calls.await(watchAsync(watch));
+    }
+
+    public CompletableFuture<EventStream<WatchBatch>> watchAsync(Watch watch) {
+        return Calls.stream(call -> handle.watch(call, watch.keys.range.get(), watch.options()));
+    }
+
+    /** Grants a lease that is not renewed. A {@link Session} renews its lease. */
+    public Lease leaseGrant(Duration ttl) {
+        return Calls.await(leaseGrantAsync(ttl));
+    }
+
+    public CompletableFuture<Lease> leaseGrantAsync(Duration ttl) {
+        return Calls.start(call -> handle.leaseGrant(call, Checks.duration(ttl, "ttl"), null));
+    }
+
+    /** Revokes a lease and deletes its keys. Returns false if it did not exist. */
+    public boolean leaseRevoke(long id) {
+        return Calls.await(leaseRevokeAsync(id));
+    }
+
+    public CompletableFuture<Boolean> leaseRevokeAsync(long id) {
+        return Calls.start(call -> handle.leaseRevoke(call, id));
+    }
+
+    /** Returns the remaining time of a lease, and with {@code keys} also its keys. */
+    public Optional<LeaseTtl> leaseTtl(long id, boolean keys) {
+        return Calls.await(leaseTtlAsync(id, keys));
+    }
+
+    public CompletableFuture<Optional<LeaseTtl>> leaseTtlAsync(long id, boolean keys) {
+        return Calls.optional(call -> handle.leaseTtl(call, id, keys));
+    }
+
+    public Lease leaseKeepAliveOnce(long id) {
+        return Calls.await(leaseKeepAliveOnceAsync(id));
+    }
+
+    public CompletableFuture<Lease> leaseKeepAliveOnceAsync(long id) {
+        return Calls.start(call -> handle.leaseRenew(call, id));
+    }
+
+    public List<Long> leases() {
+        return Calls.await(leasesAsync());
+    }
+
+    public CompletableFuture<List<Long>> leasesAsync() {
+        return Calls.start(handle::leases);
+    }
+
+    /** Opens a session with a TTL of 15 s. */
+    public Session session() {
+        return Calls.await(sessionAsync());
+    }
+
+    public CompletableFuture<Session> sessionAsync() {
+        return sessionAsync(null, false);
+    }
+
+    /** Opens a session, which survives {@code ttl} without contact to the store. */
+    public Session session(Duration ttl) {
+        return Calls.await(sessionAsync(ttl));
+    }
+
+    public CompletableFuture<Session> sessionAsync(Duration ttl) {
+        return sessionAsync(ttl, false);
+    }
+
+    /** With {@code allowShortTtl}, accepts a TTL that a leader election in the store may outlast. */
+    public Session session(@Nullable Duration ttl, boolean allowShortTtl) {
+        return Calls.await(sessionAsync(ttl, allowShortTtl));
+    }
+
+    public CompletableFuture<Session> sessionAsync(@Nullable Duration ttl, boolean allowShortTtl) {
+        var options = new SessionOptions(Checks.duration(ttl, "ttl"), allowShortTtl);
+        return Calls.start(call -> handle.session(call, options), Session::new);
+    }
+
+    /** Returns the leader of an election. */
+    public Optional<Leader> leader(String name) {
+        return Calls.await(leaderAsync(name));
+    }
+
+    public CompletableFuture<Optional<Leader>> leaderAsync(String name) {
+        return Calls.optional(call -> handle.leader(call, name));
+    }
+
+    /** Follows the leader of an election, without being a candidate. */
+    public EventStream<LeaderEvent> observe(String name) {
+        return Calls.await(observeAsync(name));
+    }
+
+    public CompletableFuture<EventStream<LeaderEvent>> observeAsync(String name) {
+        return Calls.stream(call -> handle.observe(call, name));
+    }
+
+    public Registry registry(String namespace) {
+        return registry(namespace, "");
+    }
+
+    /** Returns a registry whose balancers prefer instances in this zone. */
+    public Registry registry(String namespace, String zone) {
+        return new Registry(handle.registry(namespace, zone));
+    }
+
+    public Config config(String namespace) {
+        return new Config(handle.config(namespace));
+    }
+
+    public Auth auth() {
+        return new Auth(handle.auth());
+    }
+
+    public List<Member> members() {
+        return Calls.await(membersAsync());
+    }
+
+    public CompletableFuture<List<Member>> membersAsync() {
+        return Calls.start(handle::members);
+    }
+
+    /** Adds a member. Start it afterwards. */
+    public Member memberAdd(List<String> peerUrls, boolean learner) {
+        return Calls.await(memberAddAsync(peerUrls, learner));
+    }
+
+    public CompletableFuture<Member> memberAddAsync(List<String> peerUrls, boolean learner) {
+        return Calls.start(call -> handle.memberAdd(call, List.copyOf(peerUrls), learner));
+    }
+
+    /** Removes a member permanently, and returns the remaining ones. */
+    public List<Member> memberRemove(long id) {
+        return Calls.await(memberRemoveAsync(id));
+    }
+
+    public CompletableFuture<List<Member>> memberRemoveAsync(long id) {
+        return Calls.start(call -> Records.memberRemove(handle, call, id));
+    }
+
+    public List<Member> memberUpdate(long id, List<String> peerUrls) {
+        return Calls.await(memberUpdateAsync(id, peerUrls));
+    }
+
+    public CompletableFuture<List<Member>> memberUpdateAsync(long id, List<String> peerUrls) {
+        return Calls.start(call -> Records.memberUpdate(handle, call, id, List.copyOf(peerUrls)));
+    }
+
+    /** Promotes a learner to a voting member. */
+    public List<Member> memberPromote(long id) {
+        return Calls.await(memberPromoteAsync(id));
+    }
+
+    public CompletableFuture<List<Member>> memberPromoteAsync(long id) {
+        return Calls.start(call -> Records.memberPromote(handle, call, id));
+    }
+
+    public MemberStatus status(String endpoint) {
+        return Calls.await(statusAsync(endpoint));
+    }
+
+    public CompletableFuture<MemberStatus> statusAsync(String endpoint) {
+        return Calls.start(call -> handle.status(call, endpoint));
+    }
+
+    public List<Alarm> alarms() {
+        return Calls.await(alarmsAsync());
+    }
+
+    public CompletableFuture<List<Alarm>> alarmsAsync() {
+        return Calls.start(handle::alarms);
+    }
+
+    /** Disarms an alarm. Returns it, or an empty list if it was not active. */
+    public List<Alarm> alarmDisarm(Alarm alarm) {
+        return Calls.await(alarmDisarmAsync(alarm));
+    }
+
+    public CompletableFuture<List<Alarm>> alarmDisarmAsync(Alarm alarm) {
+        return Calls.start(call -> Records.alarmDisarm(handle, call, alarm));
+    }
+
+    /** Returns the unused space of one member to its file system. */
+    public void defragment(String endpoint) {
+        Calls.await(defragmentAsync(endpoint));
+    }
+
+    public CompletableFuture<Void> defragmentAsync(String endpoint) {
+        return Calls.start(call -> handle.defragment(call, endpoint));
+    }
+
+    /** Hashes the keys and values of one member up to {@code revision}; 0 means the latest. */
+    public HashKv hashKv(String endpoint, long revision) {
+        return Calls.await(hashKvAsync(endpoint, revision));
+    }
+
+    public CompletableFuture<HashKv> hashKvAsync(String endpoint, long revision) {
+        return Calls.start(call -> handle.hashKv(call, endpoint, revision));
+    }
+
+    /** Moves the Raft leadership from the member at {@code endpoint} to the one with the id {@code target}. */
+    public void moveLeader(String endpoint, long target) {
+        Calls.await(moveLeaderAsync(endpoint, target));
+    }
+
+    public CompletableFuture<Void> moveLeaderAsync(String endpoint, long target) {
+        return Calls.start(call -> Records.moveLeader(handle, call, endpoint, target));
+    }
+
+    /** Streams a backup of one member. */
+    public EventStream<Bytes> snapshot(String endpoint) {
+        return Calls.await(snapshotAsync(endpoint));
+    }
+
+    public CompletableFuture<EventStream<Bytes>> snapshotAsync(String endpoint) {
+        return Calls.stream(call -> handle.snapshot(call, endpoint));
+    }
+
+    /** Fails all requests and ends all streams. Close sessions first, or their locks remain for their TTL. */
+    @Override
+    public void close() {
+        handle.stop();
+    }
+}

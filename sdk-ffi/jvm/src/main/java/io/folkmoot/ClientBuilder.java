@@ -1,0 +1,87 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.calls.ConnectOptions;
+import io.folkmoot.internal.calls.NativeClient;
+import io.folkmoot.internal.calls.TlsOptions;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+
+/** Settings of a {@link Client}. */
+public final class ClientBuilder {
+    private List<String> endpoints;
+    private String user, password;
+    private TlsOptions tls;
+    private byte[] namespace = {};
+    private Duration connectTimeout, requestTimeout, autoSync;
+
+    ClientBuilder() {}
+
+    /** Sets the members, as {@code host:port} or URLs. The default is {@code FOLKMOOT_ENDPOINTS}. */
+    public ClientBuilder endpoints(List<String> endpoints) {
+        this.endpoints = List.copyOf(endpoints);
+        return this;
+    }
+
+    public ClientBuilder auth(String user, String password) {
+        this.user = user;
+        this.password = password;
+        return this;
+    }
+
+    public ClientBuilder tls(Tls tls) {
+        this.tls = tls.toNative();
+        return this;
+    }
+
+    /** Adds this prefix to all keys. */
+    public ClientBuilder namespace(String prefix) {
+        namespace = Bytes.of(prefix).array;
+        return this;
+    }
+
+    /** Limits one connection attempt; 2 s by default. */
+    public ClientBuilder connectTimeout(Duration timeout) {
+        connectTimeout = Checks.duration(timeout, "connectTimeout");
+        return this;
+    }
+
+    /** Limits a request with its retries; 5 s by default. */
+    public ClientBuilder requestTimeout(Duration timeout) {
+        requestTimeout = Checks.duration(timeout, "requestTimeout");
+        return this;
+    }
+
+    /** Updates the endpoints from the member list at this interval; off by default. */
+    public ClientBuilder autoSync(Duration interval) {
+        autoSync = Checks.duration(interval, "autoSync");
+        return this;
+    }
+
+    /**
+     * Creates the client without a request.
+     *
+     * @throws IllegalStateException if the native library is missing, or is for another platform or version
+     */
+    public Client connectLazy() {
+        Calls.open();
+        var options =
+                new ConnectOptions(endpoints, user, password, tls, namespace, connectTimeout, requestTimeout, autoSync);
+        return new Client(Calls.get(() -> new NativeClient(options)));
+    }
+
+    /** Creates the client, and waits for the response of one member. */
+    public Client connect() {
+        return Calls.await(connectAsync());
+    }
+
+    public CompletableFuture<Client> connectAsync() {
+        Client client = connectLazy();
+        var connected = client.verifyAsync().thenApply(done -> client);
+        connected.exceptionally(error -> {
+            client.close();
+            return null;
+        });
+        return connected;
+    }
+}

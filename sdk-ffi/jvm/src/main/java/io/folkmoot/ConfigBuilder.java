@@ -1,0 +1,91 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.calls.Candidate;
+import io.folkmoot.internal.calls.NativeConfig;
+import io.folkmoot.internal.calls.NativeConfigReader;
+import io.folkmoot.internal.records.ConfigOptions;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.BiConsumer;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/** Options of a {@link ConfigWatch}. */
+public final class ConfigBuilder<T> {
+    private final NativeConfig handle;
+    private final Decoder<T> decoder;
+    private final List<String> bases = new ArrayList<>();
+    private BiConsumer<T, T> validator;
+    private String cacheDir;
+    private Duration initialTimeout, debounce;
+
+    ConfigBuilder(NativeConfig handle, Decoder<T> decoder) {
+        this.handle = handle;
+        this.decoder = decoder;
+    }
+
+    /** Takes values that this namespace does not set from another one. */
+    public ConfigBuilder<T> extending(String namespace) {
+        bases.add(namespace);
+        return this;
+    }
+
+    /** Calls the validator with the old configuration (null at first) and the new one. It throws to reject. */
+    public ConfigBuilder<T> validate(BiConsumer<@Nullable T, T> validator) {
+        this.validator = validator;
+        return this;
+    }
+
+    /** Saves each valid configuration here, so that the program can start while the store is unreachable. */
+    public ConfigBuilder<T> cacheDir(Path folder) {
+        cacheDir = folder.toString();
+        return this;
+    }
+
+    /** Sets how long {@link #open} waits for the store before it uses the cache. */
+    public ConfigBuilder<T> initialTimeout(Duration timeout) {
+        initialTimeout = Checks.duration(timeout, "initialTimeout");
+        return this;
+    }
+
+    /** Combines changes that follow each other within this time. */
+    public ConfigBuilder<T> debounce(Duration time) {
+        debounce = Checks.duration(time, "debounce");
+        return this;
+    }
+
+    /** Reads the configuration and follows it. Fails if neither the store nor the cache has a valid one. */
+    public ConfigWatch<T> open() {
+        return Calls.await(openAsync());
+    }
+
+    public CompletableFuture<ConfigWatch<T>> openAsync() {
+        var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce);
+        var chosen = validator;
+        long callback = Calls.callback((Candidate candidate) -> check(candidate, chosen));
+        return Calls.start(
+                call -> handle.openReader(call, options, callback),
+                (NativeConfigReader reader) -> new ConfigWatch<>(reader, decoder));
+    }
+
+    private void check(Candidate candidate, BiConsumer<T, T> validator) {
+        Consumer<String> refuse = candidate::misfit;
+        try {
+            T value = Objects.requireNonNull(decoder.decode(candidate.newJson()), "decoder returned null");
+            refuse = candidate::reject;
+            if (validator != null) {
+                String old = candidate.oldJson();
+                validator.accept(old == null ? null : decoder.decode(old), value);
+            }
+            candidate.accept();
+        } catch (Throwable error) {
+            refuse.accept(error.toString());
+        } finally {
+            candidate.close();
+        }
+    }
+}

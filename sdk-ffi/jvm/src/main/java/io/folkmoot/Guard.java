@@ -1,0 +1,26 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.calls.NativeHeld;
+import java.util.concurrent.CompletableFuture;
+
+/** A held lock. */
+public final class Guard extends Held {
+    Guard(NativeHeld handle) {
+        super(handle, "NOT_HELD");
+    }
+
+    /** Releases the lock, and returns whether it was still held. Cancelling only ends the wait. */
+    public boolean unlock() {
+        return Calls.await(unlockAsync());
+    }
+
+    public CompletableFuture<Boolean> unlockAsync() {
+        return release();
+    }
+
+    /** Keeps the lock until the session ends, even if this guard is closed or garbage-collected. */
+    public void detach() {
+        isReleased.set(true);
+        Calls.run(handle::detach);
+    }
+}

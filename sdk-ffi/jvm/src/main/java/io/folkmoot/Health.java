@@ -1,0 +1,4 @@
+package io.folkmoot;
+
+/** The health of an instance. Balancers pick instances that are up, or degraded ones if none is. */
+public enum Health { STARTING, UP, DEGRADED, DRAINING, DOWN, MAINTENANCE }

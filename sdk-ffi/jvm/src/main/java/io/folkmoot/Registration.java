@@ -1,0 +1,70 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.Records;
+import io.folkmoot.internal.calls.NativeRegistration;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+
+/** A registered instance. Keep a reference: it is deregistered when it is garbage-collected. */
+public final class Registration implements AutoCloseable {
+    private final NativeRegistration handle;
+    private final Duration grace;
+
+    Registration(NativeRegistration handle, Duration grace) {
+        this.handle = handle;
+        this.grace = grace;
+    }
+
+    public String id() {
+        return Calls.get(handle::id);
+    }
+
+    public void setHealth(Health health) {
+        Calls.run(() -> handle.setHealth(Records.toNative(health)));
+    }
+
+    /** Returns the one stream of this registration's events. It keeps up to 64 unread ones. */
+    public EventStream<RegistrationEvent> events() {
+        return EventStream.of(Calls.get(handle::events));
+    }
+
+    /** Marks the instance as draining, and waits for {@code grace} so that clients stop sending calls. */
+    public void drain(Duration grace) {
+        Calls.await(drainAsync(grace));
+    }
+
+    public CompletableFuture<Void> drainAsync(Duration grace) {
+        return Calls.start(call -> handle.drain(call, Checks.duration(grace, "grace")));
+    }
+
+    /** Removes the instance at once. Further calls have no effect. */
+    public void deregister() {
+        Calls.await(deregisterAsync());
+    }
+
+    public CompletableFuture<Void> deregisterAsync() {
+        return Calls.start(handle::deregister);
+    }
+
+    /** Drains the instance, and deregisters it. An interrupt or a cancellation ends the draining early. */
+    @Override
+    public void close() {
+        try {
+            if (!grace.isZero()) {
+                drain(grace);
+            }
+        } catch (FolkmootException notDrained) {
+            // The thread is interrupted, the instance is deregistered already, or the next call fails too.
+        }
+        Calls.awaitRelease(deregisterAsync());
+    }
+
+    public CompletableFuture<Void> closeAsync() {
+        if (grace.isZero()) {
+            return deregisterAsync();
+        }
+        var closed = drainAsync(grace).exceptionally(error -> null).thenCompose(done -> deregisterAsync());
+        closed.exceptionallyCompose(error -> deregisterAsync());
+        return closed;
+    }
+}

@@ -1,0 +1,70 @@
+package io.folkmoot;
+
+import io.folkmoot.internal.Records;
+import io.folkmoot.internal.calls.NativeRegistration;
+import io.folkmoot.internal.calls.NativeRegistry;
+import io.folkmoot.internal.calls.Probe;
+import java.lang.System.Logger.Level;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+
+/** The services of one namespace. */
+public final class Registry {
+    private final NativeRegistry handle;
+
+    Registry(NativeRegistry handle) {
+        this.handle = handle;
+    }
+
+    /** Registers an instance, and registers it again after failures of the store. */
+    public Registration register(NewInstance instance) {
+        return Calls.await(registerAsync(instance));
+    }
+
+    public CompletableFuture<Registration> registerAsync(NewInstance instance) {
+        var record = instance.toNative();
+        var options = instance.options();
+        var check = instance.check;
+        var grace = instance.grace;
+        Long callback = check == null ? null : Calls.callback((Probe probe) -> runCheck(check, probe));
+        return Calls.start(
+                call -> handle.register(call, record, options, callback),
+                (NativeRegistration registration) -> new Registration(registration, grace));
+    }
+
+    private static void runCheck(Callable<Health> check, Probe probe) {
+        // Closing the probe without an answer counts as DOWN.
+        try (probe) {
+            probe.answer(Records.toNative(check.call()));
+        } catch (Throwable error) {
+            Calls.LOG.log(Level.WARNING, "health check failed, counting it as down", error);
+        }
+    }
+
+    /** Returns the current instances of a service. */
+    public List<Instance> resolve(String service) {
+        return Calls.await(resolveAsync(service));
+    }
+
+    public CompletableFuture<List<Instance>> resolveAsync(String service) {
+        return Calls.start(call -> handle.resolve(call, service));
+    }
+
+    /** Follows a service: all instances first, then each change. */
+    public EventStream<ServiceEvent> subscribe(String service) {
+        return Calls.await(subscribeAsync(service));
+    }
+
+    public CompletableFuture<EventStream<ServiceEvent>> subscribeAsync(String service) {
+        return Calls.stream(call -> handle.subscribe(call, service));
+    }
+
+    public Balancer balancer(String service, Policy policy) {
+        return Calls.await(balancerAsync(service, policy));
+    }
+
+    public CompletableFuture<Balancer> balancerAsync(String service, Policy policy) {
+        return Calls.start(call -> handle.balancer(call, service, Records.toNative(policy)), Balancer::new);
+    }
+}

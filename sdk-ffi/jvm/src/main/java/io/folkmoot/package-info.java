@@ -1,0 +1,11 @@
+/**
+ * The Java client of Folkmoot and etcd. Start with {@link io.folkmoot.Client}.
+ *
+ * <p>Each method that waits has a twin with the suffix {@code Async}, which returns a {@code CompletableFuture}.
+ * Cancelling that future, or completing it by {@code orTimeout}, cancels the call; a lock that the call has just won is
+ * released. Cancelling a future that was derived from it has no such effect. Dependent actions may block.
+ *
+ * <p>Blocking methods wait in Java, so they do not pin virtual threads. An interrupt cancels the call: the method
+ * throws {@link io.folkmoot.FolkmootException.Cancelled}, and the interrupt stays set. Only {@code close} keeps waiting.
+ */
+package io.folkmoot;

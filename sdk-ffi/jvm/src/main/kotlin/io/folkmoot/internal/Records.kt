@@ -1,0 +1,176 @@
+// Converts between the generated types and the public records. It is written in Kotlin because Java cannot call members
+// with unsigned types.
+@file:JvmName("Records")
+
+package io.folkmoot.internal
+
+import io.folkmoot.*
+import io.folkmoot.internal.calls.NativeClient
+import io.folkmoot.internal.calls.Reply
+import io.folkmoot.internal.calls.newInstance
+import io.folkmoot.internal.records.Access as RawAccess
+import io.folkmoot.internal.records.Alarm as RawAlarm
+import io.folkmoot.internal.records.AlarmKind as RawAlarmKind
+import io.folkmoot.internal.records.DeleteResponse as RawDeleteResponse
+import io.folkmoot.internal.records.Event as RawEvent
+import io.folkmoot.internal.records.FencingToken as RawFencingToken
+import io.folkmoot.internal.records.GetResponse as RawGetResponse
+import io.folkmoot.internal.records.Header as RawHeader
+import io.folkmoot.internal.records.Health as RawHealth
+import io.folkmoot.internal.records.Instance as RawInstance
+import io.folkmoot.internal.records.KeyValue as RawKeyValue
+import io.folkmoot.internal.records.Leader as RawLeader
+import io.folkmoot.internal.records.LeaderEvent as RawLeaderEvent
+import io.folkmoot.internal.records.Member as RawMember
+import io.folkmoot.internal.records.MemberStatus as RawMemberStatus
+import io.folkmoot.internal.records.OpResponse as RawOpResponse
+import io.folkmoot.internal.records.Policy as RawPolicy
+import io.folkmoot.internal.records.PutResponse as RawPutResponse
+import io.folkmoot.internal.records.RegistrationEvent as RawRegistrationEvent
+import io.folkmoot.internal.records.ServiceEvent as RawServiceEvent
+import io.folkmoot.internal.records.SessionState as RawSessionState
+import io.folkmoot.internal.records.TxnResponse as RawTxnResponse
+
+/** Returns the content of a reply: a public record, a native object, or null. The call determines the type. */
+@Suppress("UNCHECKED_CAST")
+internal fun <T> value(reply: Reply): T = when (reply) {
+    Reply.Done, is Reply.Log -> null
+    is Reply.Failed -> reply.value
+    is Reply.Lost -> reply.value
+    is Reply.CheckHealth -> reply.value
+    is Reply.CheckConfig -> reply.value
+    is Reply.ConfigChanged -> reply.value
+    is Reply.Flag -> reply.value
+    is Reply.Revision -> reply.value
+    is Reply.Names -> reply.value
+    is Reply.Leases -> reply.value
+    is Reply.Session -> reply.value
+    is Reply.Held -> reply.value
+    is Reply.Stream -> reply.value
+    is Reply.Registration -> reply.value
+    is Reply.Balancer -> reply.value
+    is Reply.ConfigReader -> reply.value
+    is Reply.Binary -> of(reply.value)
+    is Reply.Got -> of(reply.value)
+    is Reply.Stored -> of(reply.value)
+    is Reply.Deleted -> of(reply.value)
+    is Reply.Committed -> of(reply.value)
+    is Reply.Compacted -> of(reply.value)
+    is Reply.StateChanged -> of(reply.value)
+    is Reply.CurrentLeader -> of(reply.value)
+    is Reply.LeaderChanged -> of(reply.value)
+    is Reply.ServiceChanged -> of(reply.value)
+    is Reply.RegistrationChanged -> of(reply.value)
+    is Reply.NewMember -> of(reply.value)
+    is Reply.Status -> of(reply.value)
+    is Reply.Instances -> reply.value.map(::of)
+    is Reply.Members -> reply.value.map(::of)
+    is Reply.Items -> with(reply.value) { ConfigItems(items.mapValues { of(it.value) }.toSortedMap(), revision) }
+    is Reply.Batch -> with(reply.value) { WatchBatch(revision, events.map(::of)) }
+    is Reply.Granted -> with(reply.value) { Lease(id, ttl) }
+    is Reply.TimeToLive -> with(reply.value) { LeaseTtl(granted, remaining, keys.map(::of)) }
+    is Reply.Hashed -> with(reply.value) { HashKv(of(header), hash.toLong(), compactRevision) }
+    is Reply.Contenders -> reply.value.map { Contender(of(it.key), of(it.owner), it.lease, it.revision) }
+    is Reply.Alarms -> reply.value.map { Alarm(it.memberId.toLong(), AlarmKind.valueOf(it.kind.name)) }
+    is Reply.Permissions -> reply.value.map { Permission(Access.valueOf(it.access.name), of(it.key), of(it.rangeEnd)) }
+} as T
+
+private fun of(bytes: ByteArray) = Bytes.of(bytes)
+
+private fun of(it: RawHeader) = Header(it.clusterId.toLong(), it.memberId.toLong(), it.revision, it.raftTerm.toLong())
+
+private fun of(it: RawKeyValue) =
+    KeyValue(of(it.key), of(it.value), it.createRevision, it.modRevision, it.version, it.lease)
+
+private fun of(it: RawEvent): Event = Event(EventKind.valueOf(it.kind.name), of(it.kv), it.prev?.let(::of))
+
+private fun of(it: RawGetResponse): GetResponse = GetResponse(of(it.header), it.kvs.map(::of), it.more, it.count)
+
+private fun of(it: RawPutResponse): PutResponse = PutResponse(of(it.header), it.prev?.let(::of))
+
+private fun of(it: RawDeleteResponse): DeleteResponse = DeleteResponse(of(it.header), it.deleted, it.prev.map(::of))
+
+private fun of(it: RawTxnResponse): TxnResponse = TxnResponse(of(it.header), it.succeeded, it.responses.map(::of))
+
+private fun of(it: RawOpResponse): OpResponse = when (it) {
+    is RawOpResponse.Get -> of(it.v1)
+    is RawOpResponse.Put -> of(it.v1)
+    is RawOpResponse.Delete -> of(it.v1)
+    is RawOpResponse.Txn -> of(it.v1)
+}
+
+internal fun of(it: RawSessionState) = when (it) {
+    RawSessionState.Active -> SessionState.ACTIVE
+    RawSessionState.Suspended -> SessionState.SUSPENDED
+    is RawSessionState.Lost -> SessionState.LOST
+    RawSessionState.Closed -> SessionState.CLOSED
+}
+
+internal fun of(it: RawFencingToken) = FencingToken(it.clusterId.toLong(), it.revision, of(it.key))
+
+private fun of(it: RawLeader) = Leader(of(it.key), of(it.value), it.token, it.revision)
+
+private fun of(it: RawLeaderEvent): LeaderEvent = when (it) {
+    is RawLeaderEvent.Elected -> LeaderEvent.Elected(of(it.v1))
+    is RawLeaderEvent.Updated -> LeaderEvent.Updated(of(it.v1))
+    is RawLeaderEvent.Vacant -> LeaderEvent.Vacant(it.revision)
+}
+
+internal fun of(instance: RawInstance) = with(instance) {
+    Instance(
+        id, service, namespace, host, port.toInt(), ports.mapValues { it.value.toInt() }, weight.toLong(),
+        Health.valueOf(health.name), version, zone, attrs, incarnation, ttl.toLong(),
+    )
+}
+
+private fun of(it: RawServiceEvent): ServiceEvent = when (it) {
+    is RawServiceEvent.Snapshot -> ServiceEvent.Snapshot(it.instances.map(::of), it.revision)
+    is RawServiceEvent.Delta ->
+        ServiceEvent.Delta(it.added.map(::of), it.updated.map(::of), it.removed.map(::of), it.revision, it.resync)
+    RawServiceEvent.Stale -> ServiceEvent.Stale()
+    RawServiceEvent.Fresh -> ServiceEvent.Fresh()
+}
+
+private fun of(it: RawRegistrationEvent): RegistrationEvent = when (it) {
+    is RawRegistrationEvent.Reregistered -> RegistrationEvent.Reregistered(it.epoch.toLong())
+    RawRegistrationEvent.Conflict -> RegistrationEvent.Conflict()
+}
+
+private fun of(it: RawMember) = Member(it.id.toLong(), it.name, it.peerUrls, it.clientUrls, it.isLearner)
+
+private fun of(it: RawMemberStatus) = MemberStatus(
+    of(it.header), it.version, it.dbSizeBytes, it.dbSizeInUseBytes, it.leader.toLong(), it.raftIndex.toLong(),
+    it.raftTerm.toLong(), it.raftAppliedIndex.toLong(), it.errors, it.isLearner,
+)
+
+internal fun toNative(health: Health) = RawHealth.valueOf(health.name)
+
+internal fun toNative(policy: Policy) = RawPolicy.valueOf(policy.name)
+
+internal fun toNative(access: Access) = RawAccess.valueOf(access.name)
+
+internal fun instance(
+    service: String, address: String, id: String, ports: Map<String, Int>, weight: Int?, status: Health,
+    version: String, zone: String, attrs: Map<String, String>,
+): RawInstance {
+    val defaults = newInstance(service, address)
+    return defaults.copy(
+        id = id, ports = ports.mapValues { it.value.toUShort() }, weight = weight?.toUInt() ?: defaults.weight,
+        health = toNative(status), version = version, zone = zone, attrs = attrs,
+    )
+}
+
+internal fun clusterId(client: NativeClient) = client.clusterId().toLong()
+
+internal fun memberRemove(client: NativeClient, call: Long, id: Long) = client.memberRemove(call, id.toULong())
+
+internal fun memberPromote(client: NativeClient, call: Long, id: Long) = client.memberPromote(call, id.toULong())
+
+internal fun memberUpdate(client: NativeClient, call: Long, id: Long, peerUrls: List<String>) =
+    client.memberUpdate(call, id.toULong(), peerUrls)
+
+internal fun moveLeader(client: NativeClient, call: Long, endpoint: String, target: Long) =
+    client.moveLeader(call, endpoint, target.toULong())
+
+internal fun alarmDisarm(client: NativeClient, call: Long, alarm: Alarm) =
+    client.alarmDisarm(call, RawAlarm(alarm.memberId.toULong(), RawAlarmKind.valueOf(alarm.kind.name)))

@@ -1,0 +1,77 @@
+package io.folkmoot.kotlin
+
+import io.folkmoot.EventStream
+import io.folkmoot.FolkmootException
+import java.util.concurrent.CompletableFuture
+import java.util.concurrent.CompletionException
+import kotlin.coroutines.resumeWithException
+import kotlin.jvm.optionals.getOrNull
+import kotlinx.coroutines.NonCancellable
+import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.ensureActive
+import kotlinx.coroutines.flow.Flow
+import kotlinx.coroutines.flow.flow
+import kotlinx.coroutines.suspendCancellableCoroutine
+import kotlinx.coroutines.withContext
+
+/** Waits for a call. Cancellation cancels it, or passes a result that the coroutine did not receive to [discard]. */
+internal suspend fun <T> CompletableFuture<T>.await(discard: (T) -> Unit = {}): T =
+    suspendCancellableCoroutine { continuation ->
+        continuation.invokeOnCancellation { cancel(false) }
+        whenComplete { result, error ->
+            if (error == null) {
+                // The future would swallow the error of a kotlinx.coroutines that is too old for this call.
+                runCatching { continuation.resume(result) { _, _, _ -> discard(result) } }
+                    .onFailure(continuation::resumeWithException)
+            } else {
+                continuation.resumeWithException((error as? CompletionException)?.cause ?: error)
+            }
+        }
+    }
+
+/** A resource whose release waits for the store. See [use]. */
+public interface SuspendCloseable {
+    /** Releases the resource. In a cancelled coroutine, the release continues in the background. */
+    public suspend fun close()
+}
+
+/** Runs [block] and closes this resource, also if the coroutine is cancelled. */
+public suspend fun <R : SuspendCloseable, T> R.use(block: suspend (R) -> T): T {
+    val outcome = runCatching { block(this) }
+    try {
+        withContext(NonCancellable) { close() }
+    } catch (error: FolkmootException) {
+        (outcome.exceptionOrNull() ?: throw error).addSuppressed(error)
+    }
+    return outcome.getOrThrow()
+}
+
+/** A cold flow of events: each collector opens its own stream, and closes it at the end. */
+public class Events<T : Any> internal constructor(private val start: suspend () -> Receiver<T>) :
+    Flow<T> by flow({ start().use { while (true) emit(it.receive() ?: break) } }) {
+    /** Opens a stream now. Use this if no event after a certain point of the program may be missed. */
+    public suspend fun open(): Receiver<T> = start()
+}
+
+/** An open stream of events, for one reader. */
+public class Receiver<T : Any> internal constructor(
+    private val java: EventStream<T>,
+    private val isShared: Boolean = false,
+) : AutoCloseable {
+    /** Waits for the next event, or returns null at the end. A cancelled wait loses no event. */
+    public suspend fun receive(): T? {
+        while (true) {
+            currentCoroutineContext().ensureActive()
+            val event = java.poll().getOrNull()
+            if (event != null || java.isDone) return event
+            java.readyAsync().await()
+        }
+    }
+
+    override fun close() {
+        if (!isShared) java.close()
+    }
+}
+
+internal fun <T : Any> events(open: () -> CompletableFuture<EventStream<T>>): Events<T> =
+    Events { Receiver(open().await { it.close() }) }

@@ -1,0 +1,80 @@
+package io.folkmoot.kotlin
+
+import io.folkmoot.Health
+import io.folkmoot.Instance
+import io.folkmoot.NewInstance
+import io.folkmoot.OnConflict
+import io.folkmoot.Policy
+import io.folkmoot.RegistrationEvent
+import io.folkmoot.ServiceEvent
+import kotlin.time.Duration
+import kotlin.time.toJavaDuration
+import kotlinx.coroutines.runBlocking
+
+/** The services of one namespace. */
+public class Registry internal constructor(private val java: io.folkmoot.Registry) {
+    /**
+     * Registers an instance at [address] (`host:port`), and registers it again after failures of the store.
+     *
+     * [NewInstance] describes the options and their defaults.
+     */
+    public suspend fun register(
+        service: String,
+        address: String,
+        id: String = "",
+        weight: Int? = null,
+        zone: String = "",
+        version: String = "",
+        ports: Map<String, Int> = emptyMap(),
+        attrs: Map<String, String> = emptyMap(),
+        status: Health = Health.UP,
+        ttl: Duration? = null,
+        onConflict: OnConflict = OnConflict.FAIL,
+        drain: Duration? = null,
+        health: (suspend () -> Health)? = null,
+    ): Registration {
+        val instance = NewInstance.of(service, address).id(id).zone(zone).version(version).status(status)
+            .ttl(ttl?.toJavaDuration()).onConflict(onConflict)
+        weight?.let(instance::weight)
+        ports.forEach(instance::portNamed)
+        attrs.forEach(instance::attr)
+        drain?.let { instance.drain(it.toJavaDuration()) }
+        // Each check has a thread of its own.
+        health?.let { check -> instance.health { runBlocking { check() } } }
+        return Registration(java.registerAsync(instance).await { it.deregisterAsync() })
+    }
+
+    /** Returns the current instances of a service. */
+    public suspend fun resolve(service: String): List<Instance> = java.resolveAsync(service).await()
+
+    /** Follows a service: all instances first, then each change. */
+    public fun subscribe(service: String): Events<ServiceEvent> = events { java.subscribeAsync(service) }
+
+    public suspend fun balancer(service: String, policy: Policy = Policy.ROUND_ROBIN): io.folkmoot.Balancer =
+        java.balancerAsync(service, policy).await { it.close() }
+}
+
+/** A registered instance. Keep a reference: it is deregistered when it is garbage-collected. */
+public class Registration internal constructor(private val java: io.folkmoot.Registration) : SuspendCloseable {
+    public val id: String get() = java.id()
+
+    public fun setHealth(health: Health): Unit = java.setHealth(health)
+
+    /** Returns the events of this registration. Each goes to one collector, and up to 64 unread ones are kept. */
+    public fun events(): Events<RegistrationEvent> = Events { Receiver(java.events(), isShared = true) }
+
+    /** Marks the instance as draining, and waits for [grace] so that clients stop sending calls. */
+    public suspend fun drain(grace: Duration) {
+        java.drainAsync(grace.toJavaDuration()).await()
+    }
+
+    /** Removes the instance at once. Further calls have no effect. */
+    public suspend fun deregister() {
+        java.deregisterAsync().await()
+    }
+
+    /** Drains the instance, and deregisters it. */
+    override suspend fun close() {
+        java.closeAsync().await()
+    }
+}

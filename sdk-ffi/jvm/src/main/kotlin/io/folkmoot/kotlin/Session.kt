@@ -1,0 +1,156 @@
+package io.folkmoot.kotlin
+
+import io.folkmoot.Bytes
+import io.folkmoot.Contender
+import io.folkmoot.FencingToken
+import io.folkmoot.FolkmootException
+import io.folkmoot.Leader
+import io.folkmoot.LeaderEvent
+import io.folkmoot.SessionState
+import kotlin.jvm.optionals.getOrNull
+import kotlin.time.Duration
+import kotlin.time.toJavaDuration
+import kotlin.time.toKotlinDuration
+import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.launch
+
+/**
+ * A lease that native threads keep alive, also while all dispatchers are busy.
+ *
+ * Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
+ * the lease is revoked when the session and its guards are garbage-collected.
+ */
+public class Session internal constructor(private val java: io.folkmoot.Session) : SuspendCloseable {
+    public val lease: Long get() = java.lease()
+
+    public val ttl: Duration get() = java.ttl().toKotlinDuration()
+
+    /** How long the session is certain to last without another keepalive. */
+    public val remaining: Duration get() = java.remaining().toKotlinDuration()
+
+    /** The last known state. Call [check] before relying on the session. */
+    public val state: SessionState get() = java.state()
+
+    /** Follows the state, from the current one to the final one. */
+    public fun states(): Events<SessionState> = Events { Receiver(java.states()) }
+
+    /** Throws if the session is over. Sends no request. */
+    public fun check(): Unit = java.check()
+
+    /** Waits until the session is over, and returns the reason. */
+    public suspend fun lost(): FolkmootException = java.lostAsync().await()
+
+    /**
+     * Returns the lock with this name.
+     *
+     * @param owner text for clients that list the contenders
+     * @param lockDelay extra wait after the previous holder has lost its session
+     */
+    public fun mutex(name: String, owner: String = "", lockDelay: Duration = Duration.ZERO): Mutex =
+        Mutex(java.mutex(name, owner, lockDelay.toJavaDuration()))
+
+    public fun election(name: String): Election = Election(java.election(name))
+
+    /** Stops the keepalives without revoking the lease. Its keys remain for the TTL. */
+    public fun detach(): Unit = java.detach()
+
+    /** Revokes the lease, which releases all locks. Waits at most 5 s; after a failure, the lease expires. */
+    override suspend fun close() {
+        java.closeAsync().await()
+    }
+}
+
+/**
+ * A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
+ *
+ * A process that was paused beyond the TTL of its session resumes without having noticed the loss. So write to the
+ * store with [txn], and send [token] to other resources.
+ */
+public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable {
+    /** The fencing token. Its revision is greater than those of all earlier holders. */
+    public val token: FencingToken get() = java.token()
+
+    /** The key of this holder in the store. */
+    public val key: Bytes get() = java.key()
+
+    /** Throws after the release, or if the session is over. Sends no request, so it misses a deleted key. */
+    public fun check(): Unit = java.check()
+
+    /** Returns a transaction that the store rejects once this holder has lost. */
+    public fun txn(): Txn = Txn(java.txn())
+
+    /** Waits for the loss, and returns the reason; null if this holder released it. */
+    public suspend fun lost(): FolkmootException? = java.lostAsync().await().getOrNull()
+
+    /** Releases it, unless that is done. Throws if it was lost earlier, because the work was then unprotected. */
+    override suspend fun close() {
+        java.closeAsync().await()
+    }
+}
+
+private suspend fun <H : Held, T> H.runUntilLost(block: suspend (H) -> T): T = use { held ->
+    coroutineScope {
+        val watcher = launch { held.lost()?.let { throw it } }
+        block(held).also { watcher.cancel() }
+    }
+}
+
+/** A held lock. */
+public class Guard internal constructor(private val java: io.folkmoot.Guard) : Held(java) {
+    /** Releases the lock, and returns whether it was still held. Cancelling only ends the wait. */
+    public suspend fun unlock(): Boolean = java.unlockAsync().await()
+
+    /** Keeps the lock until the session ends, even if this guard is closed or garbage-collected. */
+    public fun detach(): Unit = java.detach()
+}
+
+/** A held leadership. */
+public class Leadership internal constructor(private val java: io.folkmoot.Leadership) : Held(java) {
+    /** Changes the published value. */
+    public suspend fun proclaim(value: String) {
+        java.proclaimAsync(value).await()
+    }
+
+    /** Resigns, and returns whether the leadership was still held. Cancelling only ends the wait. */
+    public suspend fun resign(): Boolean = java.resignAsync().await()
+}
+
+/** A distributed lock. It is granted in request order, and is not reentrant. */
+public class Mutex internal constructor(private val java: io.folkmoot.Mutex) {
+    /** Runs [block] under the lock. If the lock is lost, cancels the block and throws the reason. */
+    public suspend fun <T> withLock(timeout: Duration? = null, block: suspend (Guard) -> T): T =
+        lock(timeout).runUntilLost(block)
+
+    /**
+     * Waits for the lock. After [timeout], leaves the queue and fails with `DeadlineExceeded`.
+     *
+     * Prefer [timeout] to `withTimeout`, which may drop the guard that its block has returned.
+     */
+    public suspend fun lock(timeout: Duration? = null): Guard =
+        Guard(java.lockAsync(timeout?.toJavaDuration()).await { it.unlockAsync() })
+
+    /** Acquires the lock if it has no holder and no waiter, and otherwise fails with `WouldBlock`. */
+    public suspend fun tryLock(): Guard = Guard(java.tryLockAsync().await { it.unlockAsync() })
+
+    /** Returns the holder and the waiters, in order. */
+    public suspend fun contenders(): List<Contender> = java.contendersAsync().await()
+}
+
+/** An election of one leader. Candidates lead in the order of their arrival. */
+public class Election internal constructor(private val java: io.folkmoot.Election) {
+    /** Runs [block] as the leader. If the leadership is lost, cancels the block and throws the reason. */
+    public suspend fun <T> withLeadership(
+        value: String,
+        timeout: Duration? = null,
+        block: suspend (Leadership) -> T,
+    ): T = campaign(value, timeout).runUntilLost(block)
+
+    /** Waits until this candidate leads, and publishes [value]. Fails with `DeadlineExceeded` after [timeout]. */
+    public suspend fun campaign(value: String, timeout: Duration? = null): Leadership =
+        Leadership(java.campaignAsync(value, timeout?.toJavaDuration()).await { it.resignAsync() })
+
+    public suspend fun leader(): Leader? = java.leaderAsync().await().getOrNull()
+
+    /** Follows the leader, from the current one on. It may skip leaders, but never the latest. */
+    public fun observe(): Events<LeaderEvent> = events(java::observeAsync)
+}

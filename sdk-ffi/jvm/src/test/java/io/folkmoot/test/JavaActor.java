@@ -1,0 +1,171 @@
+package io.folkmoot.test;
+
+import io.folkmoot.*;
+import java.nio.file.Path;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The Java client as an actor of the conformance scenarios. Each call has a thread, and an interrupt cancels it. */
+public final class JavaActor {
+    private final Map<String, Object> objects = new ConcurrentHashMap<>();
+    private final Map<String, EventStream<?>> streams = new ConcurrentHashMap<>();
+    private volatile Client client;
+    private volatile Session session;
+    private volatile Path folder;
+
+    public static void main(String[] arguments) {
+        var actor = new JavaActor();
+        Protocol.serve(request -> {
+            var thread = new Thread(() -> {
+                try {
+                    var result = actor.perform(request.text("op"), request.object("args"), request.text("save"));
+                    Protocol.respond(request, result, null);
+                } catch (Throwable error) {
+                    Protocol.respond(request, null, error);
+                }
+            });
+            thread.setDaemon(true);
+            thread.start();
+            return thread::interrupt;
+        });
+    }
+
+    private Object perform(String op, Args a, String save) {
+        Object handle = objects.get(a.text("handle"));
+        String name = a.text("name");
+        return switch (op) {
+            case "hello" -> hello(a);
+            case "kv.put" -> {
+                long lease = a.text("lease").equals("session") ? session.lease() : a.lease();
+                Put put = Put.of(a.text("key"), a.text("value")).lease(lease);
+                yield client.put(a.flag("prev") ? put.prev() : put);
+            }
+            case "kv.get" -> client.get(a.configure(Get.of(a.keys())));
+            case "kv.delete" -> client.delete(Delete.of(a.keys()));
+            case "kv.txn" -> client.txn().when(a.compares()).andThen(a.ops("then")).orElse(a.ops("else")).commit();
+            case "lease.grant" -> client.leaseGrant(a.seconds("ttl", 0));
+            case "lease.revoke" -> Map.of("existed", client.leaseRevoke(a.lease()));
+            case "session.lost" -> session.lost();
+            case "session.lease" -> Map.of("id", Long.toHexString(session.lease()));
+            case "mutex.lock" -> keep(save, mutex(a).lock()).token();
+            case "mutex.try_lock" -> keep(save, mutex(a).tryLock()).token();
+            case "mutex.unlock" -> Map.of("held", ((Guard) handle).unlock());
+            case "mutex.contenders" -> mutex(a).contenders();
+            case "mutex.run" -> mutex(a).run(guard -> work(a, guard));
+            case "election.campaign" -> keep(save, session.election(name).campaign(a.text("value"))).token();
+            case "election.run" -> session.election(name).run(a.text("value"), leadership -> work(a, leadership));
+            case "election.resign" -> Map.of("held", ((Leadership) handle).resign());
+            case "election.leader" -> client.leader(name);
+            case "guard.put" -> ((Held) handle).txn().put(a.text("key"), a.text("value")).commit();
+            case "guard.lost" -> ((Held) handle).lost();
+            case "registry.register" -> register(a, save);
+            case "registry.resolve" -> registry(a).resolve(a.text("service"));
+            case "balancer.instances" -> ((Balancer) handle).instances();
+            case "balancer.pick" -> Protocol.pick((Balancer) handle, a);
+            case "config.get" -> config(a).get(a.text("path"));
+            case "config.publish" -> Map.of("revision", config(a).publish(a.items(), a.numberOrNull("based_on")));
+            case "config.current" -> ((ConfigWatch<?>) handle).current();
+            case "stream.next" -> streams.get(a.text("handle")).next();
+            default -> {
+                performWithoutResult(op, a, save, handle);
+                yield Map.of();
+            }
+        };
+    }
+
+    private void performWithoutResult(String op, Args a, String save, Object handle) {
+        switch (op) {
+            case "bye" -> bye();
+            case "watch.open" -> streams.put(save, client.watch(a.configure(Watch.of(a.keys()))));
+            case "session.check" -> session.check();
+            case "session.close" -> session.close();
+            case "session.states" -> streams.put(save, session.states());
+            case "election.proclaim" -> ((Leadership) handle).proclaim(a.text("value"));
+            case "election.observe" -> streams.put(save, client.observe(a.text("name")));
+            case "guard.check" -> ((Held) handle).check();
+            case "guard.drop" -> ((Held) handle).closeAsync();
+            case "registry.subscribe" -> streams.put(save, registry(a).subscribe(a.text("service")));
+            case "registry.balancer" ->
+                keep(save, registry(a).balancer(a.text("service"), a.choice("policy", Policy.ROUND_ROBIN)));
+            case "registration.health" -> ((Registration) handle).setHealth(a.choice("health", Health.UP));
+            case "registration.drain" -> ((Registration) handle).drain(a.seconds("grace", 5));
+            case "registration.deregister" -> ((Registration) handle).deregister();
+            case "config.open" -> streams.put(save, keep(save, openConfig(a)).watch());
+            case "stream.close" -> {
+                streams.get(a.text("handle")).close();
+                if (handle instanceof ConfigWatch<?> config) {
+                    config.close();
+                }
+            }
+            default -> throw new IllegalStateException("there is no operation " + op);
+        }
+    }
+
+    private <T> T keep(String name, T object) {
+        objects.put(name, object);
+        return object;
+    }
+
+    private Mutex mutex(Args a) {
+        return session.mutex(a.text("name"), a.text("owner"), a.seconds("lock_delay", 0));
+    }
+
+    private Registry registry(Args a) {
+        return client.registry(a.text("namespace"), a.text("zone"));
+    }
+
+    private Config config(Args a) {
+        return client.config(a.text("namespace"));
+    }
+
+    private Object hello(Args a) {
+        var builder = Client.builder().endpoints(a.texts("endpoints"));
+        builder.auth(a.textOrNull("user"), a.textOrNull("password"));
+        if (a.tls() != null) {
+            builder.tls(a.tls());
+        }
+        client = a.flag("lazy") ? builder.connectLazy() : builder.connect();
+        folder = Path.of(a.text("folder"));
+        session = a.has("ttl") ? client.session(a.seconds("ttl", 0), true) : null;
+        return Map.of("language", "java", "version", Runtime.version().toString());
+    }
+
+    private void bye() {
+        try (var closedLast = client; var closedFirst = session) {
+            for (Object object : objects.values()) {
+                if (object instanceof Registration registration) {
+                    registration.deregister();
+                }
+            }
+        }
+    }
+
+    private Object register(Args a, String save) {
+        var instance = NewInstance.of(a.text("service"), a.text("addr")).id(a.text("id")).zone(a.text("zone"))
+                .ttl(a.seconds("ttl", 15)).onConflict(a.choice("on_conflict", OnConflict.FAIL));
+        var registration = registry(a).register(a.has("weight") ? instance.weight((int) a.number("weight")) : instance);
+        streams.put(save, keep(save, registration).events());
+        return Map.of("id", registration.id());
+    }
+
+    private ConfigWatch<Settings> openConfig(Args a) {
+        var builder = config(a).typed(json -> Protocol.getGson().fromJson(json, Settings.class));
+        a.texts("extends").forEach(builder::extending);
+        if (a.flag("cache")) {
+            builder.cacheDir(folder);
+        }
+        if (a.flag("validate")) {
+            builder.validate((old, settings) -> settings.validate());
+        }
+        return builder.initialTimeout(a.seconds("initial_timeout", 5)).open();
+    }
+
+    /** Puts a key, and returns when another client deletes it. */
+    private Object work(Args a, Held held) {
+        long revision = client.put(a.text("key"), "").header().revision();
+        try (var watch = client.watch(Watch.of(Keys.one(a.text("key"))).fromRevision(revision + 1))) {
+            watch.next();
+        }
+        return held.token();
+    }
+}

@@ -1,0 +1,226 @@
+package io.folkmoot.test;
+
+import static org.junit.jupiter.api.Assertions.*;
+
+import io.folkmoot.*;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.*;
+import java.util.concurrent.*;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Supplier;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledForJreRange;
+import org.junit.jupiter.api.condition.JRE;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Guarantees of the Java client that the conformance scenarios cannot express. */
+class JavaTest extends WithStore {
+    private static final Duration TTL = Duration.ofSeconds(5);
+
+    @Test
+    void interruptAndTimeoutLeaveTheQueue() throws Exception {
+        try (var first = store.session(); var second = store.session(); var guard = first.mutex("m").lock()) {
+            var waiter = new FutureTask<>(() -> {
+                assertThrows(FolkmootException.Cancelled.class, second.mutex("m")::lock);
+                return Thread.interrupted();
+            });
+            var thread = new Thread(waiter);
+            thread.start();
+            eventually(() -> keyCount() == 2);
+            thread.interrupt();
+            assertTrue(waiter.get());
+            eventually(() -> keyCount() == 1);
+
+            var future = second.mutex("m").lockAsync();
+            eventually(() -> keyCount() == 2);
+            future.orTimeout(1, TimeUnit.MILLISECONDS);
+            eventually(() -> keyCount() == 1);
+        }
+    }
+
+    @Test
+    void interruptedThreadStillReleases() {
+        try (var client = Client.connect(endpoint); var session = client.session();
+                var guard = session.mutex("m").lock();
+                var registration = client.registry("r").register(NewInstance.of("s", "host:1"))) {
+            Thread.currentThread().interrupt();
+        }
+        assertTrue(Thread.interrupted());
+        assertEquals(0, keyCount());
+    }
+
+    @Test
+    void thousandRandomCancelsOfEachCallLeaveNothing() throws Exception {
+        var registry = store.registry("r");
+        var instance = NewInstance.of("s", "host:1").ttl(TTL).drain(Duration.ZERO);
+        try (var session = store.session(Duration.ofMinutes(5))) {
+            cancelAtRandom(session.mutex("m")::lockAsync);
+            cancelAtRandom(() -> session.mutex(UUID.randomUUID().toString()).tryLockAsync());
+            cancelAtRandom(() -> session.election("e").campaignAsync("v"));
+            cancelAtRandom(() -> registry.registerAsync(instance));
+            cancelAtRandom(() -> store.sessionAsync(TTL));
+            eventually(() -> keyCount() == 0 && store.leases().size() == 1);
+        }
+    }
+
+    /** Adapts the delay, so that cancellations race with completions on any machine. */
+    private static void cancelAtRandom(Supplier<CompletableFuture<? extends AutoCloseable>> call) throws Exception {
+        var random = new Random(1);
+        double nanos = 1e6;
+        for (int cancels = 0; cancels < 1000; ) {
+            var future = call.get();
+            LockSupport.parkNanos((long) (nanos * random.nextDouble()));
+            if (future.cancel(true)) {
+                cancels++;
+                nanos = Math.min(nanos * 1.03, 1e7);
+            } else {
+                future.get().close();
+                nanos *= 0.9;
+            }
+        }
+    }
+
+    @Test
+    void garbageCollectionReleasesWhatWasNotClosed() throws Exception {
+        var held = new ArrayList<Object>();
+        held.add(store.session().mutex("m").lock());
+        held.add(store.session().election("e").campaign("v"));
+        held.add(store.registry("r").register(NewInstance.of("s", "host:1").health(() -> Health.UP)));
+        System.gc();
+        assertEquals(3, keyCount());
+        held.clear();
+        collectGarbageUntilNothingIsHeld();
+    }
+
+    @Test
+    void lostSessionInterruptsTheHolder() {
+        try (var session = store.session(TTL)) {
+            var error = assertThrows(FolkmootException.class, () -> session.mutex("m").run(guard -> {
+                store.leaseRevokeAsync(session.lease());
+                return new CompletableFuture<>().get();
+            }));
+            assertTrue(Set.of("SESSION_LOST", "NOT_HELD").contains(error.code()), error.code());
+            assertFalse(Thread.interrupted());
+            assertInstanceOf(FolkmootException.SessionLost.class, session.lost());
+        }
+    }
+
+    @Test
+    void dependentActionsMayBlock() {
+        var all = new Phaser(32);
+        var futures = new ArrayList<CompletableFuture<?>>();
+        for (int i = 0; i < 32; i++) {
+            var watch = store.watch(Watch.of(Keys.one("go")));
+            futures.add(watch.readyAsync().thenRun(all::arriveAndAwaitAdvance).thenRun(store::verify));
+        }
+        store.put("go", "");
+        futures.forEach(CompletableFuture::join);
+    }
+
+    @Test
+    @EnabledForJreRange(min = JRE.JAVA_21)
+    void waitingVirtualThreadsAreNotPinned() throws Exception {
+        var threads = (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+        // More than the 256 carrier threads that the scheduler starts at most.
+        var waiting = new CountDownLatch(1000);
+        try (var session = store.session()) {
+            for (int i = 0; i < 1000; i++) {
+                threads.execute(() -> {
+                    waiting.countDown();
+                    session.lost();
+                });
+            }
+            waiting.await();
+        }
+        threads.shutdown();
+        assertTrue(threads.awaitTermination(1, TimeUnit.MINUTES));
+    }
+
+    @Test
+    void callbacksThatThrowAreReported() throws Exception {
+        var builder = store.config("c").typed(json -> json).validate((old, json) -> {
+            throw new AssertionError("never valid");
+        });
+        assertTrue(assertThrows(FolkmootException.Rejected.class, builder::open).getMessage().contains("never valid"));
+        assertThrows(FolkmootException.InvalidConfig.class, store.config("c").typed(Integer::valueOf)::open);
+        var instance = NewInstance.of("s", "host:1").drain(Duration.ZERO).health(() -> {
+            throw new IllegalStateException("expected by the test");
+        });
+        try (var registration = store.registry("r").register(instance)) {
+            eventually(() -> store.registry("r").resolve("s").stream().anyMatch(one -> one.health() == Health.DOWN));
+        }
+    }
+
+    @Test
+    void invalidArgumentsAndClosedObjectsThrow() {
+        var negative = assertThrows(IllegalArgumentException.class, () -> store.session(Duration.ofSeconds(-1)));
+        assertTrue(negative.getMessage().contains("ttl"));
+        assertThrows(IllegalArgumentException.class, () -> NewInstance.of("s", "h:1").portNamed("admin", 65536));
+        assertThrows(NullPointerException.class, () -> store.leader(null));
+        assertThrows(FolkmootException.InvalidArgument.class, () -> Client.connect("ftp://host"));
+        var guard = store.session().mutex("m").lock();
+        assertThrows(IllegalArgumentException.class, () -> store.txn().andThen(guard.txn()));
+        guard.close();
+        guard.close();
+        assertThrows(FolkmootException.NotHeld.class, guard.txn()::commit);
+        var balancer = store.registry("r").balancer("s", Policy.P2C);
+        balancer.close();
+        assertThrows(FolkmootException.Closed.class, balancer::pick);
+        store.close();
+        assertThrows(FolkmootException.Closed.class, () -> store.get("k"));
+    }
+
+    @Test
+    void administrationReturnsRecords() {
+        var key = Bytes.of(new byte[] {0, -1});
+        Lease lease = store.leaseGrant(Duration.ofMinutes(1));
+        long revision = store.put(Put.of(key, key).lease(lease.id())).header().revision();
+        assertEquals(List.of(key), store.leaseTtl(lease.id(), true).orElseThrow().keys());
+        assertEquals(lease, store.leaseKeepAliveOnce(lease.id()));
+        assertEquals(store.clusterId(), store.compact(revision, true).clusterId());
+        Member member = store.members().get(0);
+        assertEquals(member.id(), store.status(endpoint).leader());
+        assertEquals(List.of(member), store.memberUpdate(member.id(), member.peerUrls()));
+        assertEquals(revision, store.hashKv(endpoint, 0).compactRevision());
+        assertEquals(List.of(), store.alarmDisarm(new Alarm(member.id(), AlarmKind.NO_SPACE)));
+        assertTrue(store.snapshot(endpoint).iterator().hasNext());
+        store.auth().roleAdd("r");
+        store.auth().roleGrant("r", Keys.prefix("a"), Access.WRITE);
+        var granted = new Permission(Access.WRITE, Bytes.of("a"), Bytes.of("b"));
+        assertEquals(List.of(granted), store.auth().rolePermissions("r"));
+    }
+
+    @Test
+    void unusableLibrariesAreNamed(@TempDir Path folder) throws Exception {
+        Path source = Files.writeString(folder.resolve("old.c"), "const char *folkmoot_version() { return \"0.0.1\"; }");
+        Path old = folder.resolve("old.so");
+        assertEquals(0, new ProcessBuilder("cc", "-shared", "-fPIC", "-o", "" + old, "" + source).start().waitFor());
+        assertTrue(connectWith(old).contains("has version 0.0.1"));
+        byte[] foreign = Files.readAllBytes(old);
+        foreign[18] = 22; // The machine in the ELF header: s390.
+        assertTrue(connectWith(Files.write(folder.resolve("foreign.so"), foreign)).contains("foreign.so"));
+        assertTrue(connectWith(folder.resolve("missing.so")).contains("missing.so"));
+    }
+
+    private static String connectWith(Path library) throws Exception {
+        String java = ProcessHandle.current().info().command().orElseThrow();
+        String classes = System.getProperty("java.class.path");
+        var child = new ProcessBuilder(java, "-Dfolkmoot.library=" + library, "-cp", classes, JavaTest.class.getName());
+        return new String(child.start().getInputStream().readAllBytes());
+    }
+
+    public static void main(String[] arguments) {
+        System.out.println(assertThrows(IllegalStateException.class, Client.builder()::connectLazy).getMessage());
+    }
+
+    @Test
+    void apiHasNoKotlinOrGeneratedTypes() throws Exception {
+        for (Class<?> type : Surface.classes("io.folkmoot").values()) {
+            for (var method : type.getMethods()) {
+                assertFalse(method.toGenericString().matches(".*(kotlin|internal|jna).*"), method.toString());
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+package io.folkmoot.test
+
+import io.folkmoot.Health
+import io.folkmoot.Keys
+import io.folkmoot.OnConflict
+import io.folkmoot.Policy
+import io.folkmoot.kotlin.*
+import java.nio.file.Path
+import java.util.concurrent.ConcurrentHashMap
+import kotlin.time.toKotlinDuration
+import kotlinx.coroutines.*
+import kotlinx.coroutines.flow.first
+
+/** The Kotlin client as an actor of the conformance scenarios. */
+object KotlinActor {
+    private val scope = CoroutineScope(SupervisorJob() + Dispatchers.Default)
+    private val objects = ConcurrentHashMap<String, Any>()
+    private val streams = ConcurrentHashMap<String, Receiver<*>>()
+    private lateinit var client: Client
+    private lateinit var session: Session
+    private lateinit var folder: Path
+
+    @JvmStatic
+    fun main(arguments: Array<String>) = serve { request ->
+        val job = scope.launch(start = CoroutineStart.UNDISPATCHED) {
+            val outcome = runCatching { perform(request.text("op"), request.`object`("args"), request.text("save")) }
+            respond(request, outcome.getOrNull(), outcome.exceptionOrNull())
+        }
+        Runnable { job.cancel() }
+    }
+
+    private fun Args.time(name: String, fallback: Double = 0.0) = seconds(name, fallback).toKotlinDuration()
+
+    private inline fun <reified T> Args.handle() = objects[text("handle")] as T
+
+    private suspend fun perform(op: String, a: Args, save: String): Any? {
+        fun <T : Any> keep(it: T) = it.also { objects[save] = it }
+        suspend fun follow(events: Events<*>) = streams.set(save, events.open())
+        fun mutex() = session.mutex(a.text("name"), a.text("owner"), a.time("lock_delay"))
+        fun election() = session.election(a.text("name"))
+        fun registry() = client.registry(a.text("namespace"), a.text("zone"))
+        fun config() = client.config(a.text("namespace"))
+        return when (op) {
+            "hello" -> hello(a)
+            "bye" -> bye()
+            "kv.put" -> client.put(a.text("key"), a.text("value")) {
+                lease(if (a.text("lease") == "session") session.lease else a.lease())
+                if (a.flag("prev")) prev()
+            }
+            "kv.get" -> client.get(a.keys()) { a.configure(this) }
+            "kv.delete" -> client.delete(a.keys())
+            "kv.txn" -> client.txn().onlyIf(*a.compares()).andThen(*a.ops("then")).orElse(*a.ops("else")).commit()
+            "lease.grant" -> client.leaseGrant(a.time("ttl"))
+            "lease.revoke" -> mapOf("existed" to client.leaseRevoke(a.lease()))
+            "watch.open" -> follow(client.watch(a.keys()) { a.configure(this) })
+            "session.check" -> session.check()
+            "session.lost" -> session.lost()
+            "session.close" -> session.close()
+            "session.lease" -> mapOf("id" to session.lease.toULong().toString(16))
+            "session.states" -> follow(session.states())
+            "mutex.lock" -> keep(mutex().lock()).token
+            "mutex.try_lock" -> keep(mutex().tryLock()).token
+            "mutex.unlock" -> mapOf("held" to a.handle<Guard>().unlock())
+            "mutex.contenders" -> mutex().contenders()
+            "mutex.run" -> mutex().withLock { work(a, it) }
+            "election.campaign" -> keep(election().campaign(a.text("value"))).token
+            "election.run" -> election().withLeadership(a.text("value")) { work(a, it) }
+            "election.proclaim" -> a.handle<Leadership>().proclaim(a.text("value"))
+            "election.resign" -> mapOf("held" to a.handle<Leadership>().resign())
+            "election.leader" -> client.leader(a.text("name"))
+            "election.observe" -> follow(client.observe(a.text("name")))
+            "guard.put" -> a.handle<Held>().txn().put(a.text("key"), a.text("value")).commit()
+            "guard.check" -> a.handle<Held>().check()
+            "guard.lost" -> a.handle<Held>().lost()
+            "guard.drop" ->
+                scope.launch(start = CoroutineStart.UNDISPATCHED) { runCatching { a.handle<Held>().close() } }.cancel()
+            "registry.register" -> {
+                val registration = registry().register(
+                    a.text("service"), a.text("addr"), a.text("id"), a.numberOrNull("weight")?.toInt(), a.text("zone"),
+                    ttl = a.time("ttl", 15.0), onConflict = a.choice("on_conflict", OnConflict.FAIL),
+                )
+                follow(keep(registration).events())
+                mapOf("id" to registration.id)
+            }
+            "registry.resolve" -> registry().resolve(a.text("service"))
+            "registry.subscribe" -> follow(registry().subscribe(a.text("service")))
+            "registry.balancer" ->
+                objects.set(save, registry().balancer(a.text("service"), a.choice("policy", Policy.ROUND_ROBIN)))
+            "registration.health" -> a.handle<Registration>().setHealth(a.choice("health", Health.UP))
+            "registration.drain" -> a.handle<Registration>().drain(a.time("grace", 5.0))
+            "registration.deregister" -> a.handle<Registration>().deregister()
+            "balancer.instances" -> a.handle<io.folkmoot.Balancer>().instances()
+            "balancer.pick" -> pick(a.handle(), a)
+            "config.get" -> config().get(a.text("path"))
+            "config.publish" -> mapOf("revision" to config().publish(a.items(), a.numberOrNull("based_on")))
+            "config.open" -> {
+                val cache = folder.takeIf { a.flag("cache") }
+                val timeout = a.time("initial_timeout", 5.0)
+                val watch = config().typed(Settings.serializer(), a.texts("extends"), cache, timeout) { _, new ->
+                    if (a.flag("validate")) new.validate()
+                }
+                follow(keep(watch).watch())
+            }
+            "config.current" -> a.handle<ConfigWatch<*>>().current
+            "stream.next" -> streams.getValue(a.text("handle")).receive()
+            "stream.close" -> {
+                (objects[a.text("handle")] as? AutoCloseable)?.close()
+                streams.getValue(a.text("handle")).close()
+            }
+            else -> error("there is no operation $op")
+        }
+    }
+
+    private suspend fun hello(a: Args): Any {
+        val (user, password) = a.textOrNull("user") to a.textOrNull("password")
+        client = Client.connect(a.texts("endpoints"), user, password, a.tls(), lazy = a.flag("lazy"))
+        folder = Path.of(a.text("folder"))
+        if (a.has("ttl")) session = client.session(a.time("ttl"), allowShortTtl = true)
+        return mapOf("language" to "kotlin", "version" to KotlinVersion.CURRENT.toString())
+    }
+
+    private suspend fun bye() {
+        objects.values.filterIsInstance<Registration>().forEach { it.deregister() }
+        if (::session.isInitialized) session.close()
+        if (::client.isInitialized) client.close()
+    }
+
+    /** Puts a key, and returns when another client deletes it. */
+    private suspend fun work(a: Args, held: Held): Any {
+        val revision = client.put(a.text("key"), "").header.revision
+        client.watch(Keys.one(a.text("key"))) { fromRevision(revision + 1) }.first()
+        return held.token
+    }
+}

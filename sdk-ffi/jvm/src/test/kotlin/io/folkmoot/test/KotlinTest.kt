@@ -1,0 +1,115 @@
+package io.folkmoot.test
+
+import io.folkmoot.FolkmootException
+import io.folkmoot.Keys
+import io.folkmoot.kotlin.*
+import java.util.concurrent.locks.LockSupport
+import kotlin.random.Random
+import kotlin.time.Duration
+import kotlin.time.Duration.Companion.minutes
+import kotlin.time.Duration.Companion.seconds
+import kotlinx.coroutines.*
+import kotlinx.coroutines.flow.*
+import org.junit.jupiter.api.Assertions.assertEquals
+import org.junit.jupiter.api.Assertions.assertTrue
+import org.junit.jupiter.api.Test
+
+/** Guarantees of the Kotlin client that the conformance scenarios cannot express. */
+class KotlinTest : WithStore() {
+    private val client get() = Client(store)
+    private val random = Random(1)
+
+    @Test
+    fun `cancelled coroutine releases the lock that it has just won`(): Unit = runBlocking {
+        client.session().use { session ->
+            val job = launch(start = CoroutineStart.UNDISPATCHED) { session.mutex("m").lock() }
+            // This blocks the only thread of the dispatcher, so the job cannot receive its guard.
+            eventually { keyCount() == 1L }
+            job.cancelAndJoin()
+            eventually { keyCount() == 0L }
+        }
+    }
+
+    @Test
+    fun `cancelled waiter leaves the queue, and cancelled holder unlocks`(): Unit = runBlocking {
+        val sessions = List(2) { client.session() }
+        val (holder, waiter) = sessions.mapIndexed { index, session ->
+            launch(Dispatchers.Default) { session.mutex("m").withLock { awaitCancellation() } }
+                .also { eventually { keyCount() == index + 1L } }
+        }
+        waiter.cancelAndJoin()
+        eventually { keyCount() == 1L }
+        holder.cancelAndJoin()
+        eventually { keyCount() == 0L }
+        sessions.forEach { it.close() }
+    }
+
+    /** Adapts the delay, so that cancellations race with completions on any machine. */
+    private suspend fun cancelAtRandom(call: suspend () -> Unit) = coroutineScope {
+        var nanos = 1e6
+        var cancels = 0
+        while (cancels < 1000) {
+            val job = launch(Dispatchers.Default, CoroutineStart.UNDISPATCHED) { call() }
+            LockSupport.parkNanos((nanos * random.nextDouble()).toLong())
+            job.cancelAndJoin()
+            if (job.isCancelled) cancels++
+            nanos = minOf(nanos * if (job.isCancelled) 1.01 else 0.9, 1e7)
+        }
+    }
+
+    @Test
+    fun `thousand random cancels of each call leave nothing`(): Unit = runBlocking {
+        client.session(5.minutes).use { session ->
+            cancelAtRandom { session.mutex("m").withLock {} }
+            cancelAtRandom { session.mutex("m${random.nextLong()}").tryLock().use {} }
+            cancelAtRandom { session.election("e").withLeadership("v") {} }
+            cancelAtRandom { client.registry("r").register("s", "h:1", ttl = 5.seconds, drain = Duration.ZERO).use {} }
+            cancelAtRandom { client.session(5.seconds).use {} }
+            eventually { keyCount() == 0L && store.leases().size == 1 }
+        }
+    }
+
+    @Test
+    fun `cancelled receive loses no event`(): Unit = runBlocking {
+        client.watch(Keys.all()).open().use { watch ->
+            val revisions = mutableListOf<Long>()
+            val writer = launch(Dispatchers.Default) { while (true) client.put("k", "v") }
+            cancelAtRandom { while (true) revisions += watch.receive()!!.revision }
+            writer.cancel()
+            assertEquals((revisions.first()..revisions.last()).toList(), revisions)
+        }
+    }
+
+    @Test
+    fun `garbage collection releases what was not closed`() {
+        val held = mutableListOf<Any>()
+        runBlocking {
+            held += client.session().mutex("m").lock()
+            held += client.registry("r").register("s", "h:1")
+        }
+        assertEquals(2, keyCount())
+        held.clear()
+        collectGarbageUntilNothingIsHeld()
+    }
+
+    @Test
+    fun `lost session cancels the block of the holder`(): Unit = runBlocking {
+        val session = client.session(5.seconds)
+        val error = runCatching {
+            session.mutex("m").withLock {
+                client.leaseRevoke(session.lease)
+                awaitCancellation()
+            }
+        }.exceptionOrNull()
+        assertTrue(error is FolkmootException.SessionLost || error is FolkmootException.NotHeld, "$error")
+        assertTrue(session.lost() is FolkmootException.SessionLost)
+    }
+
+    @Test
+    fun `configuration is a flow of serializable objects`(): Unit = runBlocking {
+        val config = client.config("c")
+        val values = config.watch<Limits>().map { it.newValue }
+            .onEach { config.publish(mapOf("max" to "7", "unknown" to "1")) }
+        assertEquals(listOf(Limits(), Limits(max = 7)), values.take(2).toList())
+    }
+}
