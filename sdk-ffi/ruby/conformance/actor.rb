@@ -1,0 +1,192 @@
+# frozen_string_literal: true
+
+# The Ruby client as an actor of the conformance scenarios; see conformance/README.md. Each call has a thread.
+
+require_relative "../lib/folkmoot"
+
+# Converts the values of the client to the JSON that scenarios compare.
+module Show
+  include Folkmoot
+
+  def self.call(value)
+    case value
+    when Array then value.map { call(_1) }
+    when Hash then value.transform_values { call(_1) }
+    when Struct, Error then call(fields(value))
+    else value
+    end
+  end
+
+  def self.fields(one)
+    case one
+    when Error then { code: one.code, retryable: one.retryable?, maybe_applied: one.maybe_applied?, text: one.message }
+    when KeyValue then { **one.to_h, leased: one.lease != 0 }
+    when GetResponse, PutResponse, DeleteResponse then { **one.to_h, revision: one.header.revision }
+    when TxnResponse then { **one.to_h, revision: one.header.revision, responses: one.responses.map { part(_1) } }
+    when Lease then { id: one.id.to_s(16), ttl: one.ttl.to_i }
+    when Event then { event: one.kind, key: one.kv.key, value: one.kv.value, prev: one.prev }
+    when FencingToken, Contender then { **one.to_h, token: one.revision }
+    when Instance then { **one.to_h.slice(:id, :weight, :zone), addr: one.addr, health: one.health.upcase }
+    when ConfigEvent then { **one.to_h, event: one.kind, code: one.error&.code }
+    else one.to_h.transform_keys(kind: :event)
+    end
+  end
+
+  def self.part(response)
+    case response
+    in GetResponse(kvs:) then { get: kvs }
+    in DeleteResponse(deleted:) then { deleted: }
+    in PutResponse then { put: {} }
+    end
+  end
+end
+
+# The client of this process, its session and its open objects.
+class Actor
+  TEXTS = %i[key value name namespace service zone owner id path lease].to_h { [_1, ""] }.freeze
+  SETTINGS = lambda do |items|
+    { name: "", limits: {}, tags: [], **items } => { name: String => name, limits: Hash => limits, tags: Array => tags }
+    { min: 0, max: 0, **limits } => { min: Integer => min, max: Integer => max }
+    tags.all?(String) ? { name:, limits: { min:, max: }, tags: } : raise(TypeError, "tags must be strings")
+  end
+
+  def initialize
+    @objects = {}
+    @streams = {}
+  end
+
+  def perform(op, args, save)
+    a = TEXTS.merge(args.compact)
+    handle = @objects[a[:handle]]
+    case op
+    when "hello" then hello(a)
+    when "kv.put"
+      @client.put(a[:key], a[:value], lease: a[:lease] == "session" ? @session.lease : a[:lease].hex, **a.slice(:prev))
+    when "kv.get" then @client.range(key(a), **a.slice(:prefix, :limit, :revision, :serializable))
+    when "kv.delete" then @client.delete(key(a), **a.slice(:prefix))
+    when "kv.txn" then @client.txn.when(*compares(a[:if])).and_then(*ops(a[:then])).or_else(*ops(a[:else])).commit
+    when "lease.grant" then @client.lease_grant(a[:ttl])
+    when "lease.revoke" then { existed: @client.lease_revoke(a[:lease].hex) }
+    when "session.lost" then @session.lost
+    when "session.lease" then { id: @session.lease.to_s(16) }
+    when "mutex.lock" then (@objects[save] = mutex(a).lock).token
+    when "mutex.try_lock" then (@objects[save] = mutex(a).try_lock).token
+    when "mutex.unlock" then { held: handle.unlock }
+    when "mutex.contenders" then mutex(a).contenders
+    when "mutex.run" then mutex(a).synchronize { work(a, _1) }
+    when "election.campaign" then (@objects[save] = @session.election(a[:name]).campaign(a[:value])).token
+    when "election.run" then @session.election(a[:name]).campaign(a[:value]) { work(a, _1) }
+    when "election.resign" then { held: handle.resign }
+    when "election.leader" then @client.leader(a[:name])
+    when "guard.put" then handle.txn.put(a[:key], a[:value]).commit
+    when "guard.lost" then handle.lost
+    when "registry.register" then register(a, save)
+    when "registry.resolve" then registry(a).resolve(a[:service])
+    when "balancer.instances" then handle.instances
+    when "balancer.pick" then handle.pick(a[:key]).tap { _1.done(_1.instance.id != a[:failing]) }.instance
+    when "config.get" then config(a).get(a[:path])
+    when "config.publish" then { revision: config(a).publish(a[:items] || {}, **a.slice(:based_on)) }
+    when "config.current" then handle.current
+    when "stream.next" then @streams.fetch(a[:handle]).pop.then { _1.is_a?(Symbol) ? { state: _1 } : _1 }
+    else {}.tap { perform_without_result(op, a, save, handle) }
+    end
+  end
+
+  private
+
+  def perform_without_result(op, a, save, handle)
+    case op
+    when "bye"
+      @objects.values.grep(Folkmoot::Registration).each(&:deregister)
+      [@session, @client].compact.each(&:close)
+    when "watch.open" then @streams[save] = @client.watch(key(a), from_revision: a[:from], **a.slice(:prefix, :prev))
+    when "session.check" then @session.check
+    when "session.close" then @session.close
+    when "session.states" then @streams[save] = @session.states
+    when "election.proclaim" then handle.proclaim(a[:value])
+    when "election.observe" then @streams[save] = @client.observe(a[:name])
+    when "guard.check" then handle.check
+    when "guard.drop" then Thread.new { handle.close }.report_on_exception = false
+    when "registry.subscribe" then @streams[save] = registry(a).subscribe(a[:service])
+    when "registry.balancer" then @objects[save] = registry(a).balancer(a[:service], **a.slice(:policy))
+    when "registration.health" then handle.health = a[:health]
+    when "registration.drain" then handle.drain(a.fetch(:grace, 5))
+    when "registration.deregister" then handle.deregister
+    when "config.open" then @streams[save] = (@objects[save] = open_config(a)).watch
+    when "stream.close" then [@streams.fetch(a[:handle]), *[handle].grep(Folkmoot::ConfigWatch)].each(&:close)
+    else raise "there is no operation #{op}"
+    end
+  end
+
+  def key(a) = (a.fetch(:key, "") unless a[:prefix])
+
+  def mutex(a) = @session.mutex(a[:name], **a.slice(:owner, :lock_delay))
+
+  def registry(a) = @client.registry(a[:namespace], zone: a[:zone])
+
+  def config(a) = @client.config(a[:namespace])
+
+  def hello(a)
+    @client = Folkmoot::Client.public_send(a[:lazy] ? :new : :open, a[:endpoints], **a.slice(:user, :password, :tls))
+    @folder = a[:folder]
+    @session = @client.session(ttl: a[:ttl], allow_short_ttl: true) if a[:ttl]
+    { language: "ruby", version: Folkmoot::VERSION }
+  end
+
+  def compares(list)
+    list.to_a.map do |a|
+      arguments = [a[:prefix] || key(a), a[:is].sub(/\A=/, "=="), a.fetch(:to, 0)]
+      Folkmoot::Compare.public_send(a[:target], *arguments, prefix: a.key?(:prefix))
+    end
+  end
+
+  def ops(list)
+    list.to_a.map(&:first).map do |name, a|
+      Folkmoot::Op.public_send(name, key(a), *(a.fetch(:value, "") if name == :put), **a.slice(:prefix))
+    end
+  end
+
+  def register(a, save)
+    host, _, port = a[:addr].to_s.rpartition(":")
+    options = a.slice(:id, :zone, :weight, :ttl, :on_conflict)
+    registration = @objects[save] = registry(a).register(a[:service], host:, port: port.to_i, **options)
+    @streams[save] = registration.events
+    { id: registration.id }
+  end
+
+  def open_config(a)
+    validate = ->(_old, new) { raise "min is above max" if new[:limits][:min] > new[:limits][:max] } if a[:validate]
+    config(a).typed(SETTINGS, validate:, cache_dir: (@folder if a[:cache]), **a.slice(:extends, :initial_timeout))
+  end
+
+  # Puts a key, and returns when another client deletes it.
+  def work(a, held)
+    @client.watch(a[:key], from_revision: @client.put(a[:key], "").header.revision + 1) { return held.token }
+  end
+end
+
+def outcome(&)
+  { result: Show.call(Thread.handle_interrupt(Interrupt => :immediate, &)) }
+rescue Interrupt
+  { cancelled: true }
+rescue Folkmoot::Error, ArgumentError => e
+  { error: Show.call(e.is_a?(ArgumentError) ? Folkmoot::InvalidArgument.new(e.message) : e) }
+rescue StandardError => e
+  { fault: e.full_message(highlight: false) }
+end
+
+actor = Actor.new
+threads = {}
+$stdout.sync = true
+$stdin.set_encoding(Encoding::UTF_8).each_line do |line|
+  request = JSON.parse(line, symbolize_names: true)
+  next threads[request[:cancel]]&.raise(Interrupt) if request[:cancel]
+
+  # The thread inherits this mask, so it responds also to a cancellation that arrives before it runs.
+  threads[request[:id]] = Thread.handle_interrupt(Interrupt => :never) do
+    Thread.new do
+      response = outcome { actor.perform(request[:op], request[:args] || {}, request[:save] || request[:op]) }
+      $stdout.write("#{JSON.generate({ id: request[:id], **response })}\n")
+    end
+  end
+end

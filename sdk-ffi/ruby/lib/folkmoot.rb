@@ -1,0 +1,19 @@
+# frozen_string_literal: true
+
+require "io/wait"
+require "json"
+
+# The Ruby client of Folkmoot and etcd. Start with {Client.open}.
+#
+# Times are in seconds. A call that waits lets other threads and fibers run. +Timeout+, +Thread#raise+ and +Thread#kill+
+# cancel it, even inside +Thread.handle_interrupt+.
+module Folkmoot
+  class << self
+    # Receives +info+ and +warn+ messages. Without one, warnings go to +Kernel#warn+.
+    attr_accessor :logger
+  end
+end
+
+%w[version library errors].each { require_relative "folkmoot/#{_1}" }
+require_relative "folkmoot/generated/folkmoot_calls"
+%w[arguments records calls stream txn session registry config admin client].each { require_relative "folkmoot/#{_1}" }

@@ -1,0 +1,137 @@
+# frozen_string_literal: true
+
+module Folkmoot
+  # A client of Folkmoot or etcd. It is thread-safe; create one, and share it. After a fork, it opens new connections.
+  #
+  # Reads are retried at other members until the request timeout. A write is sent once, and raises {Ambiguous} if its
+  # response is lost.
+  class Client
+    include Administration
+
+    # Like +new+, but waits for the response of one member. With a block, closes the client at its end.
+    def self.open(endpoints = nil, **options, &block)
+      Calls.scoped(block) do
+        client = new(endpoints, **options)
+        verified = client.tap(&:verify)
+      ensure
+        client&.close unless verified
+      end
+    end
+
+    # Creates a client without a request.
+    #
+    # @param endpoints [String, Array] "host:port" or URLs; by default FOLKMOOT_ENDPOINTS
+    # @param tls [Hash] the files +ca+, +cert+ and +key+, or the texts +ca_pem+, +cert_pem+ and +key_pem+;
+    #   +server_name+; +skip_verify+, for tests only. Without a CA, the authorities of the system are trusted.
+    # @param namespace prefix of all keys
+    # @param connect_timeout limit of one connection attempt; 2 s by default
+    # @param request_timeout limit of a request with its retries; 5 s by default
+    # @param auto_sync interval at which the endpoints are updated from the member list
+    def initialize(endpoints = nil, user: nil, password: nil, tls: nil, namespace: "", connect_timeout: nil,
+                   request_timeout: nil, auto_sync: nil)
+      options = Native::ConnectOptions.new(
+        endpoints: Arg.optional(:texts, endpoints, :endpoints), namespace: Arg.bytes(namespace, :namespace),
+        user: Arg.optional(:text, user, :user), password: Arg.optional(:text, password, :password),
+        tls: tls.nil? ? nil : tls_options(**Arg.of_type(tls, Hash, :tls)),
+        **Arg.times(connect_timeout:, request_timeout:, auto_sync:)
+      )
+      @handle = Calls.now { Native::NativeClient.new(options) }
+    end
+
+    # Waits for the response of one member.
+    def verify = Calls.await { @handle.verify(_1) }
+
+    # Returns a client that adds this prefix to all keys. Closing one of the two closes both.
+    def namespace(prefix)
+      dup.tap { |client| client.handle = Calls.now { @handle.namespace(Arg.bytes(prefix, :prefix)) } }
+    end
+
+    # The id of the cluster, or 0 before a member has responded.
+    def cluster_id = @handle.cluster_id
+
+    def endpoints = Calls.now { @handle.endpoints }
+
+    # Reads one key, and returns a {KeyValue} or nil.
+    def get(key, **options) = range(Arg.bytes(key, :key), **options).kvs.first
+
+    # Reads keys, and returns a {GetResponse}: <tt>range(prefix: "jobs/", limit: 10)</tt>. See {Op.get}.
+    def range(key = nil, **options) = Calls.await { @handle.get(_1, Op.get(key, **options)[0]) }
+
+    # Stores a value. See {Op.put}.
+    def put(key, value, **options) = Calls.await { @handle.put(_1, Op.put(key, value, **options)[0]) }
+
+    # Deletes one key, a range, or all keys with a <tt>prefix:</tt>. See {Op.delete}.
+    def delete(key = nil, **options) = Calls.await { @handle.delete(_1, Op.delete(key, **options)[0]) }
+
+    def txn = Txn.new(@handle)
+
+    # Discards the history before this revision. With +physical+, waits until the space is freed.
+    def compact(revision, physical: false)
+      Calls.await { @handle.compact(_1, Arg.integer(revision, :revision), Arg.flag(physical, :physical)) }
+    end
+
+    # Watches keys. Each later change is delivered once and in order, also across lost connections.
+    #
+    # @param progress also delivers empty batches, which report the current revision
+    # @param fail_when_full raises {Overflow} if the reader falls behind, instead of catching up later
+    def watch(key = nil, prefix: nil, from_revision: nil, prev: false, no_puts: false, no_deletes: false,
+              progress: false, fail_when_full: false, &block)
+      options = Raw::WatchOptions.new(from_revision: Arg.optional(:integer, from_revision, :from_revision), buffer: nil,
+                                      **Arg.flags(prev:, no_puts:, no_deletes:, progress:, fail_when_full:))
+      Stream.open(block) { Calls.await { @handle.watch(_1, Arg.keys(key, prefix), options) } }
+    end
+
+    # Grants a lease that is not renewed. A {Session} renews its lease.
+    def lease_grant(ttl) = Calls.await { @handle.lease_grant(_1, Arg.seconds(ttl, :ttl), nil) }
+
+    # Revokes a lease and deletes its keys. Returns false if it did not exist.
+    def lease_revoke(id) = Calls.await { @handle.lease_revoke(_1, Arg.integer(id, :id)) }
+
+    # Returns the remaining time of a lease, or nil if it does not exist.
+    def lease_ttl(id, keys: false) = Calls.await { @handle.lease_ttl(_1, Arg.integer(id, :id), Arg.flag(keys, :keys)) }
+
+    def lease_keep_alive_once(id) = Calls.await { @handle.lease_renew(_1, Arg.integer(id, :id)) }
+
+    def leases = Calls.await { @handle.leases(_1) }
+
+    # Opens a session. With a block, closes it at the end.
+    #
+    # @param ttl how long it survives without contact to the store; 15 s by default
+    # @param allow_short_ttl accepts a TTL that a leader election in the store may outlast
+    def session(ttl: nil, allow_short_ttl: false, &block)
+      options = Raw::SessionOptions.new(**Arg.times(ttl:), **Arg.flags(allow_short_ttl:))
+      Calls.scoped(block) { Session.new(Calls.await { @handle.session(_1, options) }) }
+    end
+
+    # Returns the leader of an election, or nil.
+    def leader(name) = Calls.await { @handle.leader(_1, Arg.text(name, :name)) }
+
+    # Follows the leader of an election, without being a candidate.
+    def observe(name, &block) = Stream.open(block) { Calls.await { @handle.observe(_1, Arg.text(name, :name)) } }
+
+    # Returns a registry. Its balancers prefer instances in +zone+.
+    def registry(namespace, zone: "")
+      Registry.new(@handle.registry(Arg.text(namespace, :namespace), Arg.text(zone, :zone)))
+    end
+
+    def config(namespace) = Config.new(@handle.config(Arg.text(namespace, :namespace)))
+
+    def auth = Auth.new(@handle.auth)
+
+    # Fails all requests and ends all streams. Close sessions first, or their locks remain for their TTL.
+    def close = @handle.stop
+
+    protected
+
+    attr_writer :handle
+
+    private
+
+    def tls_options(ca: nil, cert: nil, key: nil, ca_pem: nil, cert_pem: nil, key_pem: nil, server_name: nil,
+                    skip_verify: false)
+      files = { ca:, cert:, key: }.to_h { |name, path| [:"#{name}_file", Arg.optional(:path, path, name)] }
+      texts = { ca_pem:, cert_pem:, key_pem:, server_name: }.to_h { |name, text| [name, Arg.optional(:text, text, name)] }
+      Native::TlsOptions.new(**files, **texts, **Arg.flags(skip_verify:))
+    end
+  end
+end

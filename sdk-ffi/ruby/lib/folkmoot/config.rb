@@ -1,0 +1,103 @@
+# frozen_string_literal: true
+
+module Folkmoot
+  # The configuration items of one namespace.
+  class Config
+    def initialize(handle) = @handle = handle
+
+    def get(path) = Calls.await { @handle.get(_1, Arg.text(path, :path)) }
+
+    def items = Calls.await { @handle.items(_1) }
+
+    # Updates items atomically, and returns the revision: <tt>publish({ "limits/max" => "7", "old" => nil })</tt>.
+    # Raises {Conflict} if an item was set after the revision +based_on+.
+    def publish(items, based_on: nil)
+      items = Arg.table(items, :items) { Arg.optional(:bytes, _1, "value of an item") }
+      Calls.await { @handle.publish(_1, items, Arg.optional(:integer, based_on, :based_on)) }
+    end
+
+    # Yields a {ConfigEvent} for the current configuration and for each valid change. See {#typed} for the arguments.
+    def watch(type = nil, **options)
+      return enum_for(:watch, type, **options) unless block_given?
+
+      typed(type, **options) { |config| config.watch { yield _1 if _1.kind == :changed } }
+    end
+
+    # Reads the items as one object and follows them. Raises if neither the store nor the cache has a valid one.
+    #
+    # @param type [Class, #call, nil] a Struct, a class that takes the items as keywords, or a converter of their hash
+    # @param extends namespaces for values that this one does not set
+    # @param validate [#call] receives the old configuration (nil at first) and the new one. It raises, or returns
+    #   false, to reject.
+    # @param cache_dir folder for the last valid configuration, so that the program can start without the store
+    # @param initial_timeout wait for the store, after which the cache is used
+    # @param debounce time within which changes are combined
+    def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil, &block)
+      options = Raw::ConfigOptions.new(extends: Arg.texts(extends, :extends), **Arg.times(initial_timeout:, debounce:),
+                                       cache_dir: Arg.optional(:path, cache_dir, :cache_dir))
+      decode = decoder(type)
+      Arg.optional(:callable, validate, :validate)
+      Calls.scoped(block) do
+        ConfigWatch.new(Calls.await { @handle.open_reader(_1, options, callback(decode, validate)) }, decode)
+      end
+    end
+
+    private
+
+    def decoder(type)
+      convert = type.is_a?(Class) ? ->(items) { build(type, items) } : Arg.callable(type || :itself.to_proc, :type)
+      ->(json) { json && convert.call(JSON.parse(json, symbolize_names: true, freeze: true)) }
+    end
+
+    # A Struct or Data ignores unknown items, because a publisher may add one before all readers have a member for it.
+    def build(type, items)
+      return type.new(**items) unless type.respond_to?(:members)
+      return type.new(*items.values_at(*type.members)) if type < Struct && !type.keyword_init?
+
+      type.new(**items.slice(*type.members))
+    end
+
+    def callback(decode, validate)
+      Dispatcher.current.callback do |candidate|
+        value = decode.call(candidate.new_json)
+        is_decoded = true
+        is_rejected = validate&.call(decode.call(candidate.old_json), value) == false
+        is_rejected ? candidate.reject("it returned false") : candidate.accept
+      rescue Exception => e
+        is_decoded ? candidate.reject(Calls.describe(e)) : candidate.misfit(Calls.describe(e))
+      end
+    end
+  end
+
+  # A configuration that follows the store, and keeps its last valid value.
+  class ConfigWatch
+    def initialize(handle, decode)
+      @handle = handle
+      @decode = decode
+      @last = [0, nil]
+    end
+
+    # The last valid configuration. Sends no request.
+    def current
+      id, value = @last
+      newer = Calls.now { @handle.current(id) }
+      newer ? (@last = [newer.id, @decode.call(newer.json)]).last : value
+    end
+
+    # Whether the store is unreachable, so that the configuration may be outdated.
+    def stale? = Calls.now { @handle.is_stale }
+
+    # Follows the configuration, from the current one on. It may skip values, but never the latest.
+    def watch(&block) = Stream.open(block, method(:event)) { Calls.now { @handle.watch } }
+
+    # Stops following the store, once the streams of {#watch} are closed too.
+    def close = @handle.stop
+
+    private
+
+    def event(raw)
+      old, new = %i[old_json new_json].map { @decode.call(Records.field(raw, _1)) }
+      Records.event(ConfigEvent, raw, old:, new:, error: Records.convert(Records.field(raw, :failure)))
+    end
+  end
+end

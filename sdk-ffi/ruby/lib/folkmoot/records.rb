@@ -1,0 +1,104 @@
+# frozen_string_literal: true
+
+module Folkmoot
+  def self.record(fields, &) = Struct.new(*fields, keyword_init: true, &)
+  private_class_method :record
+
+  # The origin of a response, and the revision of the store at that time.
+  Header = record(%i[cluster_id member_id revision raft_term])
+  # A stored key. Keys and values are UTF-8 strings if they are valid as such, and otherwise binary ones.
+  KeyValue = record(%i[key value create_revision mod_revision version lease])
+  # +count+ ignores the limit, and +more+ is true if the limit left keys out.
+  GetResponse = record(%i[header kvs more count])
+  PutResponse = record(%i[header prev])
+  DeleteResponse = record(%i[header deleted prev])
+  # +succeeded+ is true if all conditions held.
+  TxnResponse = record(%i[header succeeded responses])
+  # +kind+ is +:put+ or +:delete+.
+  Event = record(%i[kind kv prev])
+  # All watched changes of one revision.
+  WatchBatch = record(%i[revision events])
+  Lease = record(%i[id ttl])
+  LeaseTtl = record(%i[granted remaining keys])
+  # Identifies one holder of a lock. A resource rejects revisions below the highest that it has seen.
+  FencingToken = record(%i[cluster_id revision key])
+  # The holder of a lock, or a waiter.
+  Contender = record(%i[key owner lease revision])
+  Leader = record(%i[key value token revision])
+  # +kind+ is +:elected+ or +:updated+ with a +leader+, or +:vacant+ with a +revision+.
+  LeaderEvent = record(%i[kind leader revision])
+  # +health+ is +:starting+, +:up+, +:degraded+, +:draining+, +:down+ or +:maintenance+.
+  Instance = record(%i[id service namespace host port ports weight health version zone attrs incarnation ttl]) do
+    # Returns "host:port", or the host alone if there is no port.
+    def addr = port.zero? ? host : "#{host.include?(":") ? "[#{host}]" : host}:#{port}"
+  end
+  # +kind+ is +:snapshot+ with +instances+, +:delta+, +:stale+ if the store is unreachable, or +:fresh+ after that.
+  ServiceEvent = record(%i[kind instances added updated removed revision resync])
+  # +kind+ is +:reregistered+ with an +epoch+, or +:conflict+ if another process has taken the id.
+  RegistrationEvent = record(%i[kind epoch])
+  # +kind+ is +:changed+, +:rejected+ with an +error+, +:stale+ or +:fresh+. +source+ is +:live+ or +:disk_cache+.
+  ConfigEvent = record(%i[kind old new changed_paths revision source error])
+  ConfigItems = record(%i[items revision])
+  Member = record(%i[id name peer_urls client_urls is_learner])
+  MemberStatus = record(%i[header version db_size_bytes db_size_in_use_bytes leader raft_index raft_term
+                           raft_applied_index errors is_learner])
+  # +kind+ is +:no_space+ or +:corrupt+.
+  Alarm = record(%i[member_id kind])
+  HashKv = record(%i[header hash compact_revision])
+  # +access+ is +:read+, +:write+ or +:read_write+.
+  Permission = record(%i[access key range_end])
+
+  # Converts generated values to the records above.
+  module Records
+    # Fields that the bindings return as numbers, and the API as symbols.
+    ENUMS = {
+      Event => { kind: Raw::EventKind }, Instance => { health: Raw::Health }, ConfigEvent => { source: Raw::Source },
+      Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access }
+    }.freeze
+    # The record for each generated class of the same name.
+    TYPES = Folkmoot.constants.filter_map do |name|
+      scope = [Raw, Native].find { _1.const_defined?(name, false) }
+      [scope.const_get(name), Folkmoot.const_get(name)] if scope
+    end.to_h.freeze
+
+    module_function
+
+    def convert(value)
+      case value
+      when String then value.dup.force_encoding(Encoding::UTF_8).then { _1.valid_encoding? ? _1 : _1.b }
+      when Array then value.map { convert(_1) }.freeze
+      when Hash then value.transform_values { convert(_1) }.freeze
+      when Time then value.to_f
+      when Native::Reply then convert(field(value, :value))
+      when Native::Failure then error(value)
+      when Raw::OpResponse then convert(value[0])
+      when Raw::SessionState then kind(value)
+      when Raw::LeaderEvent then event(LeaderEvent, value, leader: convert(field(value, :values)&.first))
+      when Raw::ServiceEvent then event(ServiceEvent, value)
+      when Raw::RegistrationEvent then event(RegistrationEvent, value)
+      else TYPES.key?(value.class) ? build(TYPES[value.class], value) : value
+      end
+    end
+
+    def field(value, name) = (value.public_send(name) if value.respond_to?(name))
+
+    def kind(variant) = variant.class.name.split("::").last.downcase.to_sym
+
+    def event(type, variant, **given) = build(type, variant, kind: kind(variant), **given)
+
+    def build(type, value, **given)
+      fields = type.members.to_h do |name|
+        enum = ENUMS.dig(type, name)
+        content = field(value, name)
+        [name, enum ? enum.constants.find { enum.const_get(_1) == content }&.downcase : convert(content)]
+      end
+      type.new(**fields, **given).freeze
+    end
+
+    def error(failure)
+      details = %i[retryable maybe_applied endpoint revision].to_h { [_1, failure.public_send(_1)] }
+      Folkmoot.const_get(failure.code.split("_").map(&:capitalize).join).new(failure.text, **details)
+    end
+  end
+  private_constant :Records
+end

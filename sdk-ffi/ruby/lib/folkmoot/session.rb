@@ -1,0 +1,146 @@
+# frozen_string_literal: true
+
+module Folkmoot
+  # A lease that native threads keep alive, also while Ruby is busy.
+  #
+  # Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
+  # the lease is revoked when the session and its guards are garbage-collected.
+  class Session
+    def initialize(handle) = @handle = handle
+
+    def lease = Calls.now { @handle.lease }
+
+    def ttl = Calls.now { @handle.ttl }
+
+    # Seconds that the session is certain to last without another keepalive.
+    def remaining = Calls.now { @handle.remaining }
+
+    # The last known state: +:active+, +:suspended+, +:lost+ or +:closed+. Call {#check} before relying on it.
+    def state = Calls.now { @handle.state }
+
+    # Follows the state, from the current one to the final one.
+    def states(&block) = Stream.open(block) { Calls.now { @handle.states } }
+
+    # Raises if the session is over. Sends no request.
+    def check = Calls.now { @handle.check }
+
+    # Waits until the session is over, and returns the reason.
+    def lost = Calls.await { @handle.lost(_1) }
+
+    # @param owner text for clients that list the contenders
+    # @param lock_delay extra wait after the previous holder has lost its session
+    def mutex(name, owner: "", lock_delay: 0)
+      lock_delay = Arg.seconds(lock_delay, :lock_delay)
+      options = Raw::WaiterOptions.new(value: Arg.bytes(owner, :owner), lock_delay:)
+      Mutex.new(Calls.now { @handle.mutex(Arg.text(name, :name), options) })
+    end
+
+    def election(name) = Election.new(Calls.now { @handle.election(Arg.text(name, :name)) })
+
+    # Stops the keepalives without revoking the lease. Its keys remain for the TTL.
+    def detach = Calls.now { @handle.detach }
+
+    # Revokes the lease, which releases all locks. Waits at most 5 s; after a failure, the lease expires.
+    def close = Calls.await { @handle.revoke(_1) }
+  end
+
+  # A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
+  #
+  # A loss does not interrupt the holder. So write to the store with {#txn}, and send {#token} to other resources.
+  class Held
+    def initialize(handle)
+      @handle = handle
+      @is_released = false
+    end
+
+    # The fencing token. Its revision is greater than those of all earlier holders.
+    def token = Calls.now { @handle.token }
+
+    def key = token.key
+
+    # Raises after the release, or if the session is over. Sends no request, so it misses a deleted key.
+    def check = Calls.now { @handle.check }
+
+    # Returns a transaction that the store rejects once this holder has lost.
+    def txn = Txn.new(@handle)
+
+    # Waits for the loss, and returns the reason; nil if this holder released it.
+    def lost = Calls.await { @handle.lost(_1) }
+
+    # Releases it, unless that is done. Raises if it was lost earlier, because the work was then unprotected.
+    def close
+      return if @is_released
+
+      check
+      raise is_a?(Guard) ? NotHeld : NotLeader, "lost before it was released key=#{key}" unless release
+    end
+
+    private
+
+    def release
+      Calls.await do |call|
+        @is_released = true
+        @handle.release(call)
+      end
+    end
+  end
+
+  # A held lock.
+  class Guard < Held
+    # Releases the lock, and returns whether it was still held. An interrupt only ends the wait.
+    def unlock = release
+
+    # Keeps the lock until the session ends, even if this guard is closed or garbage-collected.
+    def detach
+      @is_released = true
+      Calls.now { @handle.detach }
+    end
+  end
+
+  # A held leadership.
+  class Leadership < Held
+    # Changes the published value.
+    def proclaim(value) = Calls.await { @handle.proclaim(_1, Arg.bytes(value, :value)) }
+
+    # Resigns, and returns whether the leadership was still held. An interrupt only ends the wait.
+    def resign = release
+  end
+
+  # A distributed lock. It is granted in request order, and is not reentrant.
+  class Mutex
+    def initialize(handle) = @handle = handle
+
+    # Yields a {Guard} while the lock is held, and returns the value of the block.
+    def synchronize(timeout: nil, &block)
+      block ? lock(timeout:, &block) : raise(ArgumentError, "synchronize needs a block")
+    end
+
+    # Waits for the lock. After +timeout+, leaves the queue and raises {DeadlineExceeded}.
+    def lock(timeout: nil, &block)
+      timeout = Arg.optional(:seconds, timeout, :timeout)
+      Calls.scoped(block) { Guard.new(Calls.await { @handle.lock(_1, timeout) }) }
+    end
+
+    # Acquires the lock if it has no holder and no waiter, and otherwise raises {WouldBlock}.
+    def try_lock(&block) = Calls.scoped(block) { Guard.new(Calls.await { @handle.try_lock(_1) }) }
+
+    # Returns the holder and the waiters, in order.
+    def contenders = Calls.await { @handle.contenders(_1) }
+  end
+
+  # An election of one leader. Candidates lead in the order of their arrival.
+  class Election
+    def initialize(handle) = @handle = handle
+
+    # Waits until this candidate leads, and publishes +value+. With a block, resigns at its end.
+    def campaign(value, timeout: nil, &block)
+      arguments = [Arg.bytes(value, :value), Arg.optional(:seconds, timeout, :timeout)]
+      Calls.scoped(block) { Leadership.new(Calls.await { @handle.campaign(_1, *arguments) }) }
+    end
+
+    def leader = Calls.await { @handle.leader(_1) }
+
+    # Follows the leader, from the current one on. It may skip leaders, but never the latest.
+    def observe(&block) = Stream.open(block) { Calls.await { @handle.observe(_1) } }
+  end
+end

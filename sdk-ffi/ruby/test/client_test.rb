@@ -1,0 +1,192 @@
+# frozen_string_literal: true
+
+require "folkmoot"
+require "minitest/autorun"
+require "net/http"
+require "timeout"
+require "tmpdir"
+
+# Guarantees of the Ruby client that the conformance scenarios cannot express.
+class ClientTest < Minitest::Test
+  TESTD = IO.popen([File.expand_path("../folkmoot-testd", ENV.fetch("FOLKMOOT_BINARY"))], "r+", err: File::NULL)
+  CONTROL = URI(JSON.parse(TESTD.readline)["control"])
+
+  def request(method, path)
+    JSON.parse(Net::HTTP.start(CONTROL.host, CONTROL.port) { _1.send_request(method, path, "{}").body })
+  end
+
+  def run = Timeout.timeout(180, Timeout::Error) { super }
+
+  def setup
+    @world = request("POST", "/worlds")
+    @endpoint = @world["addresses"].first
+    @client = Folkmoot::Client.open(@endpoint)
+  end
+
+  def teardown
+    @client.close
+    request("DELETE", "/worlds/#{@world["world"]}")
+  end
+
+  def key_count = @client.range(prefix: "", count_only: true).count
+
+  def eventually = (sleep 0.02 until yield)
+
+  def register(**options, &block)
+    @client.registry("r").register("s", host: "h", port: 1, ttl: 5, drain: 0, **options, &block)
+  end
+
+  def ruby(program, env = {})
+    IO.popen(env, [RbConfig.ruby, "-I", "#{__dir__}/../lib", "-e", program, @endpoint], err: %i[child out], &:read)
+  end
+
+  def test_other_threads_run_while_one_waits_and_a_kill_leaves_the_queue
+    mutex = @client.session.mutex("m")
+    @client.session.mutex("m").synchronize do
+      waiter = Thread.new { mutex.lock }
+      eventually { key_count == 2 }
+      waiter.kill.join
+      eventually { key_count == 1 }
+      assert_raises(Timeout::Error) { Timeout.timeout(0.1) { mutex.lock } }
+      assert_raises(Folkmoot::DeadlineExceeded) { mutex.lock(timeout: 0.1) }
+    end
+    eventually { key_count.zero? }
+  end
+
+  # Adapts the delay, so that kills race with completions on any machine.
+  def kill_at_random(&call)
+    random = Random.new(1)
+    seconds = 0.001
+    kills = 0
+    while kills < 1000
+      thread = Thread.new { [call.call] }
+      sleep seconds * random.rand
+      kills += 1 unless (is_complete = thread.kill.value)
+      seconds = [seconds * (is_complete ? 0.9 : 1.01), 0.01].min
+    end
+  end
+
+  def test_thousand_random_kills_of_each_call_leave_nothing
+    @client.session(ttl: 300) do |session|
+      # The collector would release a leaked lock.
+      GC.disable
+      kill_at_random { session.mutex("m").synchronize { nil } }
+      kill_at_random { session.mutex("m#{rand}").try_lock { nil } }
+      kill_at_random { session.election("e").campaign("v") { nil } }
+      kill_at_random { register { nil } }
+      kill_at_random { @client.session(ttl: 5) { nil } }
+      eventually { key_count.zero? && @client.leases.size == 1 }
+    end
+  ensure
+    GC.enable
+  end
+
+  def test_garbage_collection_releases_what_was_not_closed
+    # The collector scans stacks conservatively, so only a thread that ends may see the objects.
+    Thread.new do
+      held = [@client.session.mutex("m").lock, register(health: -> { true })]
+      assert_equal held.size, key_count
+      held.clear
+    end.join
+    eventually { GC.start || (key_count.zero? && @client.leases.empty?) }
+  end
+
+  def test_forked_child_uses_the_client_but_not_the_locks_of_its_parent
+    @client.session.mutex("m").synchronize do |guard|
+      child = fork do
+        assert_match(/fork/, assert_raises(Folkmoot::Forked) { guard.unlock }.message)
+        @client.session { |session| session.mutex("other").synchronize { _1.txn.put("child", "ran").commit } }
+        @client.config("c").typed(&:current)
+        @client.close
+      end
+      assert_predicate Process.wait2(child).last, :success?
+      assert_equal "ran", @client.get("child").value
+    end
+  end
+
+  def test_holder_sees_a_lost_session
+    session = @client.session(ttl: 5)
+    assert_raises(Folkmoot::SessionLost) do
+      session.mutex("m").synchronize do |guard|
+        @client.lease_revoke(session.lease)
+        assert_kind_of Folkmoot::Error, guard.lost
+        assert_kind_of Folkmoot::SessionLost, session.lost
+      end
+    end
+  end
+
+  def test_exit_releases_the_locks_of_other_threads_and_calls_work_in_signal_handlers
+    assert_equal "", ruby(<<~RUBY)
+      require "folkmoot"
+      client = Folkmoot::Client.open(ARGV[0])
+      trap("TERM") { client.put("signal", "") && exit }
+      Thread.new { client.session(ttl: 300) { _1.mutex("m").synchronize { Process.kill("TERM", $$) && sleep } } }.join
+    RUBY
+    assert_equal ["signal"], @client.range(prefix: "").kvs.map(&:key)
+  end
+
+  def test_first_call_works_in_a_signal_handler
+    assert_equal "", ruby(<<~RUBY)
+      require "folkmoot"
+      trap("TERM") { Folkmoot::Client.new(ARGV[0]).put("signal", "") && exit }
+      Process.kill("TERM", $$) && sleep
+    RUBY
+  end
+
+  def test_struct_ignores_unknown_items
+    config = @client.config("c").tap { _1.publish({ "max" => "7", "unknown" => "1" }) }
+    [nil, true].each { assert_equal [7], config.watch(Struct.new(:max, keyword_init: _1)).first.new.to_a }
+  end
+
+  def test_callbacks_that_raise_are_reported
+    config = @client.config("c")
+    assert_match(/never/, assert_raises(Folkmoot::Rejected) { config.typed(validate: proc { raise "never" }) }.message)
+    assert_raises(Folkmoot::InvalidConfig) { config.typed(proc { exit }) }
+    assert_output(nil, /health check failed.*broken/) do
+      register(health: -> { raise "broken" }) { eventually { @client.registry("r").resolve("s") in [{ health: :down }] } }
+    end
+  end
+
+  def test_invalid_arguments_are_named
+    {
+      /value/ => -> { @client.put("k", 1) }, /leas/ => -> { @client.put("k", "v", leas: 1) },
+      /ttl/ => -> { @client.session(ttl: "5") }, /NaN/ => -> { @client.lease_grant(Float::NAN) },
+      /prefix/ => -> { @client.delete(nil) }, /prev/ => -> { @client.watch("k", prev: "no") },
+      /port/ => -> { register(port: 65_536) }, /takeover/ => -> { register(on_conflict: :replace) },
+      /ca_file/ => -> { Folkmoot::Client.new(tls: { ca_file: "ca.pem" }) }, /UTF-8/ => -> { @client.leader("\xff") }
+    }.each { |pattern, call| assert_match pattern, assert_raises(TypeError, ArgumentError, &call).message }
+    @client.close
+    assert_raises(Folkmoot::Closed) { @client.get("k") }
+  end
+
+  def test_administration_returns_records
+    lease = @client.lease_grant(60)
+    revision = @client.namespace("ä/").put("k", "\xff".b, lease: lease.id).header.revision
+    assert_equal [["ä/k", "\xff".b]], @client.range("a"..).kvs.map { [_1.key, _1.value] }
+    assert_equal ["ä/k"], @client.lease_ttl(lease.id, keys: true).keys
+    assert_equal @client.cluster_id, @client.compact(revision, physical: true).cluster_id
+    @client.members => [member]
+    assert_equal member.id, @client.status(@endpoint).leader
+    assert_equal [member], @client.member_update(member.id, member.peer_urls)
+    assert_equal revision, @client.hash_kv(@endpoint).compact_revision
+    assert_empty @client.alarm_disarm(Folkmoot::Alarm.new(member_id: member.id, kind: :no_space))
+    refute_empty @client.snapshot(@endpoint).to_a.join
+    @client.auth.role_add("rôle")
+    @client.auth.role_grant("rôle", prefix: "a", access: :write)
+    assert_equal [[:write, "a", "b"]], @client.auth.role_permissions("rôle").map(&:to_a)
+    assert_equal ["rôle"], @client.auth.roles
+  end
+
+  def test_unusable_libraries_are_named
+    Dir.mktmpdir do |folder|
+      File.write("#{folder}/old.c", 'const char *folkmoot_version() { return "0.0.1"; }')
+      system("cc -shared -fPIC -o old.so old.c", chdir: folder, exception: true)
+      # Sets the machine in the ELF header to s390.
+      File.binwrite("#{folder}/foreign.so", File.binread("#{folder}/old.so").tap { _1.setbyte(18, 22) })
+      { old: /has version 0.0.1/, foreign: /foreign.so/, missing: /missing.so/ }.each do |name, pattern|
+        output = ruby('require "folkmoot"', "FOLKMOOT_LIBRARY" => "#{folder}/#{name}.so")
+        [pattern, /install the gem for/, /LoadError/].each { assert_match _1, output }
+      end
+    end
+  end
+end
