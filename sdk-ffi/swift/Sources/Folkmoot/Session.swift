@@ -1,0 +1,178 @@
+import FolkmootBindings
+import Foundation
+
+/// A lease that native threads keep alive. It is revoked when no copy, lock or election refers to it.
+///
+/// Locks and leaderships end with their session. A lost session stays lost; open a new one.
+public struct Session: Sendable {
+    let handle: NativeSession
+
+    public var lease: Int64 { get throws { try now(handle.lease) } }
+
+    public var ttl: Duration { get throws { .seconds(try now(handle.ttl)) } }
+
+    /// How long the session is certain to last without another keepalive.
+    public var remaining: Duration { get throws { .seconds(try now(handle.remaining)) } }
+
+    /// The last known state. Call ``check()`` before relying on the session.
+    public var state: SessionState { get throws { try now(handle.state) } }
+
+    /// Follows the state, from the current one to the final one.
+    public func states() throws -> Events<SessionState> { Events(handle: try now(handle.states)) }
+
+    /// Throws if the session is over. Sends no request.
+    public func check() throws { try now(handle.check) }
+
+    /// Waits until the session is over, and returns the reason.
+    public func lost() async throws -> FolkmootError {
+        try await call { handle.lost(call: $0) }
+    }
+
+    /// Returns the lock with this name. `owner` is a text for clients that list the contenders. `lockDelay` is an
+    /// extra wait after the previous holder has lost its session.
+    public func mutex(_ name: String, owner: String = "", lockDelay: Duration = .zero) throws -> Mutex {
+        let options = WaiterOptions(value: owner.folkmootData, lockDelay: try lockDelay.interval("lockDelay"))
+        return Mutex(handle: try now { try handle.mutex(name: name, options: options) })
+    }
+
+    public func election(_ name: String) throws -> Election {
+        Election(handle: try now { try handle.election(name: name) })
+    }
+
+    /// Stops the keepalives without revoking the lease. Its keys remain for the TTL.
+    public func detach() throws { try now(handle.detach) }
+
+    /// Revokes the lease, which releases all locks. Waits at most 5 s, also in a cancelled task.
+    public func close() async throws { try await perform(isCancellable: false, handle.revoke) }
+}
+
+/// A held lock or leadership. It is released with its last reference, which may be before the end of the scope.
+///
+/// A process that was paused beyond the TTL of its session resumes without having noticed the loss. So write to the
+/// store with ``txn()``, and send ``token`` to other resources.
+public class Held: @unchecked Sendable {
+    let handle: NativeHeld
+    let isReleased = Locked(false)
+    /// The fencing token. Its revision is greater than those of all earlier holders.
+    public let token: FencingToken
+
+    init(_ handle: NativeHeld) throws {
+        self.handle = handle
+        token = try now(handle.token)
+    }
+
+    /// Throws after the release, or if the session is over. Sends no request, so it misses a deleted key.
+    public func check() throws { try now(handle.check) }
+
+    /// Returns a transaction that the store rejects once this holder has lost.
+    public func txn() -> Transaction { Transaction { [handle] in handle.commit(call: $0, txn: $1) } }
+
+    /// Waits for the loss, and returns the reason; nil if this holder released it.
+    public func lost() async throws -> FolkmootError? {
+        try await call { handle.lost(call: $0) }
+    }
+
+    func release() async throws -> Bool {
+        isReleased.with { $0 = true }
+        return try await call(isCancellable: false, handle.release)
+    }
+
+    /// Runs `body` until it ends or this holder loses, and releases.
+    func run<T: Sendable>(
+        lostCode: FolkmootError.Code, _ body: @escaping @Sendable () async throws -> T
+    ) async throws -> T {
+        try await scoped {
+            try await withThrowingTaskGroup(of: T?.self) { group in
+                group.addTask { .some(try await body()) }
+                group.addTask { try await self.lost().map { throw $0 } }
+                defer { group.cancelAll() }
+                for try await case .some(let result) in group { return result }
+                throw CancellationError()
+            }
+        } release: {
+            if self.isReleased.with({ $0 }) { return }
+            try self.check()
+            guard try await self.release() else { throw FolkmootError(lostCode, "lost before it was released") }
+        }
+    }
+}
+
+/// A held lock.
+public final class Guard: Held, @unchecked Sendable {
+    /// Releases the lock, also in a cancelled task. Returns whether it was still held.
+    @discardableResult
+    public func unlock() async throws -> Bool { try await release() }
+
+    /// Keeps the lock until the session ends, even without a reference to this guard.
+    public func detach() throws {
+        isReleased.with { $0 = true }
+        try now(handle.detach)
+    }
+}
+
+/// A held leadership.
+public final class Leadership: Held, @unchecked Sendable {
+    /// Changes the published value.
+    public func proclaim(_ value: some DataConvertible) async throws {
+        try await perform { handle.proclaim(call: $0, value: value.folkmootData) }
+    }
+
+    /// Resigns, also in a cancelled task. Returns whether the leadership was still held.
+    @discardableResult
+    public func resign() async throws -> Bool { try await release() }
+}
+
+/// A distributed lock. It is granted in request order, and is not reentrant.
+public struct Mutex: Sendable {
+    let handle: NativeMutex
+
+    /// Runs `body` under the lock. If the lock is lost, cancels `body` and throws the reason.
+    @discardableResult
+    public func withLock<T: Sendable>(
+        timeout: Duration? = nil, _ body: @escaping @Sendable (Guard) async throws -> T
+    ) async throws -> T {
+        let held = try await lock(timeout: timeout)
+        return try await held.run(lostCode: .notHeld) { try await body(held) }
+    }
+
+    /// Waits for the lock. After `timeout`, leaves the queue and fails with `deadlineExceeded`.
+    public func lock(timeout: Duration? = nil) async throws -> Guard {
+        try Guard(await call { handle.lock(call: $0, timeout: try timeout?.interval("timeout")) })
+    }
+
+    /// Acquires the lock if it has no holder and no waiter, and otherwise fails with `wouldBlock`.
+    public func tryLock() async throws -> Guard { try Guard(await call(handle.tryLock)) }
+
+    /// Returns the holder and the waiters, in order.
+    public func contenders() async throws -> [Contender] {
+        try await call { handle.contenders(call: $0) }
+    }
+}
+
+/// An election of one leader. Candidates lead in the order of their arrival.
+public struct Election: Sendable {
+    let handle: NativeElection
+
+    /// Runs `body` as the leader. If the leadership is lost, cancels `body` and throws the reason.
+    @discardableResult
+    public func withLeadership<T: Sendable>(
+        _ value: some DataConvertible, timeout: Duration? = nil,
+        _ body: @escaping @Sendable (Leadership) async throws -> T
+    ) async throws -> T {
+        let held = try await campaign(value, timeout: timeout)
+        return try await held.run(lostCode: .notLeader) { try await body(held) }
+    }
+
+    /// Waits until this candidate leads, and publishes `value`. Fails with `deadlineExceeded` after `timeout`.
+    public func campaign(_ value: some DataConvertible, timeout: Duration? = nil) async throws -> Leadership {
+        let seconds = try timeout?.interval("timeout")
+        return try Leadership(await call { handle.campaign(call: $0, value: value.folkmootData, timeout: seconds) })
+    }
+
+    public func leader() async throws -> Leader? {
+        try await call { handle.leader(call: $0) }
+    }
+
+    /// Follows the leader, from the current one on. It may skip leaders, but never the latest.
+    public func observe() async throws -> Events<LeaderEvent> { Events(handle: try await call(handle.observe)) }
+}

@@ -1,0 +1,122 @@
+// Tests the Swift client against a running store: FolkmootCheck HOST:PORT. It uses a namespace of its own.
+
+import Folkmoot
+import Foundation
+
+struct Limits: Decodable { let max: Int }
+struct Broken: Error {}
+
+func expect(_ condition: Bool, line: UInt = #line) { precondition(condition, line: line) }
+
+func expect(_ code: FolkmootError.Code, line: UInt = #line, _ body: @Sendable () async throws -> Any?) async {
+    do {
+        _ = try await body()
+        preconditionFailure("no error", line: line)
+    } catch {
+        precondition((error as? FolkmootError)?.code == code, "\(error)", line: line)
+    }
+}
+
+func eventually(_ condition: @Sendable () async throws -> Bool) async throws {
+    while try await !condition() { try await Task.sleep(for: .milliseconds(20)) }
+}
+
+func test(_ name: String, _ body: @Sendable (Client) async throws -> Void) async throws {
+    // SIGALRM ends a test that hangs.
+    alarm(120)
+    let client = try await Client.connect(endpoints: [CommandLine.arguments[1]], namespace: "swift-\(UUID())/")
+    try await body(client)
+    _ = try? await client.delete(.all)
+    print("passed: \(name)")
+}
+
+try await test("the quick start") { client in
+    let session = try await client.session(ttl: .seconds(15))
+    try await session.mutex("locks/import").withLock { try await $0.txn().put("import/cursor", "42").commit() }
+    try await session.election("jobs/report").withLeadership("node-1") { print("token", $0.token.revision) }
+    let registration = try await client.registry("prod").register(Instance(service: "users", address: "10.0.3.7:8080"))
+    expect(try await client.registry("prod").balancer("users").pick().instance.address == "10.0.3.7:8080")
+    try await client.config("gateway").publish(["max": "7"])
+    for try await change in try await client.config("gateway").watch(Limits.self).prefix(1) { expect(change.new.max == 7) }
+    try await registration.deregister()
+    try await session.close()
+}
+
+try await test("keys, transactions, watches and members") { client in
+    let watch = try await client.watch(.prefix("k"))
+    let create = client.txn().when(.absent("k")).put("k", Data([0, 255])).orElse(.get(.one("k")))
+    expect(try await create.commit().succeeded)
+    expect(try await !create.commit().succeeded)
+    expect(try await watch.next()?.events.first?.kv == client.get("k"))
+    expect(try await client.leader("nothing") == nil)
+    expect(try await !client.members().isEmpty)
+}
+
+try await test("a cancelled waiter leaves the queue, and a dropped guard unlocks") { client in
+    let (first, second) = try await (client.session().mutex("m"), client.session().mutex("m"))
+    try await first.withLock { _ in
+        let waiter = Task { try await second.lock() }
+        try await eventually { try await first.contenders().count == 2 }
+        waiter.cancel()
+        try await eventually { try await first.contenders().count == 1 }
+        await expect(.deadlineExceeded) { try await second.lock(timeout: .milliseconds(50)) }
+    }
+    _ = try await first.lock()
+    try await eventually { try await first.contenders().isEmpty }
+}
+
+try await test("a thousand random cancels of each call leave nothing") { client in
+    let session = try await client.session(ttl: .seconds(300))
+    let calls: [@Sendable () async throws -> Void] = [
+        { try await session.mutex("m").withLock { _ in } },
+        { try await session.mutex("\(UUID())").tryLock().unlock() },
+        { try await session.election("e").withLeadership("v") { _ in } },
+        { try await client.registry("r").register(Instance(service: "s", address: "h:1")).deregister() },
+    ]
+    for call in calls {
+        // The delay adapts, so that cancellations race with completions on any machine.
+        var (seconds, cancels) = (0.001, 0)
+        while cancels < 1000 {
+            let task = Task(operation: call)
+            try await Task.sleep(for: .seconds(Double.random(in: 0...seconds)))
+            task.cancel()
+            do {
+                try await task.value
+                seconds *= 0.9
+            } catch is CancellationError {
+                (seconds, cancels) = (min(seconds * 1.03, 0.01), cancels + 1)
+            }
+        }
+    }
+    try await eventually { try await client.get(.all).count == 0 }
+    try await session.close()
+}
+
+try await test("a lost session cancels the holder") { client in
+    let session = try await client.session(ttl: .seconds(5))
+    do {
+        try await session.mutex("m").withLock { _ in
+            try await client.leaseRevoke(session.lease)
+            try await Task.sleep(for: .seconds(1000))
+        }
+        expect(false)
+    } catch let error as FolkmootError {
+        expect([.sessionLost, .notHeld].contains(error.code))
+        expect(try await session.lost().code == .sessionLost)
+    }
+}
+
+try await test("callbacks that throw, invalid arguments and a closed client") { client in
+    let (config, registry) = (client.config("c"), client.registry("r"))
+    await expect(.invalidConfig) { try await config.typed(Limits.self) }
+    try await config.publish(["max": "7"])
+    expect(try await config.typed(Limits.self).current.max == 7)
+    await expect(.rejected) { try await config.typed(Limits.self) { _, _ in throw Broken() } }
+    let registration = try await registry.register(Instance(service: "s", address: "h:1")) { throw Broken() }
+    try await eventually { try await registry.resolve("s").first?.health == .down }
+    try await registration.deregister()
+    await expect(.invalidArgument) { try await client.session(ttl: .seconds(-1)) }
+    try await client.delete(.all)
+    client.close()
+    await expect(.closed) { try await client.get("k") }
+}
