@@ -37,6 +37,9 @@ struct Flags {
     /// then the actors of a scenario use the languages in turn.
     #[arg(long, required = true, value_parser = Language::parse)]
     adapter: Vec<Language>,
+    /// Run each scenario in only one of the languages, which this number selects.
+    #[arg(long)]
+    seed: Option<usize>,
     /// Foreign client for interop scenarios [default: folkmoot-conformance-etcdctl beside this binary]
     #[arg(long, value_parser = Language::parse)]
     foreign: Option<Language>,
@@ -110,7 +113,9 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let wanted = |scenario: &Scenario| {
         flags.filter.is_empty() || flags.filter.iter().any(|part| scenario.id.contains(part))
     };
-    scenarios.retain(wanted);
+    // Numbered before the filter, so that a seed selects the same language for a scenario that runs alone.
+    let scenarios: Vec<_> =
+        scenarios.into_iter().enumerate().filter(|(_, scenario)| wanted(scenario)).collect();
     if scenarios.is_empty() {
         return Err(format!("no scenario matches the filter {:?}", flags.filter));
     }
@@ -120,21 +125,25 @@ async fn run(flags: &Flags) -> Result<bool, String> {
         Some(foreign) => foreign.clone(),
         None => Language { name: "etcdctl".into(), command: vec![beside("folkmoot-conformance-etcdctl")?] },
     };
-    let actor_languages = ActorLanguages { tested: flags.adapter.clone(), foreign };
+    let selected = |number: usize| {
+        flags.seed.map(|seed| &flags.adapter[seed.wrapping_add(number) % flags.adapter.len()])
+    };
     let mut lines: Vec<(String, Option<String>, Value)> = Vec::new();
     let mut failed = 0;
     let all = (0..flags.times).flat_map(|_| &scenarios);
     let mut playing = futures_util::stream::iter(all)
-        .map(|scenario| {
-            let (testd, languages) = (&testd, &actor_languages);
+        .map(|(number, scenario)| {
+            let selected = selected(*number);
+            let tested = selected.map_or_else(|| flags.adapter.clone(), |language| vec![language.clone()]);
+            let (testd, languages) = (&testd, ActorLanguages { tested, foreign: foreign.clone() });
             async move {
                 let begun = Instant::now();
-                let result = turned(scenario, play(testd, languages, scenario).await);
-                (scenario, result, begun.elapsed())
+                let result = turned(scenario, play(testd, &languages, scenario).await);
+                (scenario, selected.map_or("", |language| &language.name), result, begun.elapsed())
             }
         })
         .buffer_unordered(flags.jobs.max(1));
-    while let Some((scenario, result, took)) = playing.next().await {
+    while let Some((scenario, language, result, took)) = playing.next().await {
         let (word, reason) = match result {
             Verdict::Passed => ("passed", None),
             Verdict::Skipped(reason) => ("skipped", Some(reason)),
@@ -144,7 +153,7 @@ async fn run(flags: &Flags) -> Result<bool, String> {
             }
         };
         let text = reason.as_deref().map(|reason| format!("  {reason}")).unwrap_or_default();
-        say(&format!("{word:8}{:55}{:6.1} s{text}", scenario.id, took.as_secs_f64()));
+        say(&format!("{word:8}{language:7}{:55}{:6.1} s{text}", scenario.id, took.as_secs_f64()));
         let mut line = json!({ "id": scenario.id, "result": word });
         if let Some(reason) = &reason {
             line["reason"] = json!(reason);

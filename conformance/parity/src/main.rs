@@ -8,8 +8,8 @@ mod surface;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
 
 use clap::{Parser, Subcommand};
 
@@ -23,13 +23,16 @@ struct Flags {
     /// Root directory of the project.
     #[arg(long, default_value = ".")]
     root: PathBuf,
+    /// File with the class path of the SDKs for the JVM and their tests, as arguments for `java`.
+    #[arg(long, default_value = "target/jvm/arguments")]
+    java_arguments: PathBuf,
     #[command(subcommand)]
     verb: Verb,
 }
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Print the public names of an SDK: rust, python, python-sync or node.
+    /// Print the public names of an SDK: rust, python, python-sync, node, kotlin, java or ruby.
     Surface { language: String },
     /// Compare the public APIs and the reports, and fail on any difference.
     Check {
@@ -40,8 +43,11 @@ enum Verb {
         #[arg(long, value_delimiter = ',')]
         unplayed: Vec<String>,
         /// Reports of conformance runs.
-        #[arg(long)]
+        #[arg(long, num_args = 1..)]
         report: Vec<PathBuf>,
+        /// Accept reports in which each scenario ran in one language, and leave out the table of scenarios.
+        #[arg(long)]
+        sampled: bool,
         /// Write docs/parity.md instead of comparing it.
         #[arg(long)]
         write: bool,
@@ -50,7 +56,8 @@ enum Verb {
 
 /// Returns the public APIs of a language's SDK, or an empty list if there is no SDK. Python has two, async and sync,
 /// which must match.
-fn surfaces(root: &Path, language: Language) -> Result<Vec<(&'static str, Surface)>, String> {
+fn surfaces(flags: &Flags, language: Language) -> Result<Vec<(&'static str, Surface)>, String> {
+    let root = &flags.root;
     let (rust, python) = (root.join("sdk-rust"), root.join("sdk-python/python/folkmoot"));
     let node = root.join("sdk-node");
     Ok(match language {
@@ -69,6 +76,15 @@ fn surfaces(root: &Path, language: Language) -> Result<Vec<(&'static str, Surfac
             let place = place.ok_or("sdk-node has neither dist/index.d.ts nor index.d.ts: build it first")?;
             vec![("node", surface::node::surface(place)?)]
         }
+        Language::Kotlin | Language::Java if root.join("sdk-ffi/jvm").exists() => {
+            let arguments = format!("@{}", flags.java_arguments.display());
+            let arguments = [&arguments, "io.folkmoot.test.Surface", language.name()];
+            vec![(language.name(), Surface::printed_by(Command::new("java").args(arguments))?)]
+        }
+        Language::Ruby if root.join("sdk-ffi/ruby").exists() => {
+            let script = root.join("sdk-ffi/ruby/conformance/surface.rb");
+            vec![("ruby", Surface::printed_by(Command::new("ruby").arg(script))?)]
+        }
         _ => Vec::new(),
     })
 }
@@ -79,18 +95,20 @@ fn say(text: &str) {
 }
 
 fn check(
-    root: &Path,
+    flags: &Flags,
     absent: &[String],
     unplayed: &[String],
     reports: &[PathBuf],
+    sampled: bool,
     write: bool,
 ) -> Result<Vec<String>, String> {
+    let root = &flags.root;
     let manifest = Manifest::load(&root.join("conformance/api.toml"))?;
     let mut wrong = Vec::new();
     let mut there = BTreeMap::new();
     for language in Language::ALL {
         let name = language.name();
-        let found = surfaces(root, language)?;
+        let found = surfaces(flags, language)?;
         match (found.is_empty(), absent.iter().any(|one| one == name)) {
             (true, true) => say(&format!("{name}: absent")),
             (true, false) => {
@@ -110,14 +128,19 @@ fn check(
         wrong.push(format!("unknown language: --absent {name}"));
     }
     let reports = reports.iter().map(|path| Report::load(path)).collect::<Result<Vec<_>, _>>()?;
-    wrong.extend(report::compare(&reports, &there, unplayed));
+    let must_report = if sampled { BTreeMap::new() } else { there.clone() };
+    wrong.extend(report::compare(&reports, &must_report, unplayed));
     let scenarios = page::load_scenarios(&root.join("conformance/scenarios"))?;
     wrong.extend(report::complete(&reports, &scenarios));
-    let page = page::page(&manifest, &there, unplayed, &reports, &scenarios);
+    let mut page = page::page(&manifest, &there, unplayed, &reports, &scenarios);
     let place = root.join("docs/parity.md");
+    let written = std::fs::read_to_string(&place).unwrap_or_default();
+    if sampled && let (Some(new), Some(old)) = (page.find(page::SCENARIOS), written.find(page::SCENARIOS)) {
+        page.replace_range(new.., &written[old..]);
+    }
     if write {
         std::fs::write(&place, page).map_err(|error| format!("{error} file={}", place.display()))?;
-    } else if std::fs::read_to_string(&place).ok().is_none_or(|written| written != page) {
+    } else if written != page {
         wrong.push("docs/parity.md is out of date: run again with --write".into());
     }
     Ok(wrong)
@@ -129,7 +152,7 @@ fn main() -> ExitCode {
         Verb::Surface { language } => {
             let all = Language::ALL
                 .iter()
-                .map(|language| surfaces(&flags.root, *language))
+                .map(|language| surfaces(&flags, *language))
                 .collect::<Result<Vec<_>, _>>();
             all.map(|all| {
                 for (_, surface) in all.into_iter().flatten().filter(|(name, _)| name == language) {
@@ -140,8 +163,8 @@ fn main() -> ExitCode {
                 Vec::new()
             })
         }
-        Verb::Check { absent, unplayed, report, write } => {
-            check(&flags.root, absent, unplayed, report, *write)
+        Verb::Check { absent, unplayed, report, sampled, write } => {
+            check(&flags, absent, unplayed, report, *sampled, *write)
         }
     };
     let wrong = outcome.unwrap_or_else(|error| vec![error]);

@@ -13,22 +13,37 @@ pub enum Language {
     Rust,
     Python,
     Node,
+    Kotlin,
+    Java,
+    Ruby,
 }
 
 impl Language {
-    pub const ALL: [Self; 3] = [Self::Rust, Self::Python, Self::Node];
+    pub const ALL: [Self; 6] = [Self::Rust, Self::Python, Self::Node, Self::Kotlin, Self::Java, Self::Ruby];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Rust => "rust",
             Self::Python => "python",
             Self::Node => "node",
+            Self::Kotlin => "kotlin",
+            Self::Java => "java",
+            Self::Ruby => "ruby",
+        }
+    }
+
+    /// Returns the keys of the manifest that apply to this language, the most specific one first.
+    fn keys(self) -> Vec<&'static str> {
+        match self {
+            Self::Kotlin | Self::Java => vec![self.name(), "jvm", "ffi"],
+            Self::Ruby => vec![self.name(), "ffi"],
+            _ => vec![self.name()],
         }
     }
 
     /// Converts a name such as `max_create_revision` to the language's spelling.
     fn spell(self, name: &str) -> String {
-        if self != Self::Node {
+        if !matches!(self, Self::Node | Self::Kotlin | Self::Java) {
             return name.to_owned();
         }
         let mut words = name.split('_');
@@ -55,19 +70,11 @@ pub enum Symbol {
 
 /// Names by language, where they differ from the default.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Names {
-    rust: Option<Symbol>,
-    python: Option<Symbol>,
-    node: Option<Symbol>,
-}
+pub struct Names(BTreeMap<String, Symbol>);
 
 impl Names {
     fn of(&self, language: Language) -> Option<&Symbol> {
-        match language {
-            Language::Rust => self.rust.as_ref(),
-            Language::Python => self.python.as_ref(),
-            Language::Node => self.node.as_ref(),
-        }
+        language.keys().into_iter().find_map(|key| self.0.get(key))
     }
 }
 
@@ -229,8 +236,8 @@ impl Manifest {
     /// Returns the names of an operation in a language, or `Err` with the reason why that language lacks it.
     pub fn symbol(&self, operation: &Operation, language: Language) -> Result<Vec<String>, String> {
         match operation.names.of(language) {
-            Some(Symbol::Name(name)) => Ok(vec![name.clone()]),
-            Some(Symbol::Names(names)) => Ok(names.clone()),
+            Some(Symbol::Name(name)) => Ok(vec![language.spell(name)]),
+            Some(Symbol::Names(names)) => Ok(names.iter().map(|name| language.spell(name)).collect()),
             Some(Symbol::Absent { absent }) => Err(absent.clone()),
             None => {
                 let last = operation.id.rsplit('.').next().unwrap_or_default();
@@ -262,7 +269,10 @@ impl Manifest {
                 (Some(Symbol::Absent { .. }), _) => continue,
                 (Some(Symbol::Name(name)), _) => name.clone(),
                 (_, Language::Rust) => format!("ErrorKind.{}", upper_camel(&error.code)),
-                (_, Language::Python) => upper_camel(&error.code),
+                (_, Language::Python | Language::Ruby) => upper_camel(&error.code),
+                (_, Language::Kotlin | Language::Java) => {
+                    format!("FolkmootException.{}", upper_camel(&error.code))
+                }
                 (_, Language::Node) => format!("{}Error", upper_camel(&error.code)),
             };
             let inside = surface.names.keys().filter(|one| one.starts_with(&format!("{name}.")));
@@ -284,9 +294,15 @@ impl Manifest {
             for value in &one.values {
                 let value = match language {
                     Language::Rust => upper_camel(value),
-                    Language::Python => value.to_uppercase(),
-                    // Node represents enums as unions of string literals, so there are no member names to check.
-                    Language::Node => continue,
+                    // A value with fields is a record of a sealed interface.
+                    Language::Kotlin | Language::Java
+                        if surface.has(&format!("{name}.{}", upper_camel(value))) =>
+                    {
+                        upper_camel(value)
+                    }
+                    Language::Python | Language::Kotlin | Language::Java => value.to_uppercase(),
+                    // Node uses string literals and Ruby symbols, so there are no member names to check.
+                    Language::Node | Language::Ruby => continue,
                 };
                 // Likewise, a Python type without constants is a union of literals, not an enum.
                 let prefix = format!("{name}.");
@@ -316,14 +332,14 @@ impl Manifest {
                     }
                     (given, _) => {
                         let names = match given {
-                            Some(Symbol::Name(name)) => vec![name.clone()],
+                            Some(Symbol::Name(name)) => vec![language.spell(name)],
                             Some(Symbol::Names(names)) => names.clone(),
                             _ => vec![language.spell(&arg.name)],
                         };
                         for name in names {
                             let of = symbols.iter().filter_map(|symbol| surface.names.get(symbol));
                             let parameters: BTreeSet<_> = of.flatten().collect();
-                            // In Node, options are fields of a separate type.
+                            // In Node and on the JVM, options are members of a separate type.
                             let fields = parameters.iter().map(|one| format!("{one}.{name}"));
                             let options: Vec<_> = fields.filter(|field| surface.has(field)).collect();
                             let is_there = parameters.contains(&name) || !options.is_empty();
@@ -336,7 +352,7 @@ impl Manifest {
                 }
             }
         }
-        let extras = self.extras.get(language.name()).into_iter().flatten();
+        let extras = language.keys().into_iter().filter_map(|key| self.extras.get(key)).flatten();
         for name in extras.flat_map(|extra| &extra.names) {
             match name.strip_suffix(".*") {
                 Some(of) => {

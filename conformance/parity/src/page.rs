@@ -9,6 +9,9 @@ use serde_json::Value;
 use crate::manifest::{Language, Manifest, Operation};
 use crate::report::Report;
 
+/// Heading of the last section, the only one that depends on the reports.
+pub const SCENARIOS: &str = "\n## Scenarios\n";
+
 /// A scenario, with the fields that the page needs.
 #[derive(Debug)]
 pub struct Scenario {
@@ -90,7 +93,7 @@ pub fn page(
 ) -> String {
     let mut page = String::from(
         "# SDK parity\n\nWritten by `folkmoot-parity check --write` from `conformance/api.toml`, the public \
-         surfaces of the\nSDKs and the reports of `make conformance`. Do not edit it.\n",
+         surfaces of the\nSDKs and the reports of `make parity`. Do not edit it.\n",
     );
     let is_there = |language: Language| there.get(language.name()).copied().unwrap_or_default();
     page.push_str("\n## Languages\n\n| language | SDK |\n|---|---|\n");
@@ -110,9 +113,10 @@ pub fn page(
             group = head;
             let _ = writeln!(
                 page,
-                "\n### {group}\n\n| operation | description | rust | python | node | scenarios |"
+                "\n### {group}\n\n| operation | description | {} | scenarios |",
+                Language::ALL.map(Language::name).join(" | ")
             );
-            page.push_str("|---|---|---|---|---|---|\n");
+            let _ = writeln!(page, "|---|---|---|{}", "---|".repeat(Language::ALL.len()));
         }
         let mut row = format!("| `{}` {} | {}", operation.id, signature(operation), operation.about);
         for language in Language::ALL {
@@ -135,7 +139,7 @@ pub fn page(
     }
     let columns: BTreeSet<_> = reports.iter().map(|report| (report.actors(), report.store.clone())).collect();
     let heads: Vec<_> = columns.iter().map(|(actors, store)| format!("{actors}, {store}")).collect();
-    let _ = writeln!(page, "\n## Scenarios\n\n| scenario | description | clauses | {} |", heads.join(" | "));
+    let _ = writeln!(page, "{SCENARIOS}\n| scenario | description | clauses | {} |", heads.join(" | "));
     let _ = writeln!(page, "|---|---|---|{}", "---|".repeat(heads.len()));
     let mut reasons: Vec<&str> = Vec::new();
     for scenario in scenarios {

@@ -5,6 +5,7 @@ pub mod python;
 pub mod rust;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 /// Public names, each with the names of its parameters. The sets are empty for Rust, where options are methods of
 /// builders and thus public names themselves.
@@ -16,6 +17,14 @@ pub struct Surface {
 }
 
 impl Surface {
+    /// Runs a program that prints the names, each with its parameters, as a JSON object.
+    pub fn printed_by(command: &mut Command) -> Result<Self, String> {
+        let output = command.output().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+        let names = serde_json::from_slice(&output.stdout)
+            .map_err(|_| format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr)))?;
+        Ok(Self { names, ..Self::default() })
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.names.contains_key(name)
     }
