@@ -42,13 +42,23 @@ def rust(name: str) -> list[str]:
 
 def python(script: str) -> list[str]:
     """Return the command of a Python program."""
-    # -E ignores PYTHONUNBUFFERED. Without a buffer, a log line of another thread can land before a line's end.
+    # -E ignores PYTHONUNBUFFERED. Without a buffer, a log line of another thread can land inside a line.
     return [sys.executable, "-X", "faulthandler", "-E", str(HERE / script)]
 
 
 def node(script: str) -> list[str]:
     """Return the command of a Node program."""
     return ["node", str(HERE / script)]
+
+
+def ruby(script: str) -> list[str]:
+    """Return the command of a Ruby program."""
+    return ["ruby", "-I", str(ROOT / "sdk-ffi/ruby/lib"), str(HERE / script)]
+
+
+def java(jar: str) -> list[str]:
+    """Return the command of a Java program, with flags for a fast start."""
+    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-jar", str(_target() / jar)]
 
 
 class Program:
@@ -58,6 +68,8 @@ class Program:
         self.name = name
         self.lines: list[str] = []
         self.ended = False
+        # The JVM reports the signal even after an orderly shutdown.
+        self._clean_status = 128 + signal.SIGTERM if command[0] == "java" else 0
         self._stage = stage
         self._read = 0
         self.process = subprocess.Popen(
@@ -101,7 +113,7 @@ class Program:
         self._reader.join()
 
     def terminate(self) -> None:
-        """Send SIGTERM, and wait until the process has exited with status 0."""
+        """Send SIGTERM, and wait until the process has exited in order."""
         self._stage.say(f"SIGTERM to {self.name}")
         self.process.send_signal(signal.SIGTERM)
         try:
@@ -113,7 +125,7 @@ class Program:
             self._reader.join()
             raise AssertionError(f"{self.name} did not exit: {self.lines}") from None
         self._reader.join()
-        assert code == 0, f"{self.name} exited with status {code}: {self.lines}"
+        assert code == self._clean_status, f"{self.name} exited with status {code}: {self.lines}"
 
     def pause(self) -> None:
         """Pause the process."""

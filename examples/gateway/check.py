@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 
-from stage import HERE, Program, Stage, node, python, rust
+from stage import HERE, Program, Stage, java, node, python, rust
 
 _spec = importlib.util.spec_from_file_location("load", HERE / "gateway/load.py")
 assert _spec is not None
@@ -12,8 +12,8 @@ assert _spec.loader is not None
 _load = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(_load)
 
-COMMANDS = {"python": python("gateway/backend.py"), "rust": rust("example-backend")}
-BACKENDS = ("python-1", "python-2", "rust-1", "rust-2")
+COMMANDS = {"python": python("gateway/backend.py"), "rust": rust("example-backend"), "spring": java("spring/backend.jar")}
+BACKENDS = ("python-1", "python-2", "rust-1", "rust-2", "spring-1")
 
 
 def play(stage: Stage) -> None:

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from stage import Program, Stage, node, python, rust
+from stage import Program, Stage, node, python, ruby, rust
 
 ELECTION = "example/report/leader"
 LAST = "example/report/last"
 COMMANDS = {
     "python": python("leader-election/replica.py"),
+    "ruby": ruby("leader-election/replica.rb"),
     "node": node("leader-election/replica.mjs"),
     "rust": rust("example-replica"),
 }
 
 
 def play(stage: Stage) -> None:
-    """Start three replicas, end three leaderships, and check all writes."""
+    """Start four replicas, end three leaderships, and check all writes."""
     first_revision = stage.client.get_range(LAST).header.revision + 1
 
     def start(name: str) -> Program:
