@@ -8,6 +8,7 @@ SHELL := /bin/bash
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 
 CARGO ?= cargo
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 FOLKMOOT := $(TARGET)/release/folkmoot
 # The release binary of `make dist`.
@@ -20,9 +21,9 @@ CONFORMANCE := $(TARGET)/release/folkmoot-conformance
 PARITY := $(TARGET)/release/folkmoot-parity
 
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
-# features, and the features depend on the selected packages. Excluded are the code generator, and the Python SDK, which
-# maturin builds.
-ALL := --workspace --exclude folkmoot-proto-gen --exclude folkmoot-python
+# features, and the features depend on the selected packages. Excluded are the code generators, and the native libraries
+# of SDKs that are built with other features.
+ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen python ffi)
 
 # Seeds of the comparison with etcd, and rounds of the crash test, in `make test`. For more: `make oracle SEEDS=10000`.
 SEEDS ?= 300
@@ -45,13 +46,13 @@ MATURIN = $(IN_PYTHON_ENV) CARGO_BUILD_TARGET=$$(rustc --print host-tuple) matur
 ENDPOINT ?= 127.0.0.1:2379
 # Stores for `make conformance`, also folkmoot=PATH. ARGS is passed to the interpreter.
 STORES ?= embedded etcd
-# WRITE=--write updates docs/parity.md instead of comparing it.
-WRITE ?=
 # `make run ARGS='...'` passes these arguments to `folkmoot serve`.
 ARGS ?=
 
 .PHONY: help setup setup-test build tools programs run cluster check test soak dist unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
+	ffi-dev jvm-dev jvm jvm-bench ruby swift \
+	packages packages-aarch64 jar gem parity actors spring-dev \
 	conformance examples examples-dev attacks fuzz sim-dose oracle-dose lint verify fix bench clean
 
 help:
@@ -61,8 +62,11 @@ help:
 	@echo 'make test             run all tests'
 	@echo 'make python           check and test the Python SDK'
 	@echo 'make node             check and test the Node SDK'
+	@echo 'make jvm              test the SDKs for Java and Kotlin (also make ruby, make swift)'
+	@echo 'make packages         build the packages of all SDKs for Linux (for this machine: python-wheel, node-package, jar, gem)'
 	@echo 'make quick-starts     run the quick starts of the SDK READMEs with the packages that users install'
-	@echo 'make conformance      run the same scenarios in every SDK, against Folkmoot and etcd'
+	@echo 'make conformance      run each scenario in one of the SDKs, against Folkmoot and etcd'
+	@echo 'make parity           run each scenario in every SDK, and write docs/parity.md'
 	@echo 'make examples         test the three example systems, against Folkmoot and etcd'
 	@echo 'make example-gateway  run an example and print its steps (also example-config-watch, example-leader-election)'
 	@echo 'make sim              simulate clusters under faults (WORLDS=1000 for a thousand)'
@@ -103,17 +107,17 @@ programs: tools
 
 # All tests. Each part is a target. Parts with a "!" run alone: builds, and chaos, which limits the time without a
 # successful write.
-PARTS ?= programs! clients! conformance unit sdk python node examples software compat sim quick-starts oracle crash tour chaos!
+PARTS ?= programs! clients! conformance unit sdk python node examples jvm ruby software compat sim quick-starts \
+	oracle crash tour chaos!
 # The limits keep the whole run short on slow machines.
 test: export MINUTES = 2
 test: export ROUNDS = 2
 test: setup-test
 	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(PARTS)
 
-# Builds the Python and Node SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in
-# parallel.
+# Builds the SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in parallel.
 clients:
-	$(MAKE) --no-print-directory python-dev node-dev CLIENTS_READY=
+	$(MAKE) --no-print-directory python-dev node-dev jvm-dev spring-dev CLIENTS_READY=
 
 # Tests the changes since the last commit, or that commit if there are none.
 check: setup-test
@@ -135,6 +139,7 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory oracle SEEDS=10000
 	$(MAKE) --no-print-directory crash CRASHES=100
 	$(MAKE) --no-print-directory chaos ROUNDS=50
+	$(MAKE) --no-print-directory parity packages packages-aarch64
 	$(MAKE) --no-print-directory fuzz FUZZ_SECONDS=300
 	$(MAKE) --no-print-directory software SOFTWARE='apiserver kubernetes'
 	if command -v go >/dev/null; then $(MAKE) --no-print-directory attacks; \
@@ -175,8 +180,10 @@ python: tools python-dev
 
 # The wheel for users. PROFILE=release compiles faster, and the tests use it.
 PROFILE ?= client
+# Packages for this machine.
+LOCAL_PACKAGES = $(abspath $(TARGET))/$(if $(filter client,$(PROFILE)),local,test)-packages
 python-wheel: $(PYTHON_ENV)/ready
-	cd sdk-python && $(MATURIN) build --profile $(PROFILE) --locked --out $(abspath $(TARGET))/wheels
+	cd sdk-python && $(MATURIN) build --profile $(PROFILE) --locked --out $(LOCAL_PACKAGES)
 
 # If the installed Node is too old for the tools, a newer one from npm is used.
 NODE_ENV_DIR := $(abspath $(TARGET))/node
@@ -201,14 +208,77 @@ node: tools node-dev
 # The npm package for users.
 node-package: sdk-node/node_modules/.ready
 	cd sdk-node && $(IN_NODE) npm run --silent build:native -- --profile $(PROFILE) -- --locked
-	cd sdk-node && $(IN_NODE) npm run --silent build:ts && npm pack --pack-destination $(abspath $(TARGET))
+	mkdir -p $(LOCAL_PACKAGES)
+	cd sdk-node && $(IN_NODE) npm run --silent build:ts && npm pack --pack-destination $(LOCAL_PACKAGES)
+
+# The native library of the SDKs for Kotlin, Java, Ruby and Swift. Its explicit target is that of the other SDKs.
+HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
+LIBRARY = $(abspath $(TARGET))/$(HOST)/release/libfolkmoot_ffi.$(if $(findstring apple,$(HOST)),dylib,so)
+WITH_LIBRARY = env FOLKMOOT_LIBRARY=$(LIBRARY) FOLKMOOT_BINARY=$(abspath $(FOLKMOOT))
+ffi-dev:
+	$(if $(CLIENTS_READY),@:,$(CARGO) build --release --locked --target $(HOST) -p folkmoot-ffi)
+
+JVM := $(abspath $(TARGET))/jvm
+# These programs run for seconds, too short for the optimising compiler to pay off.
+JAVA_FLAGS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
+MAVEN := MAVEN_OPTS='$(JAVA_FLAGS)' mvn --batch-mode --no-transfer-progress -f sdk-ffi/jvm -Doutput=$(JVM)
+JAVA := java $(JAVA_FLAGS) @$(JVM)/arguments
+
+# Compiles the SDKs for Java and Kotlin with their tests, and writes the class path as arguments for `java`.
+$(JVM)/arguments: sdk-ffi/jvm/pom.xml $(shell find sdk-ffi/jvm/src)
+	rm -rf $(JVM)
+	$(MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(JVM)/dependencies
+	echo "-cp $(JVM)/classes:$(JVM)/test-classes:$$(cat $(JVM)/dependencies)" > $@
+
+jvm-dev: ffi-dev $(JVM)/arguments
+
+# Tests of the SDKs for Java and Kotlin. The test of virtual threads needs Java 21: ARGS=-Djvm=PATH/bin/java. The large
+# heap keeps the garbage collector from releasing locks that a cancelled call has leaked.
+jvm: tools jvm-dev
+	$(WITH_LIBRARY) $(MAVEN) -DargLine='$(JAVA_FLAGS) -Xmn1g' $(ARGS) surefire:test
+
+# Compares the puts per second with jetcd, against a running server: `make jvm-bench ENDPOINT=host:port`.
+jvm-bench: jar
+	mvn --batch-mode --quiet -f tests/compat/jetcd dependency:build-classpath -Dmdep.outputFile=$(JVM)/jetcd
+	java -cp $(LOCAL_PACKAGES)/folkmoot-$(VERSION).jar:$$(cat $(JVM)/dependencies):$$(cat $(JVM)/jetcd) \
+		sdk-ffi/jvm/bench/Puts.java $(ENDPOINT)
+
+# Builds the jar for this machine, and installs it into the local Maven repository.
+jar: $(JVM)/arguments
+	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native jar
+	$(MAVEN) --quiet install:install-file -Dfile=$(LOCAL_PACKAGES)/folkmoot-$(VERSION).jar
+
+gem:
+	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) gem
+
+ruby: tools ffi-dev
+	$(WITH_LIBRARY) ruby -I sdk-ffi/ruby/lib sdk-ffi/ruby/test/client_test.rb $(ARGS)
+
+# Tests the Swift SDK against the running server at ENDPOINT. Requires Swift 6, which `make test` does not install.
+swift: ffi-dev
+	swift run --package-path sdk-ffi/swift --scratch-path $(TARGET)/swift \
+		-Xlinker -L$(dir $(LIBRARY)) -Xlinker -rpath -Xlinker $(dir $(LIBRARY)) FolkmootCheck $(ENDPOINT)
 
 # The quick starts of the SDK READMEs, with the packages that users install. ARGS=--rust adds the one for Rust, which is
 # compiled first.
 quick-starts: PROFILE = release
-quick-starts: build python-wheel node-dev
-	cd sdk-node && $(IN_NODE) npm pack --silent --pack-destination $(abspath $(TARGET))
-	$(IN_NODE) $(PYTHON) scripts/quick-starts $(ARGS) $(FOLKMOOT) $(TARGET)/wheels $(TARGET)
+quick-starts: build python-wheel node-dev jvm-dev
+	cd sdk-node && $(IN_NODE) npm pack --silent --pack-destination $(LOCAL_PACKAGES)
+	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native jar gem
+	$(IN_NODE) $(PYTHON) scripts/quick-starts $(ARGS) $(FOLKMOOT) $(LOCAL_PACKAGES)
+
+# The packages to publish, for Linux with glibc and musl on x86-64 and aarch64. Runs the quick starts with those for
+# this machine. Requires rustup.
+PACKAGES := $(abspath $(TARGET))/packages
+packages: setup-test build $(PYTHON_ENV)/ready node-dev $(JVM)/arguments
+	$(IN_PYTHON_ENV) pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.16.0
+	$(IN_PYTHON_ENV) scripts/packages --zig --out $(PACKAGES) wheel addon native gem npm jar sdist crates
+	$(IN_NODE) $(PYTHON) scripts/quick-starts $(FOLKMOOT) $(PACKAGES)
+
+# Runs the quick starts with the packages for aarch64 from `make packages`, under QEMU.
+packages-aarch64: build
+	scripts/setup aarch64 $(TARGET)/aarch64
+	$(PYTHON) scripts/quick-starts --aarch64 $(TARGET)/aarch64 $(FOLKMOOT) $(PACKAGES)
 
 # Compares the puts per second with aetcd, against a running server: `make python-bench ENDPOINT=host:port`.
 python-bench: $(PYTHON_ENV)/ready
@@ -216,28 +286,45 @@ python-bench: $(PYTHON_ENV)/ready
 	cd sdk-python && $(MATURIN) develop --quiet --profile client --locked
 	cd sdk-python && $(IN_PYTHON_ENV) python bench/puts.py $(ENDPOINT)
 
-# Runs every scenario in every language on every store. ABSENT lists the languages without an SDK. The check fails if
-# another SDK is missing, or if one of these exists.
-LANGUAGES ?= rust python node
-ABSENT ?=
-# Languages whose SDK does not run the scenarios yet.
-UNPLAYED ?=
+LANGUAGES ?= rust python node kotlin java ruby
 ACTOR_rust = $(TARGET)/release/folkmoot-conformance-rust
 ACTOR_python = $(PYTHON_ENV)/bin/python sdk-python/conformance/actor.py
 ACTOR_node = env PATH=$(NODE_ENV_DIR)/node_modules/.bin:$(PATH) node sdk-node/conformance/actor.mjs
-conformance: setup-test tools $(patsubst %,%-dev,$(filter python node,$(LANGUAGES)))
-	mkdir -p $(TARGET)/conformance
-	rm -f $(TARGET)/conformance/*.json
-	$(foreach language,$(LANGUAGES),$(foreach store,$(STORES),\
-		$(CONFORMANCE) --adapter '$(language)=$(ACTOR_$(language))' --testd $(TARGET)/release/folkmoot-testd \
-		--jobs 6 --store '$(store)' --report $(TARGET)/conformance/$(language)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&)) true
-	$(PARITY) check $(if $(ABSENT),--absent $(ABSENT)) $(if $(UNPLAYED),--unplayed $(UNPLAYED)) $(WRITE) $(foreach language,$(LANGUAGES),\
-		$(foreach store,$(STORES),--report $(TARGET)/conformance/$(language)-$(firstword $(subst =, ,$(store))).json))
+ACTOR_kotlin = $(JAVA) io.folkmoot.test.KotlinActor
+ACTOR_java = $(JAVA) io.folkmoot.test.JavaActor
+ACTOR_ruby = ruby sdk-ffi/ruby/conformance/actor.rb
+REPORTS := $(TARGET)/conformance
+# $(call play,LANGUAGES,FLAGS) runs the scenarios on each store.
+play = $(foreach store,$(STORES),$(WITH_LIBRARY) $(CONFORMANCE) $(foreach one,$1,--adapter '$(one)=$(ACTOR_$(one))') $2 \
+	--testd $(TARGET)/release/folkmoot-testd --jobs 6 --store '$(store)' \
+	--report $(REPORTS)/$(firstword $1)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&) true
+COMPARE_SDKS = $(WITH_LIBRARY) $(PARITY) --java-arguments $(JVM)/arguments check --report $(REPORTS)/*.json
+
+actors: setup-test tools python-dev node-dev jvm-dev
+	rm -rf $(REPORTS) && mkdir -p $(REPORTS)
+
+# Runs each scenario once on each store. The seed selects its language.
+conformance: actors
+	$(call play,$(LANGUAGES),--seed $(START))
+	$(COMPARE_SDKS) --sampled
+
+# Runs each scenario in each language on each store, and writes docs/parity.md.
+parity: actors
+	$(foreach language,$(LANGUAGES),$(call play,$(language)) &&) true
+	$(COMPARE_SDKS) --write
 
 # The example systems use the SDKs of this working tree.
 IN_EXAMPLES = cd examples && $(IN_PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$(NODE_ENV_DIR)/node_modules/.bin:$(PATH) \
-	FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) EXAMPLES_BIN=$(abspath $(TARGET))/release
-examples-dev: tools python-dev node-dev
+	$(WITH_LIBRARY) EXAMPLES_BIN=$(abspath $(TARGET))/release
+SPRING := $(abspath $(TARGET))/spring
+$(SPRING)/backend.jar: $(JVM)/arguments $(wildcard $(LIBRARY)) $(shell find examples/gateway/spring -type f)
+	$(MAKE) --no-print-directory jar PROFILE=release
+	rm -rf $(SPRING)
+	MAVEN_OPTS='$(JAVA_FLAGS)' mvn --batch-mode --quiet -f examples/gateway/spring -Doutput=$(SPRING) package
+
+spring-dev: jvm-dev $(if $(CLIENTS_READY),,$(SPRING)/backend.jar)
+
+examples-dev: tools python-dev node-dev spring-dev
 	mkdir -p examples/node_modules
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
 
@@ -324,10 +411,12 @@ lint:
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --locked $(ALL) --all-targets -- -D warnings
 
-verify: lint
-	$(CARGO) clippy --release --locked -p folkmoot-python -- -D warnings
+verify: lint ffi-dev
+	$(CARGO) clippy --release --locked -p folkmoot-python -p folkmoot-ffi -- -D warnings
 	$(CARGO) clippy --release --locked -p folkmoot-proto-gen -- -D warnings
 	$(CARGO) run --release --locked -p folkmoot-proto-gen -- --check
+	scripts/bindings --check $(LIBRARY)
+	scripts/version
 	scripts/clauses
 	scripts/compatibility
 	scripts/wording
@@ -335,7 +424,10 @@ verify: lint
 	else echo 'cargo-deny is not installed: licences and sources are not checked'; fi
 
 fix:
+	scripts/version --write
 	$(CARGO) run --release -p folkmoot-proto-gen
+	$(MAKE) --no-print-directory ffi-dev
+	scripts/bindings $(LIBRARY)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
