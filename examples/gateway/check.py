@@ -12,7 +12,11 @@ assert _spec.loader is not None
 _load = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(_load)
 
-COMMANDS = {"python": python("gateway/backend.py"), "rust": rust("example-backend"), "spring": java("spring/backend.jar")}
+COMMANDS = {
+    "python": python("gateway/backend.py"),
+    "rust": rust("example-backend"),
+    "spring": java("spring/backend.jar"),
+}
 BACKENDS = ("python-1", "python-2", "rust-1", "rust-2", "spring-1")
 
 

@@ -56,7 +56,7 @@ class Load:
             self._stop.wait(PAUSE)
         connection.close()
 
-    def wait(self, what: str, seen: Callable[[], bool], within: float = 60) -> None:
+    def wait(self, what: str, seen: Callable[[], bool], within: float = 120) -> None:
         """Wait until the counts meet a condition. A failed request ends the wait."""
         with self._changed:
             if not self._changed.wait_for(lambda: bool(self.failures) or seen(), within):

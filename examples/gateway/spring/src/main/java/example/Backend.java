@@ -11,8 +11,10 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.Environment;
+import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.client.RestClient;
 
 /**
  * A backend of the gateway, in Spring Boot: {@code java -jar backend.jar ENDPOINTS ID}.
@@ -51,6 +53,9 @@ public class Backend implements SmartLifecycle {
     @Override
     public void start() {
         String address = "127.0.0.1:" + environment.getProperty("local.server.port");
+        // The first request loads many classes. If a balancer measured it, it would avoid this instance for a minute.
+        RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build()
+                .get().uri("http://" + address).retrieve().body(String.class);
         // The id stays the same after a restart, so the new process replaces the record of a crashed one.
         var instance = NewInstance.of("greeter", address).id(id).onConflict(OnConflict.TAKEOVER);
         registration = client.registry("example").register(instance.drain(Duration.ofSeconds(2)));
