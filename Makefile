@@ -49,7 +49,7 @@ STORES ?= embedded etcd
 # `make run ARGS='...'` passes these arguments to `folkmoot serve`.
 ARGS ?=
 
-.PHONY: help setup setup-test build tools programs run cluster check test soak dist unit sdk python python-wheel \
+.PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
 	ffi-dev jvm-dev jvm jvm-bench ruby swift \
 	packages packages-aarch64 jar gem parity actors spring-dev \
@@ -208,7 +208,7 @@ node: tools node-dev
 # The npm package for users.
 node-package: sdk-node/node_modules/.ready
 	cd sdk-node && $(IN_NODE) npm run --silent build:native -- --profile $(PROFILE) -- --locked
-	mkdir -p $(LOCAL_PACKAGES)
+	mkdir -p $(LOCAL_PACKAGES) && cp LICENSE CHANGELOG.md sdk-node
 	cd sdk-node && $(IN_NODE) npm run --silent build:ts && npm pack --pack-destination $(LOCAL_PACKAGES)
 
 # The native library of the SDKs for Kotlin, Java, Ruby and Swift. Its explicit target is that of the other SDKs.
@@ -221,11 +221,14 @@ ffi-dev:
 JVM := $(abspath $(TARGET))/jvm
 # These programs run for seconds, too short for the optimising compiler to pay off.
 JAVA_FLAGS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
-MAVEN := MAVEN_OPTS='$(JAVA_FLAGS)' mvn --batch-mode --no-transfer-progress -f sdk-ffi/jvm -Doutput=$(JVM)
+# A repository of their own, so that builds for tests do not replace a jar that the user has installed.
+IN_MAVEN := MAVEN_OPTS='$(JAVA_FLAGS) -Dmaven.repo.local=$(abspath $(TARGET))/maven'
+MAVEN := $(IN_MAVEN) mvn --batch-mode --no-transfer-progress -f sdk-ffi/jvm -Doutput=$(JVM)
 JAVA := java $(JAVA_FLAGS) @$(JVM)/arguments
 
 # Compiles the SDKs for Java and Kotlin with their tests, and writes the class path as arguments for `java`.
 $(JVM)/arguments: sdk-ffi/jvm/pom.xml $(shell find sdk-ffi/jvm/src)
+	@scripts/setup jvm
 	rm -rf $(JVM)
 	$(MAVEN) --quiet -DskipTests package dependency:build-classpath -Dmdep.outputFile=$(JVM)/dependencies
 	echo "-cp $(JVM)/classes:$(JVM)/test-classes:$$(cat $(JVM)/dependencies)" > $@
@@ -246,12 +249,15 @@ jvm-bench: jar
 # Builds the jar for this machine, and installs it into the local Maven repository.
 jar: $(JVM)/arguments
 	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native jar
-	$(MAVEN) --quiet install:install-file -Dfile=$(LOCAL_PACKAGES)/folkmoot-$(VERSION).jar
+	mvn --batch-mode --quiet -f sdk-ffi/jvm install:install-file -Dfile=$(LOCAL_PACKAGES)/folkmoot-$(VERSION).jar
 
-gem:
+setup-ruby:
+	@scripts/setup ruby
+
+gem: setup-ruby
 	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) gem
 
-ruby: tools ffi-dev
+ruby: setup-ruby tools ffi-dev
 	$(WITH_LIBRARY) ruby -I sdk-ffi/ruby/lib sdk-ffi/ruby/test/client_test.rb $(ARGS)
 
 # Tests the Swift SDK against the running server at ENDPOINT. Requires Swift 6, which `make test` does not install.
@@ -262,13 +268,13 @@ swift: ffi-dev
 # The quick starts of the SDK READMEs, with the packages that users install. ARGS=--rust adds the one for Rust, which is
 # compiled first.
 quick-starts: PROFILE = release
-quick-starts: build python-wheel node-dev jvm-dev
+quick-starts: setup-ruby build python-wheel node-dev jvm-dev
 	cd sdk-node && $(IN_NODE) npm pack --silent --pack-destination $(LOCAL_PACKAGES)
 	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native jar gem
-	$(IN_NODE) $(PYTHON) scripts/quick-starts $(ARGS) $(FOLKMOOT) $(LOCAL_PACKAGES)
+	$(IN_MAVEN) $(IN_NODE) $(PYTHON) scripts/quick-starts $(ARGS) $(FOLKMOOT) $(LOCAL_PACKAGES)
 
 # The packages to publish, for Linux with glibc and musl on x86-64 and aarch64. Runs the quick starts with those for
-# this machine. Requires rustup.
+# this machine. Requires rustup, and Rust 1.90 or newer.
 PACKAGES := $(abspath $(TARGET))/packages
 packages: setup-test build $(PYTHON_ENV)/ready node-dev $(JVM)/arguments
 	$(IN_PYTHON_ENV) pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.16.0
@@ -318,13 +324,13 @@ IN_EXAMPLES = cd examples && $(IN_PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$(NODE_ENV_
 	$(WITH_LIBRARY) EXAMPLES_BIN=$(abspath $(TARGET))/release
 SPRING := $(abspath $(TARGET))/spring
 $(SPRING)/backend.jar: $(JVM)/arguments $(wildcard $(LIBRARY)) $(shell find examples/gateway/spring -type f)
-	$(MAKE) --no-print-directory jar PROFILE=release
+	$(IN_MAVEN) $(MAKE) --no-print-directory jar PROFILE=release
 	rm -rf $(SPRING)
-	MAVEN_OPTS='$(JAVA_FLAGS)' mvn --batch-mode --quiet -f examples/gateway/spring -Doutput=$(SPRING) package
+	$(IN_MAVEN) mvn --batch-mode --quiet -f examples/gateway/spring -Doutput=$(SPRING) package
 
 spring-dev: jvm-dev $(if $(CLIENTS_READY),,$(SPRING)/backend.jar)
 
-examples-dev: tools python-dev node-dev spring-dev
+examples-dev: setup-ruby tools python-dev node-dev spring-dev
 	mkdir -p examples/node_modules
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
 

@@ -10,6 +10,7 @@ module Folkmoot
 
     def self.current
       return @current if @current&.pid == Process.pid
+      raise ThreadError, "a signal handler has interrupted the first call of the process" if @creation.owned?
 
       # A signal handler may try a lock, but not wait for one.
       Thread.pass until @creation.try_lock

@@ -150,6 +150,13 @@ final class Calls {
         }
     }
 
+    /** Repeats a cancellation that may have come before the native call was started. */
+    static void cancelUnlessPending(long id) {
+        if (!PENDING.containsKey(id)) {
+            Folkmoot_callsKt.cancelCall(id);
+        }
+    }
+
     /** Fails calls whose requests or results were lost between Java and the native library. */
     static void fail(Iterable<Long> ids, Throwable cause) {
         var reply = new Reply.Failed(new Failure("INTERNAL", "native call failed: " + cause, false, true, null, 0));

@@ -43,6 +43,7 @@ final class PutQueue {
         }
         try {
             client.putAll(ids, batch);
+            ids.forEach(Calls::cancelUnlessPending);
         } catch (RuntimeException | OutOfMemoryError error) {
             Calls.fail(ids, error);
         }
