@@ -255,7 +255,7 @@ setup-ruby:
 	@scripts/setup ruby
 
 gem: setup-ruby
-	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) gem
+	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native gem
 
 ruby: setup-ruby tools ffi-dev
 	$(WITH_LIBRARY) ruby -I sdk-ffi/ruby/lib sdk-ffi/ruby/test/client_test.rb $(ARGS)
