@@ -131,8 +131,10 @@ async fn serve(
                 ));
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = served => {}
+                        // One more turn would let the connection take more memory.
+                        biased;
                         () = admitted.usage.must_close() => {}
+                        () = served => {}
                     }
                     drop((open, admitted));
                 });

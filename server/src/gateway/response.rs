@@ -14,7 +14,7 @@ use super::encode::{Encoder, Step};
 use super::schema::Method;
 use crate::http::{PREFIX_BYTES, ResponseBody};
 use crate::observe::metrics::Call;
-use crate::work::held_until_sent;
+use crate::work::{Charge, current_usage, held_until_sent};
 
 /// JSON is produced on demand, in chunks of about this size. A single key or value is never split.
 const PART_BYTES: usize = 64 << 10;
@@ -103,6 +103,8 @@ pub struct JsonResponse {
     first: Option<Bytes>,
     /// Received bytes that have not been converted.
     wire: Bytes,
+    /// Counts the buffer of `wire` for the connection.
+    charge: Charge,
     /// The message that is being converted.
     message: Option<Encoder>,
     ended: bool,
@@ -119,6 +121,7 @@ impl JsonResponse {
             deadline,
             first: None,
             wire: Bytes::new(),
+            charge: current_usage().charge(0),
             message: None,
             ended: false,
             counted: None,
@@ -131,7 +134,12 @@ impl JsonResponse {
             if self.ended {
                 return Poll::Ready(None);
             }
+            self.charge.raise_to(self.wire.len());
             let part = self.convert()?;
+            if self.wire.is_empty() {
+                // An empty slice would keep its whole buffer.
+                (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
+            }
             if !part.is_empty() {
                 return Poll::Ready(Some(Ok(part.into())));
             }
