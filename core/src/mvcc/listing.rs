@@ -42,13 +42,13 @@ enum Source {
 
 impl Reader {
     /// Starts the listing of a range. Returns `None` if the caller must use [`Reader::range`] instead. That happens if
-    /// the request is count-only or sorted by value, or if a compaction or a snapshot install removed rows during the
-    /// call.
+    /// the request is count-only, or keys-only and sorted by value, or if a compaction or a snapshot install removed
+    /// rows during the call.
     ///
     /// # Errors
     /// `FutureRev`, `Compacted`.
     pub fn list(&self, request: &RangeRequest) -> Result<Option<Listing>, Failure> {
-        if request.count_only || request.sort_target == sort_target::VALUE {
+        if request.count_only || (request.keys_only && request.sort_target == sort_target::VALUE) {
             return Ok(None);
         }
         let state = self.state()?;
@@ -64,21 +64,21 @@ impl Reader {
             let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
             (Source::Interval(snapshot, keys, count.min(limit)), count, count > limit)
         } else {
-            let selected = match snapshot.view(self.engine.as_ref()).select(request) {
+            let engine = self.engine.as_ref();
+            let selected = snapshot.view(engine).select(request);
+            let selected = selected.and_then(|selected| range::arrange_by_value(engine, request, selected));
+            if self.state()?.epoch != epoch {
+                return Ok(None);
+            }
+            let selected = match selected {
                 Ok(selected) => selected,
                 // The caller falls back to `Reader::range`, which tries again on the newer state.
                 Err(Miss::Gone) => return Ok(None),
                 Err(Miss::Failure(failure)) => return Err(failure),
             };
-            if at < revision {
-                let state = self.state()?;
-                if state.epoch != epoch {
-                    return Ok(None);
-                }
-                // Compaction may have deleted rows during the scan.
-                if at < state.compact_revision {
-                    return Err(Error::Compacted.into());
-                }
+            // Compaction may have deleted rows during the scan.
+            if at < revision && at < self.state()?.compact_revision {
+                return Err(Error::Compacted.into());
             }
             let (records, count, more) = selected.into_parts();
             (Source::Records(records.into_iter()), count, more)

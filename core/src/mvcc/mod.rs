@@ -33,6 +33,7 @@ mod rows;
 mod store;
 mod txn;
 pub mod validate;
+mod value_sort;
 mod values;
 
 mod compare;

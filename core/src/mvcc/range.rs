@@ -12,6 +12,7 @@ use super::index::{Live, Tree};
 use super::request::{RangeRequest, RangeResponse, sort_order, sort_target};
 use super::rows::{self, Version};
 use super::store::Miss;
+use super::value_sort::sort_by_value;
 use crate::env::{Engine, Family};
 use crate::error::{Error, Fatal};
 use crate::limits::ANSWER_KEY_BYTES;
@@ -248,32 +249,39 @@ fn cut<T>(request: &RangeRequest, records: &mut Vec<T>) -> bool {
     }
 }
 
+/// Sorts records by value and applies the limit, if the request asks for that order.
+pub(super) fn arrange_by_value(
+    engine: &dyn Engine,
+    request: &RangeRequest,
+    mut selected: Selected,
+) -> Result<Selected, Miss> {
+    /// Bytes of values that one sort keeps in memory.
+    const BUDGET_BYTES: usize = 8 << 20;
+    if sorts_by_value(request) {
+        let descending = request.sort_order == sort_order::DESCEND;
+        sort_by_value(&mut selected.records, descending, BUDGET_BYTES, |live| value(engine, live))?;
+        selected.more = cut(request, &mut selected.records);
+    }
+    Ok(selected)
+}
+
 /// Adds the values to selected records and builds the response.
 pub(super) fn fill(
     engine: &dyn Engine,
     request: &RangeRequest,
     selected: Selected,
 ) -> Result<RangeResponse, Miss> {
-    let Selected { records, revision, count, mut more } = selected;
-    let by_value = sorts_by_value(request);
+    let Selected { records, revision, count, more } = arrange_by_value(engine, request, selected)?;
     let mut kvs = Vec::with_capacity(records.len());
     for live in records {
-        kvs.push(if request.keys_only && !by_value {
-            // etcd answers `keys_only` from its index, which contains no leases.
-            KeyValue { lease: None, ..key_value(live, Bytes::new()) }
+        kvs.push(if request.keys_only {
+            // etcd answers `keys_only` from its index, which contains no leases, unless it needs the values.
+            let lease = live.lease().filter(|_| sorts_by_value(request));
+            KeyValue { lease, ..key_value(live, Bytes::new()) }
         } else {
             let value = value(engine, &live)?;
             key_value(live, value)
         });
-    }
-    if by_value {
-        sort(request, &mut kvs, |_, a, b| a.value.cmp(&b.value));
-        more = cut(request, &mut kvs);
-        if request.keys_only {
-            for kv in &mut kvs {
-                kv.value = Bytes::new();
-            }
-        }
     }
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     Ok(RangeResponse { revision, kvs, more, count })

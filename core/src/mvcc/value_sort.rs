@@ -1,0 +1,84 @@
+//! Sorts records by their values without holding all values in memory.
+//!
+//! Each value is compared with a pivot value. Its sort key is the position of the first difference, and a few bytes
+//! from there on. Records with equal keys are sorted again among themselves. So equal values, and values with a long
+//! common prefix, are read only once.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+/// Fewest bytes of a value in its sort key, however many records there are.
+const EXCERPT_BYTES_MIN: usize = 16;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    side: Ordering,
+    /// Length of the prefix shared with the pivot. Negative above the pivot, where a shorter one means a greater value.
+    shared: isize,
+    excerpt: Box<[u8]>,
+}
+
+impl SortKey {
+    fn new(value: &[u8], pivot: &[u8], excerpt_bytes: usize) -> Self {
+        let side = value.cmp(pivot);
+        let shared = match side {
+            Ordering::Equal => value.len(),
+            _ => value.iter().zip(pivot).take_while(|(a, b)| a == b).count(),
+        };
+        let excerpt = value[shared..value.len().min(shared + excerpt_bytes)].into();
+        Self { side, shared: shared.cast_signed() * if side.is_gt() { -1 } else { 1 }, excerpt }
+    }
+}
+
+/// Sorts records by the values that `read` returns, and keeps the order of ties. The sort keys hold about
+/// `budget_bytes` of the values.
+pub(super) fn sort_by_value<T: Clone, E>(
+    records: &mut [T],
+    descending: bool,
+    budget_bytes: usize,
+    read: impl Fn(&T) -> Result<Bytes, E>,
+) -> Result<(), E> {
+    let mut unsorted = vec![records];
+    while let Some(mut group) = unsorted.pop() {
+        if group.len() < 2 {
+            continue;
+        }
+        let pivot = read(&group[group.len() / 2])?;
+        let excerpt_bytes = (budget_bytes / group.len()).max(EXCERPT_BYTES_MIN);
+        let key = |record: &T| Ok((SortKey::new(&read(record)?, &pivot, excerpt_bytes), record.clone()));
+        let mut keyed = group.iter().map(key).collect::<Result<Vec<_>, E>>()?;
+        keyed.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
+        for ties in keyed.chunk_by(|(a, _), (b, _)| a == b) {
+            let (slots, rest) = group.split_at_mut(ties.len());
+            group = rest;
+            slots.iter_mut().zip(ties).for_each(|(slot, (_, record))| slot.clone_from(record));
+            // A shorter excerpt reaches the end of its value, so those values are equal.
+            if ties.len() > 1 && ties[0].0.excerpt.len() == excerpt_bytes {
+                unsorted.push(slots);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn order_equals_that_of_a_stable_sort(runs in vec(vec(0..3_u8, 0..6), 0..80), descending: bool) {
+            // Runs of equal bytes give many values the same excerpt.
+            let values: Vec<Bytes> = runs.iter().map(|runs| runs.iter().flat_map(|byte| [*byte; 8]).collect()).collect();
+            let mut sorted: Vec<usize> = (0..values.len()).collect();
+            let mut expected = sorted.clone();
+            expected.sort_by(|a, b| if descending { values[*b].cmp(&values[*a]) } else { values[*a].cmp(&values[*b]) });
+            sort_by_value(&mut sorted, descending, 0, |index| Ok::<_, ()>(values[*index].clone())).unwrap();
+            prop_assert_eq!(sorted, expected);
+        }
+    }
+}
