@@ -12,20 +12,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::key::Key;
 use super::node::{Keyed, NODE_MAX, Sorted};
 use crate::types::{KeyRange, LeaseId, Revision};
 
 const NODE_MIN: usize = NODE_MAX / 4;
-/// Items per node in [`Tree::from_sorted`]. Leaves room for a few inserts before the first split.
-const NODE_BUILT: usize = 28;
 
 /// A live key. A store may hold millions of these, so the fields are packed: the revision is split into two numbers,
 /// and the lease is a raw `i64` id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Live {
-    pub key: Bytes,
-    /// The value if it is in memory. Otherwise it is in the engine.
-    pub value: Option<Bytes>,
+    pub key: Key,
+    /// The value if it is in memory and not empty. Most values of a large store are only in the engine, so this field
+    /// is a single pointer.
+    pub value: Option<Arc<Bytes>>,
     /// Main revision of the put that created the key.
     pub create_revision: i64,
     /// Main revision of the last put.
@@ -40,9 +40,19 @@ pub(super) struct Live {
     pub value_bytes: u32,
 }
 
-const _: () = assert!(size_of::<Live>() <= 104);
+const _: () = assert!(size_of::<Live>() <= 64);
 
 impl Live {
+    /// Converts a value for the field [`Self::value`].
+    pub fn cache(value: &Bytes) -> Option<Arc<Bytes>> {
+        (!value.is_empty()).then(|| Arc::new(value.clone()))
+    }
+
+    /// Returns the value, unless it must be read from the engine.
+    pub fn cached_value(&self) -> Option<Bytes> {
+        self.value.as_deref().cloned().or_else(|| (self.value_bytes == 0).then(Bytes::new))
+    }
+
     /// Returns the revision of the last put.
     pub fn revision(&self) -> Revision {
         Revision { main: self.mod_main, sub: self.mod_sub }
@@ -61,19 +71,19 @@ enum Node {
 
 #[derive(Clone)]
 struct Child {
-    low: Bytes,
+    low: Key,
     count: usize,
     node: Arc<Node>,
 }
 
 impl Keyed for Live {
-    fn key(&self) -> &Bytes {
+    fn key(&self) -> &[u8] {
         &self.key
     }
 }
 
 impl Keyed for Child {
-    fn key(&self) -> &Bytes {
+    fn key(&self) -> &[u8] {
         &self.low
     }
 }
@@ -119,22 +129,40 @@ impl Default for Tree {
     }
 }
 
-impl Tree {
-    /// Builds a tree bottom-up from records with ascending keys.
-    pub fn from_sorted(records: Vec<Live>) -> Self {
-        debug_assert!(records.is_sorted_by(|a, b| a.key < b.key));
-        let len = records.len();
-        let mut level: Vec<Child> =
-            chunks(records).map(|records| Node::Leaf(Sorted::from(records)).into_child()).collect();
-        while level.len() > 1 {
-            level = chunks(level).map(|children| Node::Inner(Sorted::from(children)).into_child()).collect();
-        }
-        match level.pop() {
-            Some(child) => Self { root: child.node, len },
-            None => Self::default(),
+/// Builds a tree bottom-up, with full nodes.
+#[derive(Default)]
+pub(super) struct TreeBuilder {
+    leaves: Vec<Child>,
+    leaf: Vec<Live>,
+}
+
+impl TreeBuilder {
+    /// Adds a record. Its key must be greater than all earlier ones.
+    pub fn push(&mut self, record: Live) {
+        self.leaf.push(record);
+        if self.leaf.len() == NODE_MAX {
+            self.close_leaf();
         }
     }
 
+    fn close_leaf(&mut self) {
+        let records = std::mem::replace(&mut self.leaf, Vec::with_capacity(NODE_MAX));
+        self.leaves.push(Node::Leaf(Sorted::from(records)).into_child());
+    }
+
+    pub fn finish(mut self) -> Tree {
+        if !self.leaf.is_empty() {
+            self.close_leaf();
+        }
+        let mut level = self.leaves;
+        while level.len() > 1 {
+            level = chunks(level).map(|children| Node::Inner(Sorted::from(children)).into_child()).collect();
+        }
+        level.pop().map_or_else(Tree::default, |root| Tree { root: root.node, len: root.count })
+    }
+}
+
+impl Tree {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -256,11 +284,11 @@ impl Tree {
     }
 }
 
-/// Splits a list into chunks of [`NODE_BUILT`] items, one for each node.
+/// Splits a list into chunks of [`NODE_MAX`] items, one for each node.
 fn chunks<T>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let chunk: Vec<T> = items.by_ref().take(NODE_BUILT).collect();
+        let chunk: Vec<T> = items.by_ref().take(NODE_MAX).collect();
         (!chunk.is_empty()).then_some(chunk)
     })
 }

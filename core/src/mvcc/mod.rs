@@ -23,6 +23,7 @@ mod estimate;
 pub mod gc;
 pub mod hash;
 mod index;
+mod key;
 mod listing;
 mod node;
 mod past;

@@ -8,19 +8,17 @@
 use std::cmp::Ordering;
 use std::ops::{Deref, DerefMut};
 
-use bytes::Bytes;
-
 /// Maximum number of items in a node.
 pub(super) const NODE_MAX: usize = 32;
 /// Number of slots by which a full item list grows. Doubling the capacity would leave half of it unused.
-const NODE_ROOM: usize = 8;
+const NODE_ROOM: usize = 4;
 /// Maximum number of prefix bytes stored in a node.
 const PREFIX_BYTES_MAX: usize = 24;
 
 /// An item that is sorted by a key.
 pub(super) trait Keyed {
     /// Returns the key, which must not change while the item is in a node.
-    fn key(&self) -> &Bytes;
+    fn key(&self) -> &[u8];
 }
 
 /// Items with ascending keys.
@@ -115,7 +113,7 @@ impl<T: Keyed> Sorted<T> {
         let start = heads.partition_point(|head| *head < sought);
         let alike = heads[start..].iter().take_while(|head| **head == sought).count();
         let alike = &self.items[start..start + alike];
-        match alike.binary_search_by(|item| item.key().as_ref().cmp(key)) {
+        match alike.binary_search_by(|item| item.key().cmp(key)) {
             Ok(at) => Ok(start + at),
             Err(at) => Err(start + at),
         }
@@ -134,7 +132,10 @@ impl<T: Keyed> Sorted<T> {
         let len = self.items.len();
         if len > NODE_MAX {
             let upper = Self::from(self.items.split_off(if at + 1 == len { at } else { len / 2 }));
-            self.renew();
+            // Moves the lower part, because allocators do not shrink a block in place.
+            let mut lower = Vec::with_capacity(self.items.len());
+            lower.append(&mut self.items);
+            *self = Self::from(lower);
             return Some(upper);
         }
         if fits {

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::index::Live;
+use super::key::Key;
 use super::range::View;
 use super::rows::{self, IdxRow, Version};
 use crate::error::Fatal;
@@ -71,8 +72,8 @@ fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
         return;
     }
     past.push(wanted, || Live {
-        key: version.key.clone(),
-        value: Some(version.value.clone()),
+        key: Key::new(&version.key),
+        value: Live::cache(&version.value),
         create_revision: version.create_revision,
         mod_main: version.revision.main,
         version: version.version,
@@ -82,10 +83,11 @@ fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
     });
 }
 
-fn stored(key: &[u8], row: IdxRow) -> Live {
+/// Returns the record of a version in the engine.
+pub(super) fn stored(key: &[u8], row: IdxRow) -> Live {
     Live {
-        key: Bytes::copy_from_slice(key),
-        value: (row.value_bytes == 0).then(Bytes::new),
+        key: Key::new(key),
+        value: None,
         create_revision: row.create_revision,
         mod_main: row.revision.main,
         version: row.version,

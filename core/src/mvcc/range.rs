@@ -148,7 +148,7 @@ impl View<'_> {
 pub(super) fn key_value(live: Live, value: Bytes) -> KeyValue {
     KeyValue {
         lease: live.lease(),
-        key: live.key,
+        key: live.key.into(),
         value,
         create_revision: live.create_revision,
         mod_revision: live.mod_main,
@@ -157,8 +157,8 @@ pub(super) fn key_value(live: Live, value: Bytes) -> KeyValue {
 }
 
 pub(super) fn value(engine: &dyn Engine, live: &Live) -> Result<Bytes, Miss> {
-    if let Some(value) = &live.value {
-        return Ok(value.clone());
+    if let Some(value) = live.cached_value() {
+        return Ok(value);
     }
     let key = rows::rev_key(live.revision());
     let row = engine.get(Family::Rev, &key)?.ok_or(Miss::Gone)?;

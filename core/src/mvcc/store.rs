@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::gc;
-use super::index::{Live, Tree};
+use super::index::{Live, Tree, TreeBuilder};
 use super::range::View;
 use super::reader::Reader;
 use super::rows::{self, Version};
@@ -56,7 +56,7 @@ pub struct StoreCounts {
 }
 
 /// Per-key index overhead beyond the record and the key bytes: allocator overhead and unused node capacity.
-const KEY_OVERHEAD_BYTES: usize = 48;
+const KEY_OVERHEAD_BYTES: usize = 16;
 
 /// State shared by the writer and the readers, behind one lock. The writer holds the lock for one command.
 pub(super) struct State {
@@ -295,7 +295,7 @@ impl Store {
         let state = self.shared.state.read();
         for live in state.tree.iter() {
             if let Some(lease) = live.lease() {
-                visit(lease, &live.key);
+                visit(lease, &live.key.to_bytes());
             }
         }
     }
@@ -303,7 +303,7 @@ impl Store {
 
 /// Builds the index of the live keys from the rows of `engine`, and returns it with the size of all keys in bytes.
 fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Result<(Tree, usize), Fatal> {
-    let mut records = Vec::new();
+    let mut tree = TreeBuilder::default();
     let mut key_bytes = 0;
     let mut too_new = None;
     let everything = KeyRange::From(Bytes::new());
@@ -314,16 +314,7 @@ fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Resul
         }
         if !row.tombstone {
             key_bytes += key.len();
-            records.push(Live {
-                key: Bytes::copy_from_slice(key),
-                value: (row.value_bytes == 0).then(Bytes::new),
-                create_revision: row.create_revision,
-                mod_main: row.revision.main,
-                version: row.version,
-                lease: LeaseId::to_wire(row.lease),
-                mod_sub: row.revision.sub,
-                value_bytes: row.value_bytes,
-            });
+            tree.push(super::past::stored(key, row));
         }
         ControlFlow::Continue(())
     })?;
@@ -337,7 +328,7 @@ fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Resul
             "compacted revision exceeds the current one; compact_revision={compact_revision} revision={revision}"
         )));
     }
-    Ok((Tree::from_sorted(records), key_bytes))
+    Ok((tree.finish(), key_bytes))
 }
 
 /// Reason why a read returned no result.

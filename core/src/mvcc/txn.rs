@@ -11,6 +11,7 @@ use parking_lot::RwLockWriteGuard;
 use super::answer::{DeleteRangeAnswer, PickedDeletion, PickedOp, PickedTxn, Picker, TxnAnswer};
 use super::compare::{self, branch};
 use super::index::Live;
+use super::key::Key;
 use super::range::View;
 use super::request::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use super::rows::{self, Version};
@@ -89,7 +90,7 @@ impl<'a> Txn<'a> {
                 let kv = view.key_value(live).map_err(Miss::or_damaged)?;
                 if request.ignore_value {
                     // A value from the engine is copied, because it may be a slice of a whole row.
-                    value = Some(live.value.clone().unwrap_or_else(|| Bytes::copy_from_slice(&kv.value)));
+                    value = Some(live.cached_value().unwrap_or_else(|| Bytes::copy_from_slice(&kv.value)));
                 }
                 prev_kv = wants_prev.then_some(kv);
             }
@@ -110,17 +111,18 @@ impl<'a> Txn<'a> {
         let values = &mut state.values;
         state.tree.upsert(key, |live| match live {
             Some(live) => {
-                kv.key = live.key.clone();
+                kv.key = live.key.to_bytes();
                 kv.create_revision = live.create_revision;
                 kv.version = live.version + 1;
-                values.removed(live.value.as_ref());
+                values.removed(live.value.as_deref());
                 prev = Some(PrevVersion {
                     revision: live.revision(),
                     create_revision: live.create_revision,
                     version: live.version,
                     lease: live.lease(),
-                    value: live.value.replace(kv.value.clone()),
+                    value: live.cached_value(),
                 });
+                live.value = Live::cache(&kv.value);
                 live.mod_main = revision.main;
                 live.mod_sub = revision.sub;
                 live.version = kv.version;
@@ -129,12 +131,13 @@ impl<'a> Txn<'a> {
                 None
             }
             None => {
-                kv.key = Bytes::copy_from_slice(key);
+                let key = Key::new(key);
+                kv.key = key.to_bytes();
                 kv.create_revision = revision.main;
                 kv.version = 1;
                 Some(Live {
-                    key: kv.key.clone(),
-                    value: Some(kv.value.clone()),
+                    key,
+                    value: Live::cache(&kv.value),
                     create_revision: revision.main,
                     mod_main: revision.main,
                     version: 1,
@@ -156,7 +159,7 @@ impl<'a> Txn<'a> {
         self.count_delete();
         let prev = picker.deleted(&self.view(), request);
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let doomed: Vec<Bytes> = self.state.tree.range(&keys).map(|live| live.key.clone()).collect();
+        let doomed: Vec<Key> = self.state.tree.range(&keys).map(|live| live.key.clone()).collect();
         let deleted = doomed.iter().filter(|key| self.delete(key)).count();
         let deleted = i64::try_from(deleted).unwrap_or(i64::MAX);
         PickedDeletion { revision: self.view().current(), deleted, prev }
@@ -183,16 +186,16 @@ impl<'a> Txn<'a> {
         let revision = self.next_revision();
         let state = &mut *self.state;
         let Some(live) = state.tree.remove(key) else { return false };
-        state.values.removed(live.value.as_ref());
+        state.values.removed(live.value.as_deref());
         state.key_bytes -= key.len();
         let prev = PrevVersion {
             revision: live.revision(),
             create_revision: live.create_revision,
             version: live.version,
             lease: live.lease(),
-            value: live.value,
+            value: live.cached_value(),
         };
-        let kv = KeyValue { key: live.key, mod_revision: revision.main, ..KeyValue::default() };
+        let kv = KeyValue { key: live.key.into(), mod_revision: revision.main, ..KeyValue::default() };
         self.record(Event { kind: EventKind::Delete, sub: revision.sub, kv, prev: Some(prev) });
         true
     }

@@ -79,7 +79,7 @@ impl Values {
             && let Some(live) = tree.get_mut(key)
         {
             let value = live.value.take();
-            self.removed(value.as_ref());
+            self.removed(value.as_deref());
         }
     }
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::mvcc::index::{Live, Tree};
+use crate::mvcc::index::{Live, Tree, TreeBuilder};
+use crate::mvcc::key::Key;
 use crate::types::KeyRange;
 
 fn live(key: &[u8], version: i64) -> Live {
     Live {
-        key: Bytes::copy_from_slice(key),
+        key: Key::new(key),
         value: None,
         create_revision: 0,
         mod_main: 0,
@@ -109,7 +110,9 @@ proptest! {
         if with_full_nodes {
             twin.iter().for_each(|(key, version)| put(&mut tree, key, *version));
         } else {
-            tree = Tree::from_sorted(twin.iter().map(|(key, version)| live(key, *version)).collect());
+            let mut builder = TreeBuilder::default();
+            twin.iter().for_each(|(key, version)| builder.push(live(key, *version)));
+            tree = builder.finish();
         }
         tree.check();
         let mut snapshots: Vec<(Tree, Twin)> = Vec::new();

@@ -45,7 +45,7 @@ fn empty_values_cost_nothing_and_are_known_after_a_restart() {
     world.engine.flush().unwrap();
     world.crash();
     let state = world.store.shared.state.read();
-    assert_eq!(state.tree.iter().next().unwrap().value, Some(Bytes::new()));
+    assert_eq!(state.tree.iter().next().unwrap().cached_value(), Some(Bytes::new()));
     assert_eq!(state.values.bytes(), 0);
 }
 
