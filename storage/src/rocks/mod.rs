@@ -270,7 +270,10 @@ impl Engine for RocksEngine {
         if to.is_some_and(|to| to <= from) {
             return Ok(());
         }
-        let rows = self.db.raw_iterator_cf_opt(self.family(family), read_options(to));
+        let mut options = read_options(to);
+        // Scans of the history or to the end of a family read each row once, and would evict the rows of gets.
+        options.fill_cache(family != Family::Rev && to.is_some());
+        let rows = self.db.raw_iterator_cf_opt(self.family(family), options);
         visit_rows(rows, from, visit).map_err(read_error)
     }
 

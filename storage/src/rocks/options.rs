@@ -2,7 +2,8 @@
 
 use folkmoot_core::env::Family;
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, Env, LogLevel, LruCacheOptions, Options, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, LogLevel, LruCacheOptions,
+    Options, WriteBufferManager,
 };
 
 use crate::machine;
@@ -105,7 +106,10 @@ pub(super) fn database(
 pub(super) fn family(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    table.set_block_size(16 << 10);
+    // A get reads and verifies a whole block of `rev` for one value. The other families are only scanned.
+    table.set_block_size(if family == Family::Rev { 4 << 10 } else { 16 << 10 });
+    // Small blocks need a large index. If it does not fit into the cache, a get reads only one part of it.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     // Keep indexes and filters in the block cache; otherwise their memory use would be unbounded.
     table.set_cache_index_and_filter_blocks(true);
     table.set_cache_index_and_filter_blocks_with_high_priority(true);
