@@ -1,5 +1,5 @@
 # Commands for developers. On Debian and Ubuntu, `make run` and `make test` install missing packages. On other systems,
-# install a C++17 compiler, make, libclang (for bindgen) and Rust 1.88 or newer first.
+# install a C++17 compiler, make, libclang (for bindgen) and Rust 1.90 or newer first.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -53,10 +53,11 @@ ARGS ?=
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
 	ffi-dev jvm-dev jvm jvm-bench ruby swift \
 	packages packages-aarch64 jar gem parity actors spring-dev \
-	conformance examples examples-dev attacks fuzz sim-dose oracle-dose lint verify fix bench clean
+	conformance engines examples examples-dev attacks fuzz sim-dose oracle-dose lint verify fix bench clean
 
 help:
 	@echo 'make run              build and start a single-member server on 127.0.0.1:2379'
+	@echo 'make run ROCKSDB=no   the same without a C++ compiler, with the B-tree engine'
 	@echo 'make cluster          build and start three members on this machine (MEMBERS=5 for five)'
 	@echo 'make check            test your change within minutes: lints, unit tests, short runs of other tests'
 	@echo 'make test             run all tests'
@@ -72,6 +73,7 @@ help:
 	@echo 'make sim              simulate clusters under faults (WORLDS=1000 for a thousand)'
 	@echo 'make mutants          restore known bugs one by one, and check that the simulator detects each'
 	@echo 'make chaos            run three and five real members under faults, ROUNDS=20 rounds each'
+	@echo 'make engines          repeat the tests of the server with the B-tree and the memory engine'
 	@echo 'make software         run unchanged software of others, such as Patroni, against three members'
 	@echo 'make attacks          send requests of hostile clients, and measure how long other clients wait'
 	@echo 'make fuzz             run each fuzz target for FUZZ_SECONDS=60 (ARGS=txn for one target)'
@@ -87,10 +89,15 @@ setup:
 setup-test: setup
 	@scripts/setup test
 
-# The server and its command line.
+# The server and its command line. ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
 build: setup
+ifeq ($(ROCKSDB),no)
+	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 6 minutes on two cores'
+	$(CARGO) build --release --locked -p folkmoot --no-default-features
+else
 	@test -x $(FOLKMOOT) || echo 'building folkmoot and RocksDB: about 15 minutes on two cores, seconds for later builds'
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot
+endif
 
 run: build
 	$(FOLKMOOT) serve $(if $(ETCD_LOG_FORMAT)$(FOLKMOOT_LOG_FORMAT),,--log-format console) $(ARGS)
@@ -139,7 +146,7 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory oracle SEEDS=10000
 	$(MAKE) --no-print-directory crash CRASHES=100
 	$(MAKE) --no-print-directory chaos ROUNDS=50
-	$(MAKE) --no-print-directory parity packages packages-aarch64
+	$(MAKE) --no-print-directory engines parity packages packages-aarch64
 	$(MAKE) --no-print-directory fuzz FUZZ_SECONDS=300
 	$(MAKE) --no-print-directory software SOFTWARE='apiserver kubernetes'
 	if command -v go >/dev/null; then $(MAKE) --no-print-directory attacks; \
@@ -361,7 +368,14 @@ oracle-dose: setup-test
 	$(ORACLE) diff --seeds 30 --start $(START) --etcd "$$(scripts/setup which-etcd)" --folkmoot $(FOLKMOOT)
 
 crash: tools
-	$(ORACLE) crash --rounds $(CRASHES) --folkmoot $(FOLKMOOT)
+	$(foreach engine,rocksdb btree memory,\
+		FOLKMOOT_STORAGE_ENGINE=$(engine) $(ORACLE) crash --rounds $(CRASHES) --folkmoot $(FOLKMOOT) &&) true
+
+# Repeats the tests of the server, the comparison with etcd and the chaos test with the other storage engines.
+engines: engine-btree engine-memory
+engine-%: tools
+	FOLKMOOT_STORAGE_ENGINE=$* $(CARGO) test --release --locked $(ALL) --test server
+	FOLKMOOT_STORAGE_ENGINE=$* $(MAKE) --no-print-directory oracle chaos
 
 compat: tools
 	tests/compat/with-server.sh $(FOLKMOOT)

@@ -40,8 +40,8 @@ mod tasks;
 mod upkeep;
 
 pub use config::Config;
-pub use folkmoot_storage::DataDir;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
-pub use offline::defragment;
+pub use folkmoot_storage::{DataDir, EngineKind};
+pub use offline::{convert, defragment};
 pub use restore::{RestoreError, Restored, restore};
 pub use server::{RunError, Server, StartError, run};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use folkmoot_storage::{DataDir, OpenOptions, RocksEngine, RocksOptions, StorageError};
+use folkmoot_storage::{DataDir, EngineKind, EngineOptions, OpenOptions, StorageError, engine};
 
 /// Rewrites the database in a data directory, which frees the space of removed rows.
 ///
@@ -14,5 +14,28 @@ pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
     if dir.is_new() {
         return Ok(());
     }
-    RocksEngine::open(&dir.db_dir(), RocksOptions::for_machine(0))?.compact_all()
+    engine::open(&dir.db_dir(), None, EngineOptions::for_machine(0))?.compact_all()
+}
+
+/// Copies the database in a data directory to the engine `kind`, and removes the old one. Returns the former engine.
+/// After an error or a crash, the directory has one of the two databases, with all rows.
+///
+/// # Errors
+/// Fails if there is no database, if a member uses it, or if the disk has no space for the copy.
+pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageError> {
+    let dir = DataDir::open(data_dir, OpenOptions::default())?;
+    let old = dir.db_dir();
+    let former = EngineKind::of_dir(&old).ok_or_else(|| StorageError::NoDataDir { dir: old.clone() })?;
+    if former != kind {
+        let (new, options) = (dir.temp_path("convert"), EngineOptions::for_machine(0));
+        let copied = engine::copy(
+            &*engine::open(&old, None, options)?.view(),
+            &*engine::open(&new, Some(kind), options)?,
+        );
+        // If the removal fails, the next start removes the directory.
+        copied.inspect_err(|_| drop(std::fs::remove_dir_all(&new)))?;
+        dir.install_engine(&new)?;
+        dir.remove_old_engine(&old)?;
+    }
+    Ok(former)
 }

@@ -54,7 +54,11 @@ pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Resto
     let initial = config.validate()?.initial_cluster()?;
     let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
     let identity = cluster.identity;
-    let options = RestoreOptions { identity, log_start: LogPoint { index: LogIndex(0), term: Term(0) } };
+    let options = RestoreOptions {
+        identity,
+        engine: config.storage_engine.unwrap_or_default(),
+        log_start: LogPoint { index: LogIndex(0), term: Term(0) },
+    };
     let found = MemoryEngine::new();
     let summary = archive::restore(archive, &config.data_dir, options, &mut |row, batch| match row {
         RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {

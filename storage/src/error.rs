@@ -7,6 +7,8 @@ use std::sync::Arc;
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_core::wal::{ChainError, WalError};
 
+use crate::engine::EngineKind;
+
 /// An error of this crate. Messages name the path and what to do.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
@@ -176,6 +178,29 @@ pub enum StorageError {
         /// This member.
         expected: MemberId,
     },
+    /// The database was created by another engine.
+    #[error(
+        "database has another storage engine; remove --storage-engine, or run 'folkmoot convert --data-dir DIR \
+         --storage-engine {expected}' first: path={} found={found} expected={expected}",
+        path.display()
+    )]
+    WrongEngine {
+        /// The engine's directory.
+        path: PathBuf,
+        /// The engine of the database.
+        found: EngineKind,
+        /// The configured engine.
+        expected: EngineKind,
+    },
+    /// This program was built without the engine.
+    #[error(
+        "storage engine is not part of this build; use a build with default features to serve or convert the data: \
+         engine={0}"
+    )]
+    EngineMissing(EngineKind),
+    /// A snapshot consists of RocksDB's files, and its receiver has another engine. Senders recognize this text.
+    #[error("snapshot has the format of another storage engine, send an archive")]
+    ArchiveNeeded,
     /// The engine reported an error.
     #[error("database failed, check the disk: path={}: {reason}", path.display())]
     Engine {

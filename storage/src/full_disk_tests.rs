@@ -9,8 +9,9 @@ use folkmoot_core::env::{Engine as _, Family, WriteBatch};
 use folkmoot_core::types::{LogIndex, MemberId};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use crate::snapshot::tests::{CLUSTER, applied, write_entry};
-use crate::{DataDir, DirIdentity, OpenOptions, RocksEngine, RocksOptions, StorageError, snapshot};
+use crate::engine::rocks::RocksEngine;
+use crate::snapshot::tests::{CLUSTER, applied, make, write_entry};
+use crate::{DataDir, DirIdentity, EngineKind, EngineOptions, OpenOptions, StorageError, engine, snapshot};
 
 const DISK_BYTES: usize = 64 << 20;
 const OPTIONS: OpenOptions = OpenOptions {
@@ -66,7 +67,7 @@ impl Drop for Disk {
 
 fn open(path: &Path) -> RocksEngine {
     let options =
-        RocksOptions { write_buffer_bytes: 4 << 20, block_cache_bytes: 1 << 20, ..RocksOptions::default() };
+        EngineOptions { write_buffer_bytes: 4 << 20, block_cache_bytes: 1 << 20, ..EngineOptions::default() };
     RocksEngine::open(path, options).expect("open")
 }
 
@@ -98,7 +99,7 @@ fn a_checkpoint_that_does_not_fit_leaves_the_engine_working() {
     let target = data.temp_path("snapshot");
     for leave_bytes in [0, 8 << 10, 100 << 10, 1 << 20, 2 << 20] {
         let ballast = disk.fill(leave_bytes);
-        assert_no_space(snapshot::make(&engine, &target));
+        assert_no_space(make(&engine, &target));
         assert_eq!(fs::read_dir(target.parent().expect("tmp")).expect("dir").count(), 0, "nothing is left");
         assert_eq!(index(&engine), LogIndex(1));
         write_entry(&engine, 1);
@@ -106,7 +107,7 @@ fn a_checkpoint_that_does_not_fit_leaves_the_engine_working() {
     }
     write_entry(&engine, 2);
     engine.flush().expect("the engine never knew");
-    assert_eq!(snapshot::make(&engine, &target).expect("room again").applied, applied(2));
+    assert_eq!(make(&engine, &target).expect("room again").applied, applied(2));
 }
 
 #[test]
@@ -154,4 +155,23 @@ fn a_pointer_that_does_not_fit_leaves_the_old_engine_in_use() {
     drop(engine);
     data.remove_old_engine(&old).expect("remove");
     assert!(!old.exists());
+}
+
+#[test]
+fn engines_reject_work_on_a_full_disk_and_continue_afterwards() {
+    for kind in [EngineKind::Btree, EngineKind::Memory] {
+        let Some(disk) = Disk::mount() else { return };
+        let open = || engine::open(&disk.data(), Some(kind), EngineOptions::default()).expect("open");
+        let engine = open();
+        let mut batch = WriteBatch::new();
+        batch.put(Family::Rev, b"large", &vec![3; 2 << 20]);
+        let ballast = disk.fill(100 << 10);
+        let error = engine.write(&batch).and_then(|()| engine.flush()).expect_err("no space");
+        assert!(engine::is_no_space(&error), "{error}");
+        assert_no_space(engine.compact_all());
+        fs::remove_file(ballast).expect("remove");
+        engine.write(&batch).and_then(|()| engine.flush()).expect("there is space");
+        drop(engine);
+        assert!(open().get(Family::Rev, b"large").expect("get").is_some());
+    }
 }

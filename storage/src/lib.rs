@@ -1,4 +1,4 @@
-//! Durable storage: the write-ahead log files, the RocksDB engine, the data directory, snapshots between members, and
+//! Durable storage: the write-ahead log files, the storage engines, the data directory, snapshots between members, and
 //! backup archives.
 //!
 //! [`folkmoot_core`] defines the log and row formats; this crate stores them in files. It sets no policy (when to
@@ -13,9 +13,9 @@
 
 pub mod archive;
 pub mod data_dir;
+pub mod engine;
 pub mod error;
 pub mod machine;
-pub mod rocks;
 pub mod snapshot;
 pub mod thread;
 pub mod wal;
@@ -27,8 +27,7 @@ mod full_disk_tests;
 
 pub use data_dir::{DataDir, DirIdentity, OpenOptions};
 pub use disk_room::{DiskRoom, RoomFile};
+pub use engine::{Database, EngineKind, EngineOptions, EngineSlot};
 pub use error::StorageError;
-pub use rocks::{EngineSlot, RocksEngine, RocksOptions, RocksView};
-pub use snapshot::{SnapshotFile, SnapshotFiles};
 pub use thread::{boost_current_thread, restrain_current_thread};
 pub use wal::{Wal, WalOptions};

@@ -1,4 +1,4 @@
-//! Maintenance: `alarm`, `defrag` and `move-leader`.
+//! Maintenance: `alarm`, `defrag`, `convert` and `move-leader`.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -123,6 +123,34 @@ fn defragment_offline(context: &Context, data_dir: &Path) -> Result<()> {
         || plain::lines([format!("Finished defragmenting directory {dir}. took {took:?}")]),
         || value!({ "dataDir": dir, "took": format!("{took:?}") }),
     )
+}
+
+/// Convert the data directory of a stopped member to another storage engine
+///
+/// Needs disk space for a copy of the database. The other members continue to serve, so convert one member at a time.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot convert --data-dir /var/lib/folkmoot --storage-engine btree")]
+pub struct ConvertArgs {
+    /// Data directory of the member
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// New storage engine: rocksdb, btree or memory
+    #[arg(long, value_name = "ENGINE")]
+    storage_engine: folkmoot_server::EngineKind,
+}
+
+impl ConvertArgs {
+    pub(super) fn run(self, context: &Context) -> Result<()> {
+        let (dir, to) = (self.data_dir.display().to_string(), self.storage_engine);
+        let from =
+            folkmoot_server::convert(&self.data_dir, to).map_err(|error| Failure::new(error.to_string()))?;
+        context.printer.print(
+            || plain::lines([format!("Directory {dir} has the storage engine {to}; it had {from}")]),
+            || value!({ "dataDir": dir, "from": from.name(), "to": to.name() }),
+        )
+    }
 }
 
 /// Transfer leadership to another member

@@ -72,6 +72,9 @@ struct RestoreArgs {
     /// Data directory to create; an existing one must be empty [default: <name>.folkmoot]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Storage engine of the new member: rocksdb, btree or memory [default: rocksdb]
+    #[arg(long, value_name = "ENGINE")]
+    storage_engine: Option<folkmoot_server::EngineKind>,
     /// Name of the new member
     #[arg(long, default_value = "default")]
     name: String,
@@ -137,6 +140,7 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
     let data_dir = args.data_dir.unwrap_or_else(|| format!("{}.folkmoot", args.name).into());
     let config = Config {
         name: args.name,
+        storage_engine: args.storage_engine,
         data_dir,
         initial_advertise_peer_urls: args.initial_advertise_peer_urls,
         initial_cluster: args.initial_cluster,

@@ -129,6 +129,11 @@ pub enum Input {
         /// Number from the request.
         id: SnapshotId,
     },
+    /// A receiver cannot read the format of a snapshot, so the next transfer needs a new one.
+    SnapshotUnusable {
+        /// Id of the snapshot.
+        id: SnapshotId,
+    },
     /// A transfer started by [`Output::SendSnapshot`] has ended. Report every transfer, even a failed one, because the
     /// leader sends that follower no log entries until it gets the report.
     SnapshotSent {

@@ -309,6 +309,7 @@ impl Node {
             }
             Input::SnapshotMade { .. }
             | Input::SnapshotNotMade { .. }
+            | Input::SnapshotUnusable { .. }
             | Input::SnapshotSent { .. }
             | Input::SnapshotArrived { .. }
             | Input::SnapshotInstalled { .. } => self.snapshot_input(input),

@@ -73,6 +73,12 @@ impl Node {
                     self.refuse_requests();
                 }
             }
+            Input::SnapshotUnusable { id } => {
+                if self.snapshots.offered.take_if(|offered| *offered == id).is_some() {
+                    self.raft.withdraw_snapshot();
+                    self.snapshots.to_drop.push(id);
+                }
+            }
             Input::SnapshotSent { to, ok, .. } => {
                 self.snapshots.used_at = self.now;
                 let open = self.snapshots.sending.remove(&to).unwrap_or(1) - 1;

@@ -1,19 +1,17 @@
 //! Long-running calls of the `Maintenance` service: hashes, defragmentation and snapshots.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::sync::{Arc, Weak};
+use std::io::{self, BufWriter};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::env::{Engine as _, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::error::{Error, Fatal};
 use folkmoot_core::mvcc::{HashKv, Reader};
 use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, RowSource as _, write_archive};
-use folkmoot_storage::{DiskRoom, RocksEngine, StorageError};
+use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, write_archive};
+use folkmoot_storage::{Database, StorageError};
 use futures_util::stream::unfold;
 use tonic::Status;
 
@@ -21,13 +19,11 @@ use super::response_stream::ResponseStream;
 use super::status;
 use crate::node::{CallError, NodeHandle};
 use crate::version::storage_version;
-use crate::work::{Length, StoreCopy, in_background, read_in_background, take_turn};
+use crate::work::{CopyWriter, Length, StoreCopy, in_background, read_in_background, take_turn};
 
 /// Bytes per message of a snapshot stream, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
-/// Bytes written between two checks of the free disk space.
-const LOOK_EVERY_BYTES: usize = 2 << 20;
 
 /// Returns a checksum of the whole engine, and the revision.
 pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
@@ -102,7 +98,7 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         // Unlink the file now, so that its space is freed when the stream ends or the process dies.
         std::fs::remove_file(&path)?;
-        let summary = archive(&engine, Careful::new(&file, waited_for, expected_bytes)?, member_id)?;
+        let summary = archive(&*engine, CopyWriter::new(&file, waited_for, expected_bytes)?, member_id)?;
         Ok::<_, SnapshotError>((file, permit, summary))
     });
     let (file, permit, summary) = archive.await.map_err(|error| match error.is_no_space() {
@@ -141,79 +137,19 @@ impl SnapshotError {
 }
 
 fn archive(
-    engine: &RocksEngine,
-    file: Careful<'_>,
+    engine: &dyn Database,
+    file: CopyWriter<&File>,
     member_id: folkmoot_core::types::MemberId,
 ) -> Result<ArchiveSummary, SnapshotError> {
     let view = engine.view();
-    // Loads the applied position that belongs to this view.
-    let (meta, mut rows) = (MemoryEngine::new(), WriteBatch::new());
-    view.visit_rows(Family::Meta, &mut |key, value| {
-        rows.put(Family::Meta, key, value);
-        ScanStep::Next
-    })
-    .and_then(|()| meta.write(&rows))
-    .map_err(Fatal::Engine)?;
-    let applied =
-        Applied::load(&meta)?.ok_or_else(|| Fatal::Damaged("no applied position in the database".into()))?;
+    let applied = view.applied()?;
     let header = ArchiveHeader {
         cluster_id: applied.cluster_id,
         member_id,
         revision: applied.revision,
         applied: LogPoint { index: applied.index, term: applied.term },
     };
-    Ok(write_archive(&view, &mut BufWriter::with_capacity(WRITE_BUFFER_BYTES, file), &header)?)
-}
-
-/// Writes a copy of the store to a file. Fails if the RPC has been cancelled, or if writing would leave the member too
-/// little free disk space.
-struct Careful<'a> {
-    file: &'a File,
-    waited_for: Weak<()>,
-    /// Bytes that may be written before the next check.
-    unchecked: usize,
-}
-
-impl<'a> Careful<'a> {
-    /// Fails if a copy of this expected size does not fit on the disk.
-    fn new(file: &'a File, waited_for: Weak<()>, expected_bytes: u64) -> io::Result<Self> {
-        let careful = Self { file, waited_for, unchecked: LOOK_EVERY_BYTES };
-        careful.look(expected_bytes)?;
-        Ok(careful)
-    }
-
-    fn look(&self, next_bytes: u64) -> io::Result<()> {
-        if self.waited_for.strong_count() == 0 {
-            return Err(io::Error::other("call has ended"));
-        }
-        let room = DiskRoom::of_file(self.file)?;
-        let needed_bytes = room.left_by_copies_bytes().saturating_add(next_bytes);
-        if room.free_bytes < needed_bytes {
-            let text = format!(
-                "not enough disk space for a snapshot, free some or take it from another member: \
-                 free_bytes={} needed_bytes={needed_bytes}",
-                room.free_bytes
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
-        Ok(())
-    }
-}
-
-impl Write for Careful<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unchecked == 0 {
-            self.look(LOOK_EVERY_BYTES as u64)?;
-            self.unchecked = LOOK_EVERY_BYTES;
-        }
-        let written = self.file.write(bytes)?;
-        self.unchecked = self.unchecked.saturating_sub(written);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
+    Ok(write_archive(&*view, &mut BufWriter::with_capacity(WRITE_BUFFER_BYTES, file), &header)?)
 }
 
 struct Parts {
@@ -255,32 +191,5 @@ impl Parts {
         self.offset += length as u64;
         let left = self.total_bytes - self.offset;
         Ok((message(blob.into(), left), Some(self)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_whose_call_has_ended_is_not_finished() {
-        let file = tempfile::tempfile().expect("a file");
-        let waiting = Arc::new(());
-        let mut careful = Careful::new(&file, Arc::downgrade(&waiting), 0).expect("there is room");
-        let half = vec![0; LOOK_EVERY_BYTES / 2];
-        careful.write_all(&half).expect("is waited for");
-        drop(waiting);
-        careful.write_all(&half).expect("is not looked at yet");
-        let error = careful.write_all(&half).expect_err("the call has ended");
-        assert!(error.to_string().contains("call has ended"), "{error}");
-    }
-
-    #[test]
-    fn a_copy_that_does_not_fit_is_refused_before_its_first_byte() {
-        let file = tempfile::tempfile().expect("a file");
-        let waiting = Arc::new(());
-        let refused = Careful::new(&file, Arc::downgrade(&waiting), u64::MAX).err().expect("too large");
-        assert_eq!(refused.kind(), io::ErrorKind::StorageFull, "{refused}");
-        assert_eq!(file.metadata().expect("is open").len(), 0);
     }
 }

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use folkmoot_core::limits;
+use folkmoot_storage::EngineKind;
 use folkmoot_tls::{TlsOptions, TlsProtocol};
 
 pub use client_limits::ClientLimits;
@@ -200,6 +201,8 @@ pub struct Config {
     /// `--block-cache-bytes`: memory for the database's block cache. 0 derives it from the memory of
     /// the machine or cgroup.
     pub block_cache_bytes: usize,
+    /// `--storage-engine`. With `None`, a database keeps its engine, and a new one gets the default.
+    pub storage_engine: Option<EngineKind>,
 }
 
 impl Default for Config {
@@ -269,6 +272,7 @@ impl Default for Config {
             runtime_threads: 0,
             value_cache_bytes: limits::VALUE_CACHE_BYTES_DEFAULT,
             block_cache_bytes: 0,
+            storage_engine: None,
         }
     }
 }

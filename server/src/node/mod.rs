@@ -11,6 +11,7 @@ mod inbox;
 mod published;
 mod read_batcher;
 mod reply_queue;
+mod snapshot_maker;
 mod storage_thread;
 mod timeout;
 mod wal_thread;

@@ -17,11 +17,12 @@ use folkmoot_core::limits;
 use folkmoot_core::mvcc::{GcState, gc};
 use folkmoot_core::node::{Input, SnapshotId, StoreWrite};
 use folkmoot_core::types::LogIndex;
-use folkmoot_storage::{DataDir, EngineSlot, RocksEngine, RocksOptions, StorageError, snapshot};
+use folkmoot_storage::{DataDir, Database, EngineOptions, EngineSlot, StorageError, engine, snapshot};
 use tokio::sync::{oneshot, watch};
 
 use super::inbox::Inbox;
 use super::published::Published;
+use super::snapshot_maker::{Archiving, make_snapshot};
 use crate::config::Config;
 use crate::observe::metrics::{EngineMetrics, Metrics};
 use crate::peer::SnapshotTable;
@@ -42,7 +43,7 @@ const FLUSH_RETRY: Duration = Duration::from_secs(1);
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
 
 /// Work on the engine that must not run concurrently with a write.
-type Work = Box<dyn FnOnce(&Arc<RocksEngine>) + Send>;
+type Work = Box<dyn FnOnce(&Arc<dyn Database>) + Send>;
 
 enum Job {
     Store(StoreWrite),
@@ -122,7 +123,7 @@ impl StorageHandle {
     /// `DiskFull` while the queued writes wait for disk space, `Stopped` if the thread has ended.
     pub async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Arc<RocksEngine>) -> T + Send + 'static,
+        work: impl FnOnce(&Arc<dyn Database>) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let (sender, receiver) = oneshot::channel();
         self.send(Job::Run(Box::new(move |engine| {
@@ -203,7 +204,7 @@ pub fn storage_thread(
     };
     let thread = StorageThread {
         engine,
-        engine_options: RocksOptions::for_machine(config.block_cache_bytes),
+        engine_options: EngineOptions::for_machine(config.block_cache_bytes),
         jobs,
         flags,
         garbage,
@@ -215,6 +216,7 @@ pub fn storage_thread(
         gc_state: None,
         gc_began: None,
         usage_at: None,
+        archiving: None,
     };
     (handle, thread)
 }
@@ -222,7 +224,7 @@ pub fn storage_thread(
 /// State of the storage thread.
 pub struct StorageThread {
     engine: Arc<EngineSlot>,
-    engine_options: RocksOptions,
+    engine_options: EngineOptions,
     jobs: Receiver<Job>,
     flags: Arc<Flags>,
     garbage: watch::Sender<Garbage>,
@@ -236,9 +238,11 @@ pub struct StorageThread {
     /// Time of the first step of the current compaction.
     gc_began: Option<Instant>,
     usage_at: Option<Instant>,
+    archiving: Option<Archiving>,
 }
 
 /// The storage thread's handles to the rest of the server.
+#[derive(Clone)]
 pub struct StorageContext {
     /// Inbox of the core thread.
     pub inbox: Arc<Inbox>,
@@ -252,13 +256,15 @@ pub struct StorageContext {
     pub dir: Arc<DataDir>,
     /// Counters for metrics.
     pub metrics: Arc<Metrics>,
+    /// Stops the server when the engine fails.
+    pub fatal_handler: FatalHandler,
 }
 
 impl StorageThread {
     /// Runs until stopped. If the engine fails, the server stops.
-    pub fn run(mut self, context: &StorageContext, fatal_handler: &FatalHandler) {
+    pub fn run(mut self, context: &StorageContext) {
         if let Err(fatal) = self.work(context) {
-            fatal_handler.fail("storage", &fatal);
+            context.fatal_handler.fail("storage", &fatal);
             context.inbox.close();
         }
     }
@@ -289,7 +295,9 @@ impl StorageThread {
                     self.plan_garbage()?;
                 }
                 Some(Job::Run(work)) => work(&self.engine.current()),
-                Some(Job::MakeSnapshot(id)) => self.make_snapshot(id, context),
+                Some(Job::MakeSnapshot(id)) => {
+                    self.archiving = make_snapshot(id, self.engine.current(), context);
+                }
                 Some(Job::InstallSnapshot(staged, index)) => self.install_snapshot(staged, index, context)?,
                 Some(Job::Measure(done)) => {
                     self.usage_at = None;
@@ -344,7 +352,7 @@ impl StorageThread {
         let mut was_refused = false;
         loop {
             match self.engine.write(batch) {
-                Err(error) if RocksEngine::is_no_space(&error) => {
+                Err(error) if engine::is_no_space(&error) => {
                     if !std::mem::replace(&mut was_refused, true) {
                         tracing::warn!(%error, "no disk space for the database, waiting until there is some");
                         self.flags.writes_rejected.send_replace(true);
@@ -394,29 +402,8 @@ impl StorageThread {
             return Ok(false);
         }
         match self.engine.flush() {
-            Err(error) if RocksEngine::is_no_space(&error) => Ok(false),
+            Err(error) if engine::is_no_space(&error) => Ok(false),
             flushed => Ok(flushed.map(|()| true)?),
-        }
-    }
-
-    /// Takes a snapshot for another member. A failure is not fatal: the follower waits, and a later
-    /// attempt may succeed.
-    fn make_snapshot(&self, id: SnapshotId, context: &StorageContext) {
-        let dir = context.dir.temp_path("copy");
-        match snapshot::make(&self.engine.current(), &dir) {
-            Ok(files) => {
-                tracing::info!(
-                    bytes = files.total_bytes,
-                    "applied-index" = files.applied.index.0,
-                    "created a snapshot for another member"
-                );
-                context.snapshots.made(id, files.dir);
-                context.inbox.complete(Input::SnapshotMade { id, position: files.applied });
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot create a snapshot for another member");
-                context.inbox.complete(Input::SnapshotNotMade { id });
-            }
         }
     }
 
@@ -427,6 +414,8 @@ impl StorageThread {
         index: LogIndex,
         context: &StorageContext,
     ) -> Result<(), Fatal> {
+        // The old rows may be corrupt, so their snapshot must not be reported after they were replaced.
+        self.archiving = None;
         let _running = context.metrics.engine.installing.enter();
         let failed = |error: StorageError| Fatal::Engine(EngineError(error.to_string()));
         let staged_dir = context
@@ -435,13 +424,13 @@ impl StorageThread {
             .ok_or_else(|| Fatal::Damaged("received snapshot is missing".into()))?;
         snapshot::mark_installed(&staged_dir, index).map_err(failed)?;
         let dir = context.dir.install_engine(&staged_dir).map_err(failed)?;
-        let new = RocksEngine::open(&dir, self.engine_options).map_err(failed)?;
-        let applied = Applied::load(&new)?
+        let new = engine::open(&dir, None, self.engine_options).map_err(failed)?;
+        let applied = Applied::load(&*new)?
             .ok_or_else(|| Fatal::Damaged("no applied position in the snapshot".into()))?;
         (self.gc_state, self.gc_began) = (None, None);
         self.compact_revision = applied.compact_revision;
         (self.stored_index, self.stored_revision) = (applied.index, applied.revision);
-        let old = self.engine.swap(Arc::new(new));
+        let old = self.engine.swap(new);
         self.garbage.send_replace(Garbage { finished: 0, running: applied.compact_revision > 0 });
         self.plan_garbage()?;
         tracing::info!(
@@ -517,22 +506,18 @@ impl StorageThread {
 ///
 /// Holds only a weak reference to the data directory, so that another server can open it as soon as
 /// this one has stopped.
-fn remove_when_unused(old: Arc<RocksEngine>, dir: Weak<DataDir>) {
+fn remove_when_unused(old: Arc<dyn Database>, dir: Weak<DataDir>) {
     const LOOK_EVERY: Duration = Duration::from_millis(100);
     const LOOKS_MAX: usize = 6_000;
     std::thread::spawn(move || {
-        let mut old = old;
         for _ in 0..LOOKS_MAX {
-            match Arc::try_unwrap(old) {
-                Ok(engine) => {
-                    let path = engine.path().to_owned();
-                    drop(engine);
-                    if let Some(Err(error)) = dir.upgrade().map(|dir| dir.remove_old_engine(&path)) {
-                        tracing::warn!(%error, "cannot remove a replaced database");
-                    }
-                    return;
+            if Arc::strong_count(&old) == 1 {
+                let path = old.path().to_owned();
+                drop(old);
+                if let Some(Err(error)) = dir.upgrade().map(|dir| dir.remove_old_engine(&path)) {
+                    tracing::warn!(%error, "cannot remove a replaced database");
                 }
-                Err(still_read) => old = still_read,
+                return;
             }
             std::thread::sleep(LOOK_EVERY);
         }

@@ -13,14 +13,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_core::cluster::rows::load_cluster_token;
-use folkmoot_core::env::Engine;
 use folkmoot_core::node::{Input, SnapshotId, Status};
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_peer::{
     ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember,
     PeerTls, Refusal, SnapshotError,
 };
-use folkmoot_storage::DataDir;
+use folkmoot_storage::{DataDir, EngineKind, EngineSlot, StorageError};
 use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
@@ -36,7 +35,7 @@ use crate::upkeep::HashMessage;
 use introductions::Contacts;
 pub use introductions::contacts;
 pub use join::{JoinError, check_not_bootstrapped, find_cluster};
-pub use snapshots::SnapshotTable;
+pub use snapshots::{SnapshotTable, stop_if_damaged};
 
 /// Sends messages and snapshots to the other members.
 #[derive(Clone)]
@@ -98,7 +97,7 @@ pub struct PeersSetup {
     /// Status of this member.
     pub published: Arc<Published>,
     /// The engine, which holds the cluster token.
-    pub engine: Arc<dyn Engine>,
+    pub engine: Arc<EngineSlot>,
     /// Limit for sending a snapshot, in bytes per second; `None` for no limit.
     pub snapshot_rate: Option<u64>,
     /// Counters for metrics.
@@ -163,6 +162,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         strangers,
         hash_messages,
         cluster_id: identity.cluster,
+        engine: engine.current().kind(),
         inbox,
         snapshots: Arc::clone(&snapshots),
         published: Arc::clone(&published),
@@ -247,6 +247,7 @@ struct Events {
     hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     strangers: watch::Sender<Option<MemberId>>,
     cluster_id: ClusterId,
+    engine: EngineKind,
     inbox: Arc<Inbox>,
     snapshots: Arc<SnapshotTable>,
     published: Arc<Published>,
@@ -290,7 +291,8 @@ impl Events {
             Event::Stranger { member } => drop(self.strangers.send_replace(Some(member))),
             Event::SnapshotArrived { from, message, dir, bytes, .. } => {
                 tracing::info!("remote-peer-id" = %from, bytes, "received and saved database snapshot");
-                let arrived = self.snapshots.arrived(self.cluster_id, from, message, dir, &self.inbox);
+                let arrived =
+                    self.snapshots.arrived(self.cluster_id, self.engine, from, message, dir, &self.inbox);
                 let peer = self.metrics.peers.of(from);
                 if let Err(error) = arrived {
                     peer.snapshots_refused.increment();
@@ -307,8 +309,13 @@ impl Events {
                 }
                 self.metrics.peers.of(to).snapshot_ended(outcome.is_ok());
                 let id = SnapshotId(id);
-                if let Err(SnapshotError::Refused(Refusal::BadSnapshot(_))) = &outcome {
-                    self.snapshots.suspect(id, self.cluster_id, &self.fatal_handler);
+                if let Err(SnapshotError::Refused(Refusal::BadSnapshot(reason))) = &outcome {
+                    if *reason == StorageError::ArchiveNeeded.to_string() {
+                        self.snapshots.use_archives();
+                        self.inbox.complete(Input::SnapshotUnusable { id });
+                    } else {
+                        self.snapshots.suspect(id, &self.fatal_handler);
+                    }
                 }
                 self.snapshots.sent(id);
                 self.inbox.complete(Input::SnapshotSent { to, id, ok: outcome.is_ok() });

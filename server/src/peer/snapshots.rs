@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use folkmoot_core::node::{Input, SnapshotId};
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_peer::SnapshotToSend;
-use folkmoot_storage::{StorageError, snapshot};
+use folkmoot_storage::{EngineKind, StorageError, snapshot};
 use parking_lot::Mutex;
 
 use crate::node::Inbox;
@@ -34,6 +34,8 @@ pub struct SnapshotTable {
     last_staged: AtomicU64,
     /// Limit for sending, in bytes per second; 0 for no limit.
     rate: AtomicU64,
+    /// Whether a member has refused a checkpoint since this process started.
+    needs_archives: AtomicBool,
 }
 
 fn remove(dir: &Path) {
@@ -43,10 +45,28 @@ fn remove(dir: &Path) {
     }
 }
 
+/// Stops the server if the error means that its own rows cannot be read, so that an intact member becomes leader.
+pub fn stop_if_damaged(error: &StorageError, fatal_handler: &FatalHandler) {
+    if matches!(error, StorageError::SnapshotDamaged { .. } | StorageError::Engine { .. }) {
+        let advice = "database is damaged, remove this member and add it again with an empty data directory";
+        fatal_handler.fail("snapshot", &format!("{advice}: {error}"));
+    }
+}
+
 impl SnapshotTable {
     /// Limits the rate at which snapshots are sent.
     pub fn set_rate(&self, bytes_per_second: Option<u64>) {
         self.rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Makes all later snapshots archives, because a member has another engine.
+    pub fn use_archives(&self) {
+        self.needs_archives.store(true, Ordering::Release);
+    }
+
+    /// Returns whether [`Self::use_archives`] was called.
+    pub fn needs_archives(&self) -> bool {
+        self.needs_archives.load(Ordering::Acquire)
     }
 
     /// Registers a new copy.
@@ -98,13 +118,16 @@ impl SnapshotTable {
     pub fn arrived(
         &self,
         cluster_id: ClusterId,
+        engine: EngineKind,
         from: MemberId,
         message: Bytes,
         dir: PathBuf,
         inbox: &Inbox,
     ) -> Result<(), StorageError> {
-        let position = snapshot::verify(&dir, cluster_id).inspect_err(|error| {
-            tracing::error!("remote-peer-id" = %from, %error, "rejected a received snapshot");
+        let position = snapshot::receive(&dir, cluster_id, engine).inspect_err(|error| {
+            if !matches!(error, StorageError::ArchiveNeeded) {
+                tracing::error!("remote-peer-id" = %from, %error, "rejected a received snapshot");
+            }
             remove(&dir);
         })?;
         let staged = SnapshotId(self.last_staged.fetch_add(1, Ordering::Relaxed) + 1);
@@ -113,10 +136,10 @@ impl SnapshotTable {
         Ok(())
     }
 
-    /// Verifies a copy that was transferred intact but that the receiver could not read. The copy consists of the
+    /// Verifies a copy that was transferred intact but that the receiver could not read. A checkpoint consists of the
     /// engine's own SST files, so if it is unreadable here too, this member's database is damaged. The server then
     /// stops, so that another member becomes leader and sends an intact copy. Call this before [`Self::sent`].
-    pub fn suspect(self: &Arc<Self>, id: SnapshotId, cluster_id: ClusterId, fatal_handler: &FatalHandler) {
+    pub fn suspect(self: &Arc<Self>, id: SnapshotId, fatal_handler: &FatalHandler) {
         let dir = {
             let mut copies = self.copies.lock();
             let Some(copy) = copies.get_mut(&id).filter(|copy| !copy.suspected) else { return };
@@ -126,15 +149,11 @@ impl SnapshotTable {
             copy.dir.clone()
         };
         let (table, thread_fatal_handler) = (Arc::clone(self), fatal_handler.clone());
-        let work = move || match snapshot::verify(&dir, cluster_id) {
-            Err(error @ StorageError::SnapshotDamaged { .. }) => {
-                let text = format!(
-                    "database is damaged, remove this member and add it again with an empty data directory: \
-                     {error}"
-                );
-                thread_fatal_handler.fail("snapshot", &text);
+        let work = move || match snapshot::verify(&dir) {
+            Err(error) => {
+                tracing::warn!(%error, "cannot verify a snapshot that its receiver rejected");
+                stop_if_damaged(&error, &thread_fatal_handler);
             }
-            Err(error) => tracing::warn!(%error, "cannot verify a snapshot that its receiver rejected"),
             Ok(_) => {
                 tracing::warn!(
                     "snapshot that its receiver rejected is intact here, check the receiver's disk"

@@ -63,6 +63,17 @@ pub enum StartError {
         /// The reason, with the name of the file.
         source: folkmoot_tls::TlsError,
     },
+    /// The cache would not fit into the memory.
+    #[error(
+        "--block-cache-bytes exceeds the memory of the machine or cgroup: lower it, or set it to 0 for the default; \
+         bytes={bytes} memory={memory}"
+    )]
+    CacheTooLarge {
+        /// The configured size in bytes.
+        bytes: usize,
+        /// The available memory in bytes.
+        memory: u64,
+    },
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),

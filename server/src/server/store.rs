@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::cluster::rows;
-use folkmoot_core::env::{Engine as _, WriteBatch};
+use folkmoot_core::env::WriteBatch;
 use folkmoot_core::error::Fatal;
 use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap, go_on_alone};
@@ -13,7 +13,7 @@ use folkmoot_core::types::LogIndex;
 use folkmoot_core::wal::Recovered;
 use folkmoot_peer::{PeerMember, PeerTls};
 use folkmoot_storage::{
-    DataDir, DirIdentity, EngineSlot, OpenOptions, RocksEngine, RocksOptions, Wal, WalOptions,
+    DataDir, DirIdentity, EngineOptions, EngineSlot, OpenOptions, Wal, WalOptions, engine, machine,
 };
 
 use super::StartError;
@@ -54,6 +54,9 @@ struct Beginner {
 /// The reason why the directory cannot be used. Existing data is unchanged.
 pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let config = &settings.config;
+    if let Some(memory) = machine::memory_bytes().filter(|memory| config.block_cache_bytes as u64 > *memory) {
+        return Err(StartError::CacheTooLarge { bytes: config.block_cache_bytes, memory });
+    }
     // A member with data keeps its ids. Only one without data derives them from the settings, and may
     // have to contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
@@ -62,8 +65,12 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let wal_dir = config.wal_dir.as_deref();
     let dir = DataDir::open(&config.data_dir, OpenOptions { create, wal_dir, ..OpenOptions::default() })?;
     let identity = dir.identity();
-    let engine = RocksEngine::open(&dir.db_dir(), RocksOptions::for_machine(config.block_cache_bytes))?;
-    let applied = match Applied::load(&engine)? {
+    let engine = engine::open(
+        &dir.db_dir(),
+        config.storage_engine,
+        EngineOptions::for_machine(config.block_cache_bytes),
+    )?;
+    let applied = match Applied::load(&*engine)? {
         Some(applied) => applied,
         None => {
             // The engine is also empty if the first start was interrupted.
@@ -76,9 +83,9 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
                 rows::put_cluster_token(&mut batch, token);
                 engine.write(&batch).map_err(Fatal::Engine)?;
             }
-            bootstrap(&engine, &beginner.first_rows)?;
+            bootstrap(&*engine, &beginner.first_rows)?;
             engine.flush().map_err(Fatal::Engine)?;
-            Applied::load(&engine)?.ok_or_else(|| Fatal::Damaged("initial rows are missing".into()))?
+            Applied::load(&*engine)?.ok_or_else(|| Fatal::Damaged("initial rows are missing".into()))?
         }
     };
     if applied.conf_state.voters.is_empty() && beginner.is_none() {
@@ -94,7 +101,7 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     // Ignore `--force-new-cluster` on a member without data: it would turn each new member into a separate cluster.
     if config.force_new_cluster
         && beginner.is_none()
-        && let Some(batch) = go_on_alone(&engine, &recovered, identity.member_id)?
+        && let Some(batch) = go_on_alone(&*engine, &recovered, identity.member_id)?
     {
         wal.append([&batch], true)?;
         drop(wal);
@@ -108,6 +115,7 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     tracing::info!(
         "member-id" = %identity.member_id,
         "cluster-id" = %identity.cluster_id,
+        "storage-engine" = engine.kind().name(),
         "applied-index" = applied.index.0,
         revision = applied.revision,
         "compact-revision" = applied.compact_revision,
@@ -116,7 +124,7 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let boot = boot_number(&dir)?;
     Ok(Opened {
         dir: Arc::new(dir),
-        engine: Arc::new(EngineSlot::new(Arc::new(engine))),
+        engine: Arc::new(EngineSlot::new(engine)),
         wal,
         recovered,
         identity,

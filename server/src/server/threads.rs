@@ -142,7 +142,7 @@ pub fn start(
         snapshots: Arc::clone(&snapshots),
         inbox: Arc::clone(&inbox),
         published: Arc::clone(&published),
-        engine: Arc::clone(&engine) as Arc<dyn Engine>,
+        engine: Arc::clone(&engine),
         snapshot_rate: Some(SNAPSHOT_BYTES_PER_SECOND),
         metrics: Arc::clone(&metrics),
     };
@@ -197,6 +197,7 @@ pub fn start(
         metrics: Arc::clone(&metrics),
     };
     let storage_context = StorageContext {
+        fatal_handler: fatal_handler.clone(),
         inbox: Arc::clone(&inbox),
         hub: hub.clone(),
         published,
@@ -226,8 +227,8 @@ pub fn start(
     let may_sync = !shared.settings.config.unsafe_no_fsync;
     let (wal_inbox, wal_fatal_handler) = (Arc::clone(&inbox), fatal_handler.clone());
     let wal_work = move || run_wal(wal, &wal_queue, &wal_inbox, &wal_fatal_handler, may_sync, &metrics.log);
-    let (storage_fatal_handler, hub_fatal_handler) = (fatal_handler.clone(), fatal_handler.clone());
-    let storage_work = move || storage_work.run(&storage_context, &storage_fatal_handler);
+    let hub_fatal_handler = fatal_handler.clone();
+    let storage_work = move || storage_work.run(&storage_context);
     let hub_work = move || hub_work.run(hub_state, &hub_fatal_handler);
     let started = |result: std::io::Result<JoinHandle<()>>| result.map(Some).map_err(StartError::Thread);
     let threads = Threads {

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use folkmoot_core::limits;
-use folkmoot_storage::{RocksOptions, machine};
+use folkmoot_storage::{EngineOptions, machine};
 use parking_lot::Mutex;
 
 use super::usage::{Charge, Usage};
@@ -87,7 +87,7 @@ impl ConnectionTable {
         let share = usize::try_from(limits.memory_bytes / 16).unwrap_or(usize::MAX);
         limits.unread_bytes = limits.unread_bytes.min(share);
         limits.watch_buffers_bytes = limits.watch_buffers_bytes.min(share);
-        let tables = usize::try_from(RocksOptions::for_machine(0).open_files_max).unwrap_or(0);
+        let tables = usize::try_from(EngineOptions::for_machine(0).open_files_max).unwrap_or(0);
         let by_files = machine::open_files_max().saturating_sub(tables + RESERVED_FILES).max(CONNECTIONS_MIN);
         if limits.connections > by_files {
             tracing::warn!(

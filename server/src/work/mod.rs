@@ -11,6 +11,7 @@ mod background;
 mod client;
 mod connections;
 mod copies;
+mod copy_writer;
 mod usage;
 
 pub use background::{Apart, Length, in_background, read_in_background};
@@ -21,4 +22,5 @@ pub use client::{
 };
 pub use connections::{Admitted, ConnectionTable, WatchPermit};
 pub use copies::{Copies, CopyPermit, StoreCopy};
+pub use copy_writer::CopyWriter;
 pub use usage::{Charge, OpenCall, Usage};

@@ -1,5 +1,6 @@
 //! Backup archives. An archive holds all of the engine's rows in one byte stream. It is served by
-//! `Maintenance.Snapshot` and can be restored into a new data directory.
+//! `Maintenance.Snapshot` and can be restored into a new data directory. Snapshots between different engines, and the
+//! file of the memory engine, have the same format.
 //!
 //! ```text
 //! header    magic 8 | format u32 | 0 u32 | cluster u64 | member u64 | revision i64 |
@@ -24,13 +25,17 @@ mod restore;
 mod tests;
 mod write;
 
-use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, ScanStep};
+use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, ScanStep, WriteBatch};
+use folkmoot_core::error::Fatal;
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_core::wal::LogPoint;
 
 pub use read::verify_archive;
+pub(crate) use restore::load_file;
 pub use restore::{RestoreOptions, RestoreRow, restore};
 pub use write::write_archive;
+pub(crate) use write::write_rows;
 
 /// Version of the archive's layout.
 pub const ARCHIVE_FORMAT: u32 = 1;
@@ -60,6 +65,13 @@ pub struct ArchiveHeader {
     pub revision: i64,
     /// Last log entry that the archive includes.
     pub applied: LogPoint,
+}
+
+impl ArchiveHeader {
+    /// Returns the header of an archive that is not a backup.
+    fn blank() -> Self {
+        Self { cluster_id: ClusterId(0), member_id: MemberId(0), revision: 0, applied: LogPoint::default() }
+    }
 }
 
 /// Summary of an archive that was written or verified.
@@ -92,6 +104,17 @@ pub trait RowSource {
         family: Family,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError>;
+
+    /// Returns the position of the last log entry that the rows include.
+    fn applied(&self) -> Result<Applied, Fatal> {
+        let (meta, mut rows) = (MemoryEngine::new(), WriteBatch::new());
+        self.visit_rows(Family::Meta, &mut |key, value| {
+            rows.put(Family::Meta, key, value);
+            ScanStep::Next
+        })?;
+        meta.write(&rows)?;
+        Applied::load(&meta)?.ok_or_else(|| Fatal::Damaged("no applied position in the database".into()))
+    }
 }
 
 /// The rows are consistent only without concurrent writes.

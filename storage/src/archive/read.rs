@@ -90,12 +90,7 @@ impl<R: Read> ArchiveReader<R> {
             digest: Sha256::new(),
             offset: 0,
             seed: 0,
-            header: ArchiveHeader {
-                cluster_id: ClusterId(0),
-                member_id: MemberId(0),
-                revision: 0,
-                applied: LogPoint::default(),
-            },
+            header: ArchiveHeader::blank(),
             blocks: 0,
             family_rows: [0; Family::ALL.len()],
             last: None,

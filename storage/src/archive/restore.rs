@@ -5,19 +5,17 @@ use std::io::BufReader;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use folkmoot_core::env::{Engine, Family, WriteBatch};
+use folkmoot_core::env::{Family, WriteBatch};
 use folkmoot_core::wal::{BatchBuilder, HardState, LogPoint};
 
 use super::read::{ArchiveReader, Block, Part};
 use super::{ArchiveSummary, verify_archive};
 use crate::data_dir::{DataDir, DirIdentity, OpenOptions};
+use crate::engine::{self, BATCH_BYTES, Database, EngineKind, EngineOptions, write_error};
 use crate::error::{IoContext, StorageError};
 use crate::files;
-use crate::rocks::{RocksEngine, RocksOptions};
 use crate::wal::{RealDisk, Wal, WalOptions};
 
-/// Rows are written to the engine in batches of about this size.
-const BATCH_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 1 << 20;
 
 /// Identity and log position of the restored directory.
@@ -28,6 +26,8 @@ pub struct RestoreOptions {
     /// The new log starts after this position, which must match the applied position stored in the restored rows. With
     /// index 0 the log is left empty, as in a new directory.
     pub log_start: LogPoint,
+    /// Engine of the new database.
+    pub engine: EngineKind,
 }
 
 /// Argument of the `rewrite` callback of [`restore`].
@@ -121,7 +121,10 @@ fn build(
 ) -> Result<ArchiveSummary, StorageError> {
     let create = OpenOptions { create: Some(options.identity), ..OpenOptions::default() };
     let data = DataDir::open(dir, create)?;
-    let summary = load(archive, &data.db_dir(), rewrite)?;
+    let engine = engine::open(&data.db_dir(), Some(options.engine), EngineOptions::default())?;
+    let summary = load(archive, &*engine, rewrite)?;
+    engine.flush().map_err(|error| write_error(engine.path(), error))?;
+    drop(engine);
     if options.log_start.index.0 > 0 {
         let LogPoint { index, term } = options.log_start;
         let mut batch = BatchBuilder::new();
@@ -137,16 +140,25 @@ fn build(
     Ok(summary)
 }
 
+/// Writes all rows of the archive at `path` to `engine`, without a flush.
+pub(crate) fn load_file(path: &Path, engine: &dyn Database) -> Result<(), StorageError> {
+    let file = BufReader::with_capacity(READ_BYTES, File::open(path).context("open an archive", path)?);
+    let keep: &mut Rewrite<'_> = &mut |row, batch| {
+        if let RestoreRow::Row { family, key, value } = row {
+            batch.put(family, key, value);
+        }
+        Ok(())
+    };
+    load(file, engine, keep).map(drop)
+}
+
 fn load(
     archive: BufReader<File>,
-    db_dir: &Path,
+    engine: &dyn Database,
     rewrite: &mut Rewrite<'_>,
 ) -> Result<ArchiveSummary, StorageError> {
-    let engine = RocksEngine::open(db_dir, RocksOptions::default())?;
     let write = |batch: &mut WriteBatch| {
-        let written = engine.write(batch);
-        *batch = WriteBatch::new();
-        written.map_err(|error| StorageError::Engine { path: db_dir.to_owned(), reason: error.to_string() })
+        engine.write(&std::mem::take(batch)).map_err(|error| write_error(engine.path(), error))
     };
     let mut batch = WriteBatch::new();
     let mut archive = ArchiveReader::open(archive)?;
@@ -164,9 +176,6 @@ fn load(
     };
     rewrite(RestoreRow::End, &mut batch).map_err(StorageError::Rewrite)?;
     write(&mut batch)?;
-    engine
-        .flush()
-        .map_err(|error| StorageError::Engine { path: db_dir.to_owned(), reason: error.to_string() })?;
     Ok(summary)
 }
 

@@ -8,8 +8,9 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 use crate::data_dir::{DataDir, DirIdentity, OpenOptions};
+use crate::engine::rocks::RocksEngine;
+use crate::engine::{Database as _, EngineKind, EngineOptions};
 use crate::error::StorageError;
-use crate::rocks::{RocksEngine, RocksOptions};
 use crate::wal::Wal;
 
 fn header() -> ArchiveHeader {
@@ -35,7 +36,7 @@ fn fill(engine: &dyn Engine, rows: u32) {
     engine.write(&batch).expect("write");
 }
 
-fn archive_of(rows: &impl RowSource) -> (Vec<u8>, ArchiveSummary) {
+fn archive_of(rows: &dyn RowSource) -> (Vec<u8>, ArchiveSummary) {
     let mut bytes = Vec::new();
     let summary = write_archive(rows, &mut bytes, &header()).expect("write");
     (bytes, summary)
@@ -113,19 +114,23 @@ fn an_archive_of_a_newer_version_is_named_as_such() {
 #[test]
 fn an_archive_of_a_view_leaves_out_what_is_written_meanwhile() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let engine = RocksEngine::open(dir.path(), RocksOptions::default()).expect("open");
+    let engine = RocksEngine::open(dir.path(), EngineOptions::default()).expect("open");
     fill(&engine, 500);
     let memory = MemoryEngine::new();
     fill(&memory, 500);
     let view = engine.view();
     fill(&engine, 900);
-    assert_eq!(archive_of(&view), archive_of(&memory), "equal rows give equal archives");
+    assert_eq!(archive_of(&*view), archive_of(&memory), "equal rows give equal archives");
 }
 
 const NEW: DirIdentity = DirIdentity { cluster_id: ClusterId(0xc2), member_id: MemberId(0x4f) };
 
 fn new_start() -> RestoreOptions {
-    RestoreOptions { identity: NEW, log_start: LogPoint { index: LogIndex(77), term: Term(5) } }
+    RestoreOptions {
+        engine: EngineKind::RocksDb,
+        identity: NEW,
+        log_start: LogPoint { index: LogIndex(77), term: Term(5) },
+    }
 }
 
 /// Removes a member, changes all other rows, and adds a member.
@@ -164,7 +169,7 @@ fn a_restored_directory_has_the_rows_the_identity_and_the_log_start() {
     assert_eq!(recovered.start, new_start().log_start);
     assert_eq!(recovered.hard_state.commit, LogIndex(77));
     assert_eq!(recovered.hard_state.term, Term(5));
-    let engine = RocksEngine::open(&data.db_dir(), RocksOptions::default()).expect("open");
+    let engine = RocksEngine::open(&data.db_dir(), EngineOptions::default()).expect("open");
     let mut expected = rows_of(&source);
     expected.retain(|(family, key, _)| !(*family == Family::Sys && key == b"member/1"));
     for (family, _, value) in &mut expected {

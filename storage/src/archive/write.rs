@@ -14,7 +14,7 @@ use crate::error::StorageError;
 
 /// Writes all rows of `rows` to `out`. Does not append the digest; see [`ArchiveSummary::sha256`].
 pub fn write_archive(
-    rows: &impl RowSource,
+    rows: &dyn RowSource,
     out: &mut impl Write,
     header: &ArchiveHeader,
 ) -> Result<ArchiveSummary, StorageError> {
@@ -60,6 +60,11 @@ pub fn write_archive(
         sha256: writer.digest.finalize().into(),
         has_digest: false,
     })
+}
+
+/// Writes an archive with a blank header.
+pub(crate) fn write_rows(rows: &dyn RowSource, out: &mut impl Write) -> Result<(), StorageError> {
+    write_archive(rows, out, &ArchiveHeader::blank()).map(drop)
 }
 
 fn write_error(error: io::Error) -> StorageError {

@@ -7,6 +7,7 @@ use folkmoot_core::raft::ConfState;
 use folkmoot_core::types::{MemberId, Term};
 
 use super::*;
+use crate::engine::rocks::RocksEngine;
 use crate::{DataDir, DirIdentity, EngineSlot, OpenOptions};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -37,7 +38,7 @@ pub(crate) fn write_entry(engine: &dyn Engine, index: u64) {
 /// Opens an engine whose write buffers can hold all of a test's rows, so that a snapshot has one SST file per column
 /// family.
 fn open(dir: &Path) -> RocksEngine {
-    RocksEngine::open(dir, RocksOptions { write_buffer_bytes: 16 << 20, ..SMALL }).expect("open")
+    RocksEngine::open(dir, EngineOptions { write_buffer_bytes: 16 << 20, ..SMALL }).expect("open")
 }
 
 fn count(engine: &dyn Engine, family: Family) -> u64 {
@@ -59,12 +60,28 @@ fn files_of(dir: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Simulates a transfer by copying the snapshot's files to `dir`.
-fn receive(snapshot: &SnapshotFiles, dir: &Path) {
+/// A checkpoint, and the names of its files.
+#[derive(Debug)]
+pub(crate) struct SnapshotFiles {
+    dir: std::path::PathBuf,
+    files: Vec<String>,
+    pub applied: Applied,
+}
+
+pub(crate) fn make(engine: &RocksEngine, dir: &Path) -> Result<SnapshotFiles, StorageError> {
+    let applied = make_checkpoint(engine, dir)?.expect("RocksDB has checkpoints");
+    Ok(SnapshotFiles { dir: dir.to_owned(), files: files_of(dir).into_keys().collect(), applied })
+}
+
+fn verify(dir: &Path, cluster: ClusterId) -> Result<Applied, StorageError> {
+    receive(dir, cluster, EngineKind::RocksDb)
+}
+
+/// Copies the snapshot's files to `dir`.
+fn transfer(snapshot: &SnapshotFiles, dir: &Path) {
     fs::create_dir(dir).expect("new");
-    for SnapshotFile { name, bytes } in &snapshot.files {
-        let copied = fs::copy(snapshot.dir.join(name), dir.join(name)).expect("copy");
-        assert_eq!(copied, *bytes);
+    for name in &snapshot.files {
+        fs::copy(snapshot.dir.join(name), dir.join(name)).expect("copy");
     }
 }
 
@@ -89,8 +106,6 @@ fn a_snapshot_travels_and_becomes_the_engine() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
     assert_eq!(snapshot.applied, applied(200));
-    assert_eq!(snapshot.total_bytes, snapshot.files.iter().map(|file| file.bytes).sum::<u64>());
-    assert!(snapshot.total_bytes > 0);
 
     let identity = DirIdentity { cluster_id: CLUSTER, member_id: MemberId(2) };
     let create = OpenOptions { create: Some(identity), ..OpenOptions::default() };
@@ -99,7 +114,7 @@ fn a_snapshot_travels_and_becomes_the_engine() {
     write_entry(&slot, 7);
 
     let staged = data.snap_dir().join("1");
-    receive(&snapshot, &staged);
+    transfer(&snapshot, &staged);
     let arrived = files_of(&staged);
     assert_eq!(verify(&staged, CLUSTER).expect("good"), applied(200));
     assert_eq!(files_of(&staged), arrived, "verifying changes nothing");
@@ -108,7 +123,7 @@ fn a_snapshot_travels_and_becomes_the_engine() {
     assert_eq!(installed, data.db_dir());
     let old = slot.swap(Arc::new(open(&installed)));
     assert_eq!(count(&slot, Family::Rev), 200);
-    drop(Arc::into_inner(old).expect("the last reference"));
+    drop(old);
     data.remove_old_engine(&data.path().join("db")).expect("remove");
     assert!(!data.path().join("db").exists());
 
@@ -123,15 +138,22 @@ fn a_snapshot_travels_and_becomes_the_engine() {
 }
 
 #[test]
-fn a_snapshot_has_files_that_every_member_accepts_and_needs_nothing_else() {
+fn every_engine_loads_an_archive_and_only_rocksdb_a_checkpoint() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
-    assert!(snapshot.files.iter().all(|file| is_file_name(&file.name)), "{:?}", snapshot.files);
-    assert_eq!(files_of(&snapshot.dir).len(), snapshot.files.len());
-    for name in
-        ["", "LOCK", "../CURRENT", "1.sst/..", ".sst", "a.sst", "MANIFEST-", "MANIFEST-1.sst", "1.sst "]
-    {
-        assert!(!is_file_name(name), "{name:?}");
+    let checkpoint = open_checkpoint(&snapshot.dir).expect("open");
+    for kind in EngineKind::ALL {
+        let refused = matches!(receive(&snapshot.dir, CLUSTER, kind), Err(StorageError::ArchiveNeeded));
+        assert_eq!(refused, kind != EngineKind::RocksDb);
+        let [whole, cut] = ["whole", "cut"].map(|name| {
+            let staged = dir.path().join(format!("{kind}-{name}"));
+            assert_eq!(make_archive(&*checkpoint.view(), &staged, Ok).expect("make"), applied(200));
+            staged
+        });
+        assert_eq!(receive(&whole, CLUSTER, kind).expect("good"), applied(200));
+        assert_eq!(count(&*engine::open(&whole, Some(kind), SMALL).expect("open"), Family::Idx), 200);
+        File::options().write(true).open(cut.join(ARCHIVE)).expect("open").set_len(100_000).expect("cut");
+        assert!(matches!(receive(&cut, CLUSTER, kind), Err(StorageError::SnapshotDamaged { .. })));
     }
 }
 
@@ -232,12 +254,12 @@ fn a_snapshot_without_one_of_its_files_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
     let needed = |name: &str| !name.starts_with("OPTIONS") && !name.ends_with(".log");
-    for missing in snapshot.files.iter().filter(|file| needed(&file.name)) {
-        let copy = dir.path().join(format!("without-{}", missing.name));
-        receive(&snapshot, &copy);
-        fs::remove_file(copy.join(&missing.name)).expect("remove");
+    for missing in snapshot.files.iter().filter(|file| needed(file)) {
+        let copy = dir.path().join(format!("without-{}", missing));
+        transfer(&snapshot, &copy);
+        fs::remove_file(copy.join(missing)).expect("remove");
         let error = refusal(&copy);
-        assert!(matches!(error, StorageError::SnapshotDamaged { .. }), "{}: {error}", missing.name);
+        assert!(matches!(error, StorageError::SnapshotDamaged { .. }), "{}: {error}", missing);
     }
 }
 
@@ -246,11 +268,11 @@ fn a_cut_or_damaged_table_is_refused_wherever_the_damage_is() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
     let copy = dir.path().join("received");
-    receive(&snapshot, &copy);
-    let tables = snapshot.files.iter().filter(|file| file.name.ends_with(".sst"));
+    transfer(&snapshot, &copy);
+    let tables = snapshot.files.iter().filter(|file| file.ends_with(".sst"));
     let mut checked = 0;
     for table in tables {
-        let path = copy.join(&table.name);
+        let path = copy.join(table);
         let whole = fs::read(&path).expect("read");
         // Each table is damaged at several positions: rows, index and footer.
         let step = (whole.len() / 5).max(1);
@@ -262,7 +284,7 @@ fn a_cut_or_damaged_table_is_refused_wherever_the_damage_is() {
             // intact.
             if verify(&copy, CLUSTER).is_ok() {
                 let engine = RocksEngine::open_read_only(&copy, SMALL).expect("open");
-                assert_eq!(count(&engine, Family::Rev), 200, "{} at={at}", table.name);
+                assert_eq!(count(&engine, Family::Rev), 200, "{} at={at}", table);
             } else {
                 checked += 1;
             }

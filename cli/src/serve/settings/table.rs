@@ -70,6 +70,9 @@ settings! {
             warns "no effect: files are removed as soon as they are not needed" => any_number;
         "quota-backend-bytes" "BYTES" "0" "Database size above which writes are rejected; 0 is 2 GiB, negative is no limit" =>
             |config, text| number_into(&mut config.quota_backend_bytes, text);
+        "storage-engine" "rocksdb|btree|memory" "that of the data directory, else rocksdb" "Storage engine; folkmoot convert changes it for existing data"
+            differs "not in etcd" =>
+            |config, text| text.parse().map(|kind| config.storage_engine = Some(kind));
         "block-cache-bytes" "BYTES" "0" "Size of the database's block cache; 0 is 1/16 of the memory of the machine or cgroup, at most 512 MiB"
             differs "not in etcd" =>
             |config, text| number_into(&mut config.block_cache_bytes, text);

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::env::{Engine as _, Family, ScanStep, WriteBatch};
+use folkmoot_core::env::{Family, ScanStep, WriteBatch};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_server::Server;
-use folkmoot_storage::{DataDir, RocksEngine, RocksOptions};
+use folkmoot_storage::{DataDir, Database, EngineKind, EngineOptions, engine};
 use tonic::Code;
 
 use super::support::{Cluster, Node, eventually, free_port, peer_url};
@@ -27,7 +27,7 @@ fn damage(data_dir: &Path) {
 
 #[tokio::test]
 async fn a_leader_with_a_damaged_table_stops_and_the_next_one_brings_a_newcomer_up() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, config| config.storage_engine = Some(EngineKind::RocksDb));
     let value: String = (0..2_000).map(|number| format!("{number:x}")).collect();
     let leader = cluster.leader().await;
     for number in 0..50 {
@@ -60,16 +60,16 @@ async fn a_leader_with_a_damaged_table_stops_and_the_next_one_brings_a_newcomer_
 }
 
 /// Stops a member and opens its engine.
-async fn stopped_engine(cluster: &mut Cluster, at: usize) -> RocksEngine {
+async fn stopped_engine(cluster: &mut Cluster, at: usize) -> std::sync::Arc<dyn Database> {
     cluster.stop(at).await;
     let dir = DataDir::open(&cluster.nodes[at].config.data_dir, folkmoot_storage::OpenOptions::default());
-    RocksEngine::open(&dir.unwrap().db_dir(), RocksOptions::default()).unwrap()
+    engine::open(&dir.unwrap().db_dir(), None, EngineOptions::default()).unwrap()
 }
 
 /// Stops a member and changes one bit of the state hash that it has stored.
 async fn falsify(cluster: &mut Cluster, at: usize) {
     let engine = stopped_engine(cluster, at).await;
-    let mut applied = Applied::load(&engine).unwrap().expect("it has applied something");
+    let mut applied = Applied::load(&*engine).unwrap().expect("it has applied something");
     applied.chain_hash ^= 1;
     let mut rows = WriteBatch::new();
     applied.write(&mut rows);

@@ -6,6 +6,7 @@
 mod alarms;
 mod bootstrap;
 mod damage;
+mod engines;
 mod leader;
 mod learners;
 mod leases;

@@ -76,6 +76,7 @@ pub fn config_of(name: &str, data_dir: PathBuf, port: u16) -> Config {
         strict_reconfig_check: false,
         // These tests simulate no power failures.
         unsafe_no_fsync: true,
+        storage_engine: crate::common::storage_engine(),
         ..Config::alone_in(data_dir)
     }
 }

@@ -15,6 +15,11 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+/// Returns the engine in `FOLKMOOT_STORAGE_ENGINE`, by which `make engines` repeats these tests for each engine.
+pub fn storage_engine() -> Option<folkmoot_server::EngineKind> {
+    std::env::var("FOLKMOOT_STORAGE_ENGINE").ok().map(|name| name.parse().expect("an engine"))
+}
+
 pub struct TestServer {
     pub server: Option<Server>,
     config: Config,
@@ -32,6 +37,7 @@ impl TestServer {
         // A lone member is elected after its election timeout, which is short here.
         config.heartbeat_ms = 10;
         config.election_ms = 100;
+        config.storage_engine = storage_engine();
         change(&mut config);
         let server = Server::start(config.clone()).expect("the server starts");
         Self { server: Some(server), config, _dir: dir }

@@ -4,9 +4,6 @@
 //! flushes guarantee. A log entry must not be purged until the rows it produced have been flushed.
 
 mod options;
-mod slot;
-#[cfg(test)]
-mod slot_tests;
 #[cfg(test)]
 mod tests;
 
@@ -21,18 +18,12 @@ use rocksdb::{
     ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBufferManager, WriteOptions,
 };
 
+use super::{Database, EMPTY_BYTES, EngineKind, EngineOptions, SPARE_BYTES, write_error};
 use crate::archive::RowSource;
 use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-pub use options::RocksOptions;
-pub use slot::EngineSlot;
-
-/// Size of an empty database's metadata files, in bytes.
-const EMPTY_BYTES: u64 = 16 << 10;
-/// Free bytes required in addition to what a checkpoint or a flush writes.
-const CHECKPOINT_SPARE_BYTES: u64 = 1 << 20;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
 
@@ -40,18 +31,18 @@ const READAHEAD_BYTES: usize = 2 << 20;
 pub struct RocksEngine {
     db: DB,
     path: PathBuf,
-    options: RocksOptions,
+    options: EngineOptions,
     write_buffers: WriteBufferManager,
 }
 
 impl RocksEngine {
     /// Opens the database in `path`, or creates one. Only one process may open it.
-    pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
+    pub fn open(path: &Path, options: EngineOptions) -> Result<Self, StorageError> {
         Self::open_with(path, options, |database, families| DB::open_cf_descriptors(database, path, families))
     }
 
     /// Opens the existing database in `path` without changing it.
-    pub(crate) fn open_read_only(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
+    pub(crate) fn open_read_only(path: &Path, options: EngineOptions) -> Result<Self, StorageError> {
         Self::open_with(path, options, |database, families| {
             database.create_if_missing(false);
             DB::open_cf_descriptors_read_only(database, path, families, false)
@@ -60,7 +51,7 @@ impl RocksEngine {
 
     fn open_with(
         path: &Path,
-        options: RocksOptions,
+        options: EngineOptions,
         open: impl FnOnce(&mut Options, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, StorageError> {
         let failed = |error| engine_error(path, &error);
@@ -73,50 +64,6 @@ impl RocksEngine {
         let families = std::iter::once(default).chain(families).collect();
         let db = open(&mut database, families).map_err(failed)?;
         Ok(Self { db, path: path.to_owned(), options, write_buffers })
-    }
-
-    /// Returns the directory of the database.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns a point-in-time view of all column families. Writes can continue, but overwritten rows are retained
-    /// until the view is dropped.
-    pub fn view(&self) -> RocksView<'_> {
-        RocksView { engine: self, snapshot: self.db.snapshot() }
-    }
-
-    /// Copies the database to `path`, which must not exist and should be on the same file system: tables are
-    /// hard-linked, not copied. All families are flushed together first, so that the copy includes everything written
-    /// so far.
-    ///
-    /// Checks for free space first, because a flush that runs out of space makes RocksDB reject writes as well.
-    pub fn checkpoint(&self, path: &Path) -> Result<(), StorageError> {
-        if path.exists() {
-            let exists = std::io::ErrorKind::AlreadyExists.into();
-            return Err(StorageError::io("make a copy of the database", path, exists));
-        }
-        self.check_room_for_checkpoint(path)?;
-        let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
-        made.map_err(|error| {
-            // Only `path` needs cleaning up: RocksDB removes its own staging directory.
-            let _ = files::remove(path);
-            engine_error(path, &error)
-        })
-    }
-
-    /// Returns whether the disk has space for a flush. After a flush that failed for lack of space, RocksDB rejects
-    /// writes.
-    ///
-    /// # Errors
-    /// The free space cannot be determined.
-    pub fn has_room_to_flush(&self) -> Result<bool, StorageError> {
-        let room = DiskRoom::of(&self.path).context("look for free space", &self.path)?;
-        Ok(room.free_bytes >= self.flush_bytes())
-    }
-
-    fn flush_bytes(&self) -> u64 {
-        CHECKPOINT_SPARE_BYTES + self.property("rocksdb.cur-size-all-mem-tables")
     }
 
     fn check_room_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
@@ -137,57 +84,6 @@ impl RocksEngine {
             });
         }
         Ok(())
-    }
-
-    /// Reads all rows and verifies their checksums.
-    pub(crate) fn read_everything(&self) -> Result<(), StorageError> {
-        for family in Family::ALL {
-            let mut options = read_options(None);
-            options.set_verify_checksums(true);
-            options.fill_cache(false);
-            options.set_readahead_size(READAHEAD_BYTES);
-            let rows = self.db.raw_iterator_cf_opt(self.family(family), options);
-            visit_rows(rows, &[], &mut |_, _| ScanStep::Next)
-                .map_err(|error| engine_error(&self.path, &error))?;
-        }
-        Ok(())
-    }
-
-    /// Runs a full compaction to reclaim the space of deleted rows. This is slow, but does not block reads or writes.
-    pub fn compact_all(&self) -> Result<(), StorageError> {
-        self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
-        let mut options = CompactOptions::default();
-        options.set_exclusive_manual_compaction(false);
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        for family in Family::ALL {
-            let everything = None::<&[u8]>;
-            self.db.compact_range_cf_opt(self.family(family), everything, everything, &options);
-        }
-        Ok(())
-    }
-
-    /// Returns the memory of write buffers, block cache and open tables, in bytes.
-    pub fn memory_bytes(&self) -> u64 {
-        // All families share one cache.
-        let cache = self.db.property_int_value_cf(self.family(Family::Rev), "rocksdb.block-cache-usage");
-        let tables = self.property("rocksdb.estimate-table-readers-mem");
-        cache.ok().flatten().unwrap_or(0) + tables + self.property("rocksdb.cur-size-all-mem-tables")
-    }
-
-    /// Returns the number of open [views](Self::view).
-    pub fn view_count(&self) -> u64 {
-        self.db.property_int_value("rocksdb.num-snapshots").ok().flatten().unwrap_or(0)
-    }
-
-    /// Returns whether an error means that the disk is full. The engine then rejects whole batches until it finds
-    /// space.
-    pub fn is_no_space(error: &EngineError) -> bool {
-        error.0.contains("No space left") || error.0.contains("NoSpace")
-    }
-
-    /// Converts a write failure into an operator-facing error.
-    pub(crate) fn failed(&self, error: EngineError) -> StorageError {
-        write_error(&self.path, error.0)
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
@@ -311,6 +207,62 @@ impl Engine for RocksEngine {
     }
 }
 
+impl Database for RocksEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::RocksDb
+    }
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn view(&self) -> Box<dyn RowSource + '_> {
+        Box::new(RocksView { engine: self, snapshot: self.db.snapshot() })
+    }
+
+    fn checkpoint(&self, path: &Path) -> Result<bool, StorageError> {
+        if path.exists() {
+            let exists = std::io::ErrorKind::AlreadyExists.into();
+            return Err(StorageError::io("make a copy of the database", path, exists));
+        }
+        // A checkpoint flushes, and a flush that runs out of space makes RocksDB reject writes as well.
+        self.check_room_for_checkpoint(path)?;
+        let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
+        made.map(|()| true).map_err(|error| {
+            // Only `path` needs cleaning up: RocksDB removes its own staging directory.
+            let _ = files::remove(path);
+            engine_error(path, &error)
+        })
+    }
+
+    fn flush_bytes(&self) -> u64 {
+        SPARE_BYTES + self.property("rocksdb.cur-size-all-mem-tables")
+    }
+
+    fn compact_all(&self) -> Result<(), StorageError> {
+        self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        for family in Family::ALL {
+            let everything = None::<&[u8]>;
+            self.db.compact_range_cf_opt(self.family(family), everything, everything, &options);
+        }
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        // All families share one cache.
+        let cache = self.db.property_int_value_cf(self.family(Family::Rev), "rocksdb.block-cache-usage");
+        let tables = self.property("rocksdb.estimate-table-readers-mem");
+        cache.ok().flatten().unwrap_or(0) + tables + self.property("rocksdb.cur-size-all-mem-tables")
+    }
+
+    fn view_count(&self) -> u64 {
+        self.db.property_int_value("rocksdb.num-snapshots").ok().flatten().unwrap_or(0)
+    }
+}
+
 fn read_error(error: rocksdb::Error) -> EngineError {
     EngineError(error.into_string())
 }
@@ -321,30 +273,12 @@ fn engine_error(path: &Path, error: &rocksdb::Error) -> StorageError {
     if is_damage {
         return StorageError::EngineDamaged { path: path.to_owned(), reason: error.to_string() };
     }
-    write_error(path, error.to_string())
+    write_error(path, EngineError(error.to_string()))
 }
 
-fn write_error(path: &Path, reason: String) -> StorageError {
-    let path = path.to_owned();
-    let error = EngineError(reason);
-    if RocksEngine::is_no_space(&error) {
-        return StorageError::NoSpace { action: "write the database", path };
-    }
-    StorageError::Engine { path, reason: error.0 }
-}
-
-/// A consistent view of all rows. See [`RocksEngine::view`].
-pub struct RocksView<'a> {
+struct RocksView<'a> {
     engine: &'a RocksEngine,
     snapshot: Snapshot<'a>,
-}
-
-impl RocksView<'_> {
-    /// Returns the value of a row.
-    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let found = self.snapshot.get_pinned_cf(self.engine.family(family), key);
-        Ok(found.map_err(read_error)?.map(|value| Bytes::copy_from_slice(&value)))
-    }
 }
 
 impl RowSource for RocksView<'_> {
@@ -356,6 +290,7 @@ impl RowSource for RocksView<'_> {
         let mut options = read_options(None);
         // Each row is read only once and must not evict others from the cache.
         options.fill_cache(false);
+        options.set_readahead_size(READAHEAD_BYTES);
         let rows = self.snapshot.raw_iterator_cf_opt(self.engine.family(family), options);
         visit_rows(rows, &[], visit).map_err(read_error)
     }

@@ -68,9 +68,9 @@ proptest! {
     fn no_scan_sees_rows_of_two_engines(changes in proptest::collection::vec(change(), 1..12)) {
         let dir = tempfile::tempdir().expect("temp dir");
         let engine = |number: usize, rows| {
-            let engine = open(&dir.path().join(number.to_string()));
+            let engine = open(&dir.path().join(number.to_string()), EngineKind::ALL[number % 3]);
             engine.write(&generation(number, rows)).expect("write");
-            Arc::new(engine)
+            engine
         };
         let slot = EngineSlot::new(engine(0, 1));
         let rows: Vec<usize> = std::iter::once(1).chain(changes.iter().map(|change| change.rows())).collect();
@@ -107,7 +107,7 @@ proptest! {
             done.store(true, Ordering::Release);
         });
         for old in replaced {
-            prop_assert!(Arc::into_inner(old).is_some(), "a replaced engine is no longer used");
+            prop_assert!(Arc::strong_count(&old) == 1, "a replaced engine is no longer used");
         }
         prop_assert_eq!(scan(&slot, Family::Rev), (changes.len(), rows[changes.len()]));
     }
@@ -117,11 +117,11 @@ proptest! {
 fn a_call_that_began_before_a_swap_ends_on_the_old_engine() {
     let dir = tempfile::tempdir().expect("temp dir");
     let [old, new] = ["old", "new"].map(|name| {
-        let engine = open(&dir.path().join(name));
+        let engine = open(&dir.path().join(name), EngineKind::default());
         for row in 0u8..10 {
-            put(&engine, Family::Sys, &[row], name.as_bytes());
+            put(&*engine, Family::Sys, &[row], name.as_bytes());
         }
-        Arc::new(engine)
+        engine
     });
     let slot = EngineSlot::new(old);
     let mut replaced = None;
@@ -136,5 +136,5 @@ fn a_call_that_began_before_a_swap_ends_on_the_old_engine() {
     slot.scan(Family::Sys, &[], None, &mut visit).expect("scan");
     assert_eq!(seen, vec![b"old".to_vec(); 10]);
     assert_eq!(slot.get(Family::Sys, &[0]).expect("get").expect("there"), "new");
-    assert!(Arc::into_inner(replaced.expect("swapped")).is_some(), "the scan has let go of it");
+    assert!(Arc::strong_count(&replaced.expect("swapped")) == 1, "the scan has let go of it");
 }

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, WriteBatch};
 
-use super::RocksEngine;
+use super::Database;
 
 /// Holds the current engine. Each call completes on the engine that was current when it began, so a scan never mixes
 /// rows from two engines.
@@ -14,26 +14,26 @@ use super::RocksEngine;
 /// Two calls may run on different engines; a caller that needs one engine for several calls uses [`Self::current`].
 /// Only the thread that swaps engines may write, so that nothing is written to a replaced engine.
 pub struct EngineSlot {
-    current: ArcSwap<RocksEngine>,
+    current: ArcSwap<Arc<dyn Database>>,
 }
 
 impl EngineSlot {
     /// Creates a slot with its first engine.
-    pub fn new(engine: Arc<RocksEngine>) -> Self {
-        Self { current: ArcSwap::new(engine) }
+    pub fn new(engine: Arc<dyn Database>) -> Self {
+        Self { current: ArcSwap::from_pointee(engine) }
     }
 
     /// Returns the current engine, for views, checkpoints and compaction. The engine stays open while the `Arc` is
     /// held, and its directory must not be removed until the `Arc` is dropped.
-    pub fn current(&self) -> Arc<RocksEngine> {
-        self.current.load_full()
+    pub fn current(&self) -> Arc<dyn Database> {
+        Arc::clone(&self.current.load())
     }
 
     /// Replaces the engine and returns the old one. In-flight calls may still be using it; it is closed when its last
     /// reference is dropped.
     #[must_use = "the directory may be removed only after the last reference is dropped"]
-    pub fn swap(&self, engine: Arc<RocksEngine>) -> Arc<RocksEngine> {
-        self.current.swap(engine)
+    pub fn swap(&self, engine: Arc<dyn Database>) -> Arc<dyn Database> {
+        Arc::unwrap_or_clone(self.current.swap(Arc::new(engine)))
     }
 }
 

@@ -1,3 +1,5 @@
+//! The contract that all engines fulfil.
+
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -7,8 +9,8 @@ use proptest::prelude::*;
 use super::*;
 
 /// Small limits, so that flushes happen.
-fn small() -> RocksOptions {
-    RocksOptions {
+pub(super) fn small() -> EngineOptions {
+    EngineOptions {
         write_buffer_bytes: 1 << 20,
         block_cache_bytes: 1 << 20,
         open_files_max: 64,
@@ -16,8 +18,8 @@ fn small() -> RocksOptions {
     }
 }
 
-pub(super) fn open(path: &Path) -> RocksEngine {
-    RocksEngine::open(path, small()).expect("open")
+pub(super) fn open(path: &Path, kind: EngineKind) -> Arc<dyn Database> {
+    super::open(path, Some(kind), small()).expect("open")
 }
 
 pub(super) fn put(engine: &dyn Engine, family: Family, key: &[u8], value: &[u8]) {
@@ -26,7 +28,7 @@ pub(super) fn put(engine: &dyn Engine, family: Family, key: &[u8], value: &[u8])
     engine.write(&batch).expect("write");
 }
 
-fn all_rows(engine: &dyn Engine) -> BTreeMap<(Family, Vec<u8>), Vec<u8>> {
+pub(super) fn all_rows(engine: &dyn Engine) -> BTreeMap<(Family, Vec<u8>), Vec<u8>> {
     let mut rows = BTreeMap::new();
     for family in Family::ALL {
         let mut visit = |key: &[u8], value: &[u8]| {
@@ -36,19 +38,6 @@ fn all_rows(engine: &dyn Engine) -> BTreeMap<(Family, Vec<u8>), Vec<u8>> {
         engine.scan(family, &[], None, &mut visit).expect("scan");
     }
     rows
-}
-
-/// Waits until no flush or compaction is running or pending, so that the files do not change.
-fn wait_until_quiet(engine: &RocksEngine) {
-    let busy = [
-        "rocksdb.mem-table-flush-pending",
-        "rocksdb.num-running-flushes",
-        "rocksdb.compaction-pending",
-        "rocksdb.num-running-compactions",
-    ];
-    while busy.iter().any(|name| engine.property(name) > 0) {
-        std::thread::yield_now();
-    }
 }
 
 /// Copies the files as a killed process would leave them.
@@ -61,9 +50,16 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_killed_engine_comes_back_with_at_least_what_was_flushed_and_nothing_half() {
+fn a_killed_engine_recovers_whole_batches_and_at_least_the_flushed_ones() {
+    // The test of RocksDB is in its module, because it must wait for background threads.
+    for kind in [EngineKind::Btree, EngineKind::Memory] {
+        check_recovery(&*open(tempfile::tempdir().expect("temp dir").path(), kind), || {});
+    }
+}
+
+/// Writes batches, and opens copies of the files. `settle` waits until the files do not change.
+pub(super) fn check_recovery(engine: &dyn Database, settle: impl Fn()) {
     let dir = tempfile::tempdir().expect("temp dir");
-    let engine = open(&dir.path().join("db"));
     for round in 0u64..20 {
         let mut batch = WriteBatch::new();
         // The batch changes all families; large rows in one of them force flushes.
@@ -76,10 +72,10 @@ fn a_killed_engine_comes_back_with_at_least_what_was_flushed_and_nothing_half() 
             engine.flush().expect("flush");
         }
         if round >= 9 {
-            wait_until_quiet(&engine);
+            settle();
             let copy = dir.path().join(format!("killed-{round}"));
-            copy_dir(&dir.path().join("db"), &copy);
-            let rows = all_rows(&open(&copy));
+            copy_dir(engine.path(), &copy);
+            let rows = all_rows(&*open(&copy, engine.kind()));
             let count = rows.len() / Family::ALL.len();
             assert!(count >= 10, "flushed rows are there: count={count}");
             let whole: Vec<_> = Family::ALL
@@ -92,94 +88,105 @@ fn a_killed_engine_comes_back_with_at_least_what_was_flushed_and_nothing_half() 
 }
 
 #[test]
-fn a_checkpoint_has_everything_written_before_it_and_nothing_after() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let engine = open(&dir.path().join("db"));
-    put(&engine, Family::Rev, b"a", b"1");
-    put(&engine, Family::Meta, b"applied", b"1");
-    engine.checkpoint(&dir.path().join("copy")).expect("checkpoint");
-    put(&engine, Family::Rev, b"b", b"2");
-    let rows = all_rows(&open(&dir.path().join("copy")));
-    assert_eq!(rows.len(), 2);
-    assert_eq!(rows[&(Family::Rev, b"a".to_vec())], b"1");
-}
-
-#[test]
 fn a_view_does_not_see_later_writes() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let engine = open(dir.path());
-    put(&engine, Family::Sys, b"a", b"old");
-    let view = engine.view();
-    put(&engine, Family::Sys, b"a", b"new");
-    put(&engine, Family::Sys, b"b", b"new");
-    assert_eq!(view.get(Family::Sys, b"a").expect("get").expect("there"), "old");
-    let mut seen = Vec::new();
-    let mut visit = |key: &[u8], _: &[u8]| {
-        seen.push(key.to_vec());
-        ScanStep::Next
-    };
-    view.visit_rows(Family::Sys, &mut visit).expect("scan");
-    assert_eq!(seen, [b"a"]);
+    for kind in EngineKind::ALL {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let engine = open(dir.path(), kind);
+        put(&*engine, Family::Sys, b"a", b"old");
+        let view = engine.view();
+        put(&*engine, Family::Sys, b"a", b"new");
+        put(&*engine, Family::Sys, b"b", b"new");
+        engine.compact_all().expect("compact");
+        assert_eq!(engine.view_count(), 1);
+        let mut seen = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            seen.push([key, b"=", value].concat());
+            ScanStep::Next
+        };
+        view.visit_rows(Family::Sys, &mut visit).expect("scan");
+        assert_eq!(seen, [b"a=old"]);
+    }
 }
 
 #[test]
 fn compacting_gives_back_the_space_of_removed_rows() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let engine = open(dir.path());
-    assert!(engine.usage().total_bytes > 0, "an empty database takes space");
-    for row in 0u32..2000 {
-        // Not compressible.
-        let noise = |at: u32| ((at * 31 + row).wrapping_mul(2_654_435_761) >> 24) as u8;
-        let value: Vec<u8> = (0..1000).map(noise).collect();
-        put(&engine, Family::Rev, &row.to_be_bytes(), &value);
+    for kind in EngineKind::ALL {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let engine = open(dir.path(), kind);
+        assert!(engine.usage().total_bytes > 0, "an empty database takes space");
+        for row in 0u32..2000 {
+            // Not compressible.
+            let noise = |at: u32| ((at * 31 + row).wrapping_mul(2_654_435_761) >> 24) as u8;
+            let value: Vec<u8> = (0..1000).map(noise).collect();
+            put(&*engine, Family::Rev, &row.to_be_bytes(), &value);
+        }
+        engine.flush().expect("flush");
+        let full = engine.usage();
+        for row in 0u32..2000 {
+            let mut batch = WriteBatch::new();
+            batch.delete(Family::Rev, &row.to_be_bytes());
+            engine.write(&batch).expect("write");
+        }
+        engine.compact_all().expect("compact");
+        let empty = engine.usage();
+        assert!(full.total_bytes > 1_500_000, "{full:?}");
+        assert!(empty.total_bytes < full.total_bytes / 2, "{empty:?} {full:?}");
+        assert!(empty.live_bytes <= empty.total_bytes);
     }
-    engine.flush().expect("flush");
-    let full = engine.usage();
-    for row in 0u32..2000 {
-        let mut batch = WriteBatch::new();
-        batch.delete(Family::Rev, &row.to_be_bytes());
-        engine.write(&batch).expect("write");
-    }
-    engine.compact_all().expect("compact");
-    let empty = engine.usage();
-    assert!(full.total_bytes > 1_500_000, "{full:?}");
-    assert!(empty.total_bytes < full.total_bytes / 2, "{empty:?} {full:?}");
-    assert!(empty.live_bytes <= empty.total_bytes);
 }
 
 #[test]
-fn a_second_engine_on_the_same_directory_is_refused() {
+fn a_database_keeps_its_engine_and_can_be_copied_to_any_other() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let _engine = open(dir.path());
-    let error = RocksEngine::open(dir.path(), small()).err().expect("locked");
-    assert!(matches!(error, StorageError::Engine { .. }), "{error}");
-}
-
-#[test]
-fn a_damaged_table_is_reported_as_damage_or_read_error() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let engine = open(dir.path());
-    for row in 0u32..1000 {
-        put(&engine, Family::Rev, &row.to_be_bytes(), &[7; 500]);
-    }
-    engine.flush().expect("flush");
-    drop(engine);
-    for entry in fs::read_dir(dir.path()).expect("dir") {
-        let path = entry.expect("entry").path();
-        if path.extension().is_some_and(|extension| extension == "sst") {
-            let mut bytes = fs::read(&path).expect("read");
-            let middle = bytes.len() / 2;
-            bytes[middle] ^= 0xff;
-            fs::write(&path, bytes).expect("write");
+    for from in EngineKind::ALL {
+        let source = open(&dir.path().join(from.name()), from);
+        for family in Family::ALL {
+            put(&*source, family, family.name().as_bytes(), &vec![1; BATCH_BYTES / 3]);
+        }
+        for to in EngineKind::ALL.into_iter().filter(|to| *to != from) {
+            let path = dir.path().join(format!("{from}-{to}"));
+            copy(&*source.view(), &*open(&path, to)).expect("copy");
+            let error = super::open(&path, Some(from), small()).err().expect("another engine").to_string();
+            assert!(error.ends_with(&format!("found={to} expected={from}")), "{error}");
+            let copied = super::open(&path, None, small()).expect("open");
+            assert!(copied.kind() == to && all_rows(&*copied) == all_rows(&*source), "{from} to {to}");
         }
     }
-    let scanned = RocksEngine::open(dir.path(), small()).map(|engine| {
-        engine.scan(Family::Rev, &[], None, &mut |_, _| ScanStep::Next).map_err(|error| error.0)
-    });
-    match scanned {
-        Err(StorageError::EngineDamaged { .. }) => {}
-        Ok(Err(reason)) => assert!(reason.contains("Corruption"), "{reason}"),
-        other => panic!("damage was not noticed: {other:?}"),
+}
+
+/// Changes one byte of a row in every file that contains the row.
+fn damage(dir: &Path) {
+    for entry in fs::read_dir(dir).expect("dir") {
+        let path = entry.expect("entry").path();
+        let mut bytes = fs::read(&path).expect("read");
+        while let Some(at) = bytes.windows(9).position(|window| window == b"value 500") {
+            bytes[at] ^= 1;
+        }
+        fs::write(&path, bytes).expect("write");
+    }
+}
+
+#[test]
+fn a_damaged_row_is_never_returned() {
+    for kind in EngineKind::ALL {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let open = || super::open(dir.path(), Some(kind), EngineOptions { block_cache_bytes: 0, ..small() });
+        let engine = open().expect("open");
+        for row in 0u32..1000 {
+            put(&*engine, Family::Rev, &row.to_be_bytes(), format!("value {row}").as_bytes());
+        }
+        engine.flush().expect("flush");
+        damage(dir.path());
+        let get = |engine: Arc<dyn Database>| engine.get(Family::Rev, &500u32.to_be_bytes());
+        match get(engine) {
+            Ok(value) => assert_eq!((kind, value), (EngineKind::Memory, Some("value 500".into()))),
+            Err(error) => assert!(error.0.contains("Corruption"), "{error}"),
+        }
+        match open().map(get) {
+            Err(StorageError::EngineDamaged { .. }) => {}
+            Ok(Err(error)) => assert!(error.0.contains("Corruption"), "{error}"),
+            other => panic!("{kind} did not detect the damage: {other:?}"),
+        }
     }
 }
 
@@ -231,15 +238,18 @@ fn scan(engine: &dyn Engine, family: Family, from: &[u8], to: Option<&[u8]>, pla
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(72))]
     #[test]
-    fn both_engines_answer_alike(steps in proptest::collection::vec(step(), 1..60)) {
+    fn engines_respond_like_the_model(
+        kind in proptest::sample::select(&EngineKind::ALL[..]),
+        steps in proptest::collection::vec(step(), 1..60),
+    ) {
         let dir = tempfile::tempdir().expect("temp dir");
         let memory = MemoryEngine::new();
-        let mut rocks = Some(open(dir.path()));
+        let mut database = Some(open(dir.path(), kind));
         let family = |number| Family::from_number(number).expect("below five");
         for step in steps {
-            let engine = rocks.as_ref().expect("open");
+            let engine = database.as_deref().expect("open");
             match step {
                 Step::Write(changes) => {
                     let mut batch = WriteBatch::new();
@@ -265,27 +275,12 @@ proptest! {
                 Step::Compact => engine.compact_all().expect("compact"),
                 Step::FlushAndReopen => {
                     engine.flush().expect("flush");
-                    drop(rocks.take());
-                    rocks = Some(open(dir.path()));
+                    drop(database.take());
+                    database = Some(open(dir.path(), kind));
                 }
             }
-            prop_assert!(rocks.as_ref().expect("open").usage().total_bytes > 0);
+            prop_assert!(database.as_deref().expect("open").usage().total_bytes > 0);
         }
-        prop_assert_eq!(all_rows(&memory), all_rows(rocks.as_ref().expect("open")));
-    }
-}
-
-#[test]
-fn a_large_store_gets_larger_write_buffers() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let engine =
-        RocksEngine::open(dir.path(), RocksOptions { block_cache_bytes: 4 << 20, ..small() }).expect("open");
-    // Cannot be compressed.
-    let value: Vec<u8> =
-        (0..1u32 << 18).flat_map(|number| crc32c::crc32c(&number.to_le_bytes()).to_le_bytes()).collect();
-    for (keys, buffer_bytes) in [(0..4, 1 << 20), (4..40, 4 << 20)] {
-        keys.for_each(|key| put(&engine, Family::Rev, &[key], &value));
-        engine.flush().expect("flush");
-        assert_eq!(engine.write_buffers.get_buffer_size(), buffer_bytes);
+        prop_assert_eq!(all_rows(&memory), all_rows(database.as_deref().expect("open")));
     }
 }

@@ -1,0 +1,71 @@
+//! Makes snapshots for other members: a checkpoint at once, or an archive on a thread of its own.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::node::{Input, SnapshotId};
+use folkmoot_storage::{Database, StorageError, restrain_current_thread, snapshot};
+
+use super::storage_thread::StorageContext;
+use crate::peer::stop_if_damaged;
+use crate::tasks::spawn_thread;
+use crate::work::CopyWriter;
+
+/// A thread that writes an archive. Dropping this cancels the work, and waits until the core has the result.
+pub struct Archiving(Option<(Arc<()>, JoinHandle<()>)>);
+
+impl Drop for Archiving {
+    fn drop(&mut self) {
+        if let Some((wanted, thread)) = self.0.take() {
+            drop(wanted);
+            // A panic has already been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Makes a snapshot with at least the rows written so far, and reports it to the core. After a failure, the core
+/// requests another one.
+pub fn make_snapshot(
+    id: SnapshotId,
+    engine: Arc<dyn Database>,
+    context: &StorageContext,
+) -> Option<Archiving> {
+    let dir = context.dir.temp_path("copy");
+    if !context.snapshots.needs_archives()
+        && let Some(made) = snapshot::make_checkpoint(&*engine, &dir).transpose()
+    {
+        report(id, dir, made, context);
+        return None;
+    }
+    let wanted = Arc::new(());
+    let (is_wanted, own_context) = (Arc::downgrade(&wanted), context.clone());
+    let work = move || {
+        restrain_current_thread();
+        let writer = |file| CopyWriter::new(file, is_wanted, engine.usage().live_bytes);
+        let made = snapshot::make_archive(&*engine.view(), &dir, writer);
+        let made = made.inspect_err(|error| stop_if_damaged(error, &own_context.fatal_handler));
+        report(id, dir, made, &own_context);
+    };
+    let thread = spawn_thread("snapshot", &context.fatal_handler, work, || {}).inspect_err(|error| {
+        tracing::error!(%error, "cannot start a thread to create a snapshot");
+        context.inbox.complete(Input::SnapshotNotMade { id });
+    });
+    Some(Archiving(Some((wanted, thread.ok()?))))
+}
+
+fn report(id: SnapshotId, dir: PathBuf, made: Result<Applied, StorageError>, context: &StorageContext) {
+    match made {
+        Ok(position) => {
+            tracing::info!("applied-index" = position.index.0, "created a snapshot for another member");
+            context.snapshots.made(id, dir);
+            context.inbox.complete(Input::SnapshotMade { id, position });
+        }
+        Err(error) => {
+            tracing::error!(%error, "cannot create a snapshot for another member");
+            context.inbox.complete(Input::SnapshotNotMade { id });
+        }
+    }
+}

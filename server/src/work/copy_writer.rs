@@ -1,0 +1,91 @@
+//! Writes copies of the store without filling the disk.
+
+use std::borrow::Borrow;
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Weak;
+
+use folkmoot_storage::DiskRoom;
+
+/// Bytes written between two checks of the free disk space.
+const LOOK_EVERY_BYTES: usize = 2 << 20;
+
+/// Writes a copy of the store to a file. Fails once `waited_for` is dropped, or if writing would leave the member too
+/// little free disk space.
+pub struct CopyWriter<F> {
+    file: F,
+    waited_for: Weak<()>,
+    /// Bytes that may be written before the next check.
+    unchecked: usize,
+}
+
+impl<F: Borrow<File>> CopyWriter<F> {
+    /// Fails if a copy of this expected size does not fit on the disk.
+    pub fn new(file: F, waited_for: Weak<()>, expected_bytes: u64) -> io::Result<Self> {
+        let writer = Self { file, waited_for, unchecked: LOOK_EVERY_BYTES };
+        writer.look(expected_bytes)?;
+        Ok(writer)
+    }
+
+    fn look(&self, next_bytes: u64) -> io::Result<()> {
+        if self.waited_for.strong_count() == 0 {
+            return Err(io::Error::other("call has ended"));
+        }
+        let room = DiskRoom::of_file(self.file.borrow())?;
+        let needed_bytes = room.left_by_copies_bytes().saturating_add(next_bytes);
+        if room.free_bytes < needed_bytes {
+            let text = format!(
+                "not enough disk space for a snapshot, free some or take it from another member: \
+                 free_bytes={} needed_bytes={needed_bytes}",
+                room.free_bytes
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        Ok(())
+    }
+}
+
+impl<F: Borrow<File>> Write for CopyWriter<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unchecked == 0 {
+            self.look(LOOK_EVERY_BYTES as u64)?;
+            self.unchecked = LOOK_EVERY_BYTES;
+        }
+        let written = self.file.borrow().write(bytes)?;
+        self.unchecked = self.unchecked.saturating_sub(written);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.borrow().flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_whose_call_has_ended_is_not_finished() {
+        let file = tempfile::tempfile().expect("a file");
+        let waiting = Arc::new(());
+        let mut writer = CopyWriter::new(&file, Arc::downgrade(&waiting), 0).expect("there is room");
+        let half = vec![0; LOOK_EVERY_BYTES / 2];
+        writer.write_all(&half).expect("is waited for");
+        drop(waiting);
+        writer.write_all(&half).expect("is not looked at yet");
+        let error = writer.write_all(&half).expect_err("the call has ended");
+        assert!(error.to_string().contains("call has ended"), "{error}");
+    }
+
+    #[test]
+    fn a_copy_that_does_not_fit_is_refused_before_its_first_byte() {
+        let file = tempfile::tempfile().expect("a file");
+        let waiting = Arc::new(());
+        let refused = CopyWriter::new(&file, Arc::downgrade(&waiting), u64::MAX).err().expect("too large");
+        assert_eq!(refused.kind(), io::ErrorKind::StorageFull, "{refused}");
+        assert_eq!(file.metadata().expect("is open").len(), 0);
+    }
+}

@@ -1,0 +1,316 @@
+//! The B-tree engine, on redb: one file with one table per family.
+//!
+//! A write is a commit without a sync, and a flush is a durable commit. After a crash, redb returns to the last flush.
+//!
+//! redb verifies its page checksums only when the file is opened. So each value ends with the CRC-32C of its key and
+//! content (u32 le), which every read verifies.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, RowChange, ScanStep, WriteBatch};
+use parking_lot::Mutex;
+use redb::{
+    Durability, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
+    TableDefinition,
+};
+
+use super::{
+    Database, EMPTY_BYTES, EngineKind, EngineOptions, SPARE_BYTES, ViewCount, in_batches, no_space,
+    write_error,
+};
+use crate::archive::RowSource;
+use crate::disk_room::DiskRoom;
+use crate::error::{IoContext, StorageError};
+use crate::files;
+
+/// Name of a file that is not complete yet.
+const NEW_FILE: &str = "rows.new";
+const PAGE_BYTES: u64 = 4096;
+
+type Slice = &'static [u8];
+
+/// A database in a B-tree.
+pub struct BtreeEngine {
+    path: PathBuf,
+    cache_bytes: usize,
+    /// The last commit. Readers share it, so that a get needs no transaction of its own.
+    current: ArcSwap<Commit>,
+    /// Held during a write, a flush and a defragmentation. Contains the error after which no write is safe.
+    writing: Mutex<Result<(), EngineError>>,
+    /// Size of all keys and values.
+    live_bytes: AtomicU64,
+    /// Upper estimate of the pages that are only in the cache, in bytes.
+    dirty_bytes: AtomicU64,
+    views: ViewCount,
+}
+
+/// The tables after one commit.
+struct Commit {
+    tables: Vec<ReadOnlyTable<Slice, Slice>>,
+    // Last field, so that the tables are closed first.
+    db: Arc<redb::Database>,
+}
+
+fn table(family: Family) -> TableDefinition<'static, Slice, Slice> {
+    TableDefinition::new(family.name())
+}
+
+fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(key), value).to_le_bytes()
+}
+
+/// Verifies and removes the checksum of a stored value.
+fn verified<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], EngineError> {
+    match stored.split_last_chunk() {
+        Some((value, sum)) if *sum == checksum(key, value) => Ok(value),
+        _ => Err(EngineError("Corruption: row does not match its checksum".into())),
+    }
+}
+
+/// Converts an error of redb. The result never asks for a retry: after an I/O error, redb must be opened again.
+fn failed(error: impl Into<redb::Error>) -> EngineError {
+    let error = EngineError(error.into().to_string());
+    if super::is_no_space(&error) {
+        return EngineError(
+            "disk became full during a write: free some space, then start the member again".into(),
+        );
+    }
+    error
+}
+
+/// Commits a batch. Returns by how many bytes the keys and values have grown.
+fn commit(db: &redb::Database, batch: &WriteBatch, durability: Durability) -> Result<i64, EngineError> {
+    let mut txn = db.begin_write().map_err(failed)?;
+    // Also selects a two-phase commit, so that damage is reported instead of rolled back to an earlier flush.
+    txn.set_quick_repair(matches!(durability, Durability::Immediate));
+    txn.set_durability(durability).map_err(failed)?;
+    let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
+    let mut tables = tables.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let (mut growth, mut stored) = (0, Vec::new());
+    for change in batch.iter() {
+        let (key, old) = match change {
+            RowChange::Put(family, key, value) => {
+                value.clone_into(&mut stored);
+                stored.extend(checksum(key, value));
+                growth += (key.len() + stored.len()) as i64;
+                (key, tables[family as usize].insert(key, stored.as_slice()))
+            }
+            RowChange::Delete(family, key) => (key, tables[family as usize].remove(key)),
+        };
+        growth -= old.map_err(failed)?.map_or(0, |old| key.len() + old.value().len()) as i64;
+    }
+    drop(tables);
+    txn.commit().map_err(failed)?;
+    Ok(growth)
+}
+
+/// Creates a durable file with these rows at `path`.
+fn create(
+    path: &Path,
+    cache_bytes: usize,
+    rows: Option<&dyn RowSource>,
+) -> Result<redb::Database, EngineError> {
+    let db = redb::Builder::new().set_cache_size(cache_bytes).create(path).map_err(failed)?;
+    if let Some(rows) = rows {
+        in_batches(rows, |batch| commit(&db, batch, Durability::None).map(drop))?;
+    }
+    commit(&db, &WriteBatch::new(), Durability::Immediate)?;
+    Ok(db)
+}
+
+impl Commit {
+    fn last(db: Arc<redb::Database>) -> Result<Arc<Self>, EngineError> {
+        let txn = db.begin_read().map_err(failed)?;
+        let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
+        Ok(Arc::new(Self { tables: tables.collect::<Result<_, _>>().map_err(failed)?, db }))
+    }
+
+    fn live_bytes(&self) -> Result<u64, EngineError> {
+        self.tables.iter().map(|table| Ok(table.stats().map_err(failed)?.stored_bytes())).sum()
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+    ) -> Result<(), EngineError> {
+        let seek = |from: &[u8]| self.tables[family as usize].range(from..).map_err(failed);
+        let mut rows = seek(from)?;
+        while let Some((key, stored)) = rows.next().transpose().map_err(failed)? {
+            let key = key.value();
+            let value = verified(key, stored.value())?;
+            if to.is_some_and(|to| key >= to) {
+                break;
+            }
+            match visit(key, value) {
+                ScanStep::Next => {}
+                ScanStep::Seek(target) => rows = seek(&target)?,
+                ScanStep::Stop => break,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl BtreeEngine {
+    /// Opens and verifies the database in the directory `path`, or creates one.
+    pub fn open(path: &Path, options: EngineOptions) -> Result<Self, StorageError> {
+        let (file, new) = (path.join(EngineKind::Btree.file_name()), path.join(NEW_FILE));
+        let (cache_bytes, unusable) = (options.block_cache_bytes, |error| write_error(path, error));
+        files::remove(&new)?;
+        if !file.exists() {
+            drop(create(&new, cache_bytes, None).map_err(unusable)?);
+            fs::rename(&new, &file).context("rename a file", &file)?;
+            files::sync_dir(path)?;
+        }
+        let db =
+            redb::Builder::new().set_cache_size(cache_bytes).set_check_integrity_on_open(true).open(&file);
+        let db = db.map_err(|error| match error.into() {
+            redb::Error::Corrupted(reason) => StorageError::EngineDamaged { path: file, reason },
+            other => unusable(failed(other)),
+        })?;
+        let current = Commit::last(Arc::new(db)).map_err(unusable)?;
+        Ok(Self {
+            path: path.to_owned(),
+            cache_bytes,
+            live_bytes: current.live_bytes().map_err(unusable)?.into(),
+            current: ArcSwap::new(current),
+            writing: Mutex::new(Ok(())),
+            dirty_bytes: AtomicU64::new(0),
+            views: ViewCount::default(),
+        })
+    }
+
+    fn file(&self) -> PathBuf {
+        self.path.join(EngineKind::Btree.file_name())
+    }
+
+    fn disk_room(&self) -> Result<DiskRoom, EngineError> {
+        DiskRoom::of(&self.path).map_err(|error| EngineError(error.to_string()))
+    }
+
+    fn commit(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
+        let writing = self.writing.lock();
+        writing.clone()?;
+        let db = Arc::clone(&self.current.load().db);
+        let growth = commit(&db, batch, durability)?;
+        self.live_bytes.fetch_add(growth.cast_unsigned(), Relaxed);
+        self.current.store(Commit::last(db)?);
+        Ok(())
+    }
+}
+
+impl Engine for BtreeEngine {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let current = self.current.load();
+        let stored = current.tables[family as usize].get(key).map_err(failed)?;
+        stored.map(|stored| verified(key, stored.value()).map(Bytes::copy_from_slice)).transpose()
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+    ) -> Result<(), EngineError> {
+        self.current.load_full().scan(family, from, to, visit)
+    }
+
+    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        // Flushing early keeps the disk space that the next flush needs small.
+        let room = self.disk_room()?;
+        if (room.free_bytes / 2..room.free_bytes).contains(&self.flush_bytes()) {
+            self.flush()?;
+        }
+        // Pages are at least half full, and each row may copy an existing page.
+        let copied = (batch.len() as u64 * PAGE_BYTES).min(2 * self.live_bytes.load(Relaxed));
+        let bytes = 2 * batch.size_bytes() as u64 + copied;
+        if room.free_bytes < self.flush_bytes() + bytes {
+            return Err(no_space());
+        }
+        self.dirty_bytes.fetch_add(bytes, Relaxed);
+        self.commit(batch, Durability::None)
+    }
+
+    fn flush(&self) -> Result<(), EngineError> {
+        self.dirty_bytes.store(0, Relaxed);
+        self.commit(&WriteBatch::new(), Durability::Immediate)
+    }
+
+    fn usage(&self) -> EngineUsage {
+        let live_bytes = EMPTY_BYTES + self.live_bytes.load(Relaxed);
+        // The file is sparse: its length doubles before the pages are needed.
+        let allocated = fs::metadata(self.file()).map_or(0, |metadata| metadata.blocks() * 512);
+        EngineUsage { total_bytes: allocated.max(live_bytes), live_bytes }
+    }
+}
+
+impl Database for BtreeEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::Btree
+    }
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn view(&self) -> Box<dyn RowSource + '_> {
+        Box::new(View { commit: self.current.load_full(), _count: self.views.clone() })
+    }
+
+    fn view_count(&self) -> u64 {
+        self.views.get()
+    }
+
+    /// Copies the rows into a new file, because redb's own compaction excludes readers. Writes wait meanwhile.
+    fn compact_all(&self) -> Result<(), StorageError> {
+        let (new, unusable) = (self.path.join(NEW_FILE), |error| write_error(&self.path, error));
+        let mut writing = self.writing.lock();
+        if self.disk_room().map_err(unusable)?.free_bytes < SPARE_BYTES + 2 * self.usage().live_bytes {
+            return Err(unusable(no_space()));
+        }
+        let copy = create(&new, self.cache_bytes, Some(&*self.view())).and_then(|db| Commit::last(db.into()));
+        let renamed = copy
+            .map_err(unusable)
+            .and_then(|copy| fs::rename(&new, self.file()).context("rename a file", &new).map(|()| copy));
+        match renamed {
+            Ok(copy) => self.current.store(copy),
+            Err(error) => return files::remove(&new).and(Err(error)),
+        }
+        self.dirty_bytes.store(0, Relaxed);
+        // Without this sync, a power failure could bring the old file back and lose later flushes.
+        files::sync_dir(&self.path).inspect_err(|error| *writing = Err(EngineError(error.to_string())))
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.usage().total_bytes.min(self.cache_bytes as u64)
+    }
+
+    fn flush_bytes(&self) -> u64 {
+        SPARE_BYTES + self.dirty_bytes.load(Relaxed).min(self.cache_bytes as u64)
+    }
+}
+
+struct View {
+    commit: Arc<Commit>,
+    _count: ViewCount,
+}
+
+impl RowSource for View {
+    fn visit_rows(
+        &self,
+        family: Family,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+    ) -> Result<(), EngineError> {
+        self.commit.scan(family, &[], None, visit)
+    }
+}

@@ -1,0 +1,155 @@
+//! The storage engines: RocksDB, a B-tree, and memory. `docs/engines.md` compares them.
+//!
+//! All engines store the same rows and give the guarantees of [`Engine`], so the members of a cluster may use different
+//! ones. The files in a database's directory identify its engine.
+
+mod btree;
+mod kind;
+mod memory;
+mod options;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod rocks;
+mod slot;
+#[cfg(test)]
+mod slot_tests;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use folkmoot_core::env::{Engine, EngineError, Family, ScanStep, WriteBatch};
+
+use crate::archive::RowSource;
+use crate::disk_room::DiskRoom;
+use crate::error::{IoContext, StorageError};
+
+pub use kind::EngineKind;
+pub use options::EngineOptions;
+pub use slot::EngineSlot;
+
+/// Size of an empty database, in bytes.
+const EMPTY_BYTES: u64 = 16 << 10;
+/// Free bytes required in addition to the estimated size of a write to disk.
+const SPARE_BYTES: u64 = 1 << 20;
+/// Bulk loads write batches of about this size.
+pub(crate) const BATCH_BYTES: usize = 4 << 20;
+
+/// The rows of one member in a directory, with the operations that the state machine does not need.
+pub trait Database: Engine {
+    /// Returns the engine.
+    fn kind(&self) -> EngineKind;
+
+    /// Returns the directory.
+    fn path(&self) -> &Path;
+
+    /// Returns a point-in-time view of all families. Writes continue, and overwritten rows are retained until the view
+    /// is dropped.
+    fn view(&self) -> Box<dyn RowSource + '_>;
+
+    /// Returns the number of open views.
+    fn view_count(&self) -> u64;
+
+    /// Hard-links the files into the new directory `path`, with everything written so far. Returns `false` and does
+    /// nothing if the engine cannot share its files.
+    fn checkpoint(&self, _path: &Path) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
+    /// Reclaims the disk space of deleted rows. This is slow, but does not block reads.
+    fn compact_all(&self) -> Result<(), StorageError>;
+
+    /// Returns the memory of buffers and caches, in bytes.
+    fn memory_bytes(&self) -> u64;
+
+    /// Returns the free disk space that a flush needs, in bytes.
+    fn flush_bytes(&self) -> u64;
+
+    /// Returns whether the disk has space for a flush. An engine may reject all writes after a flush has failed.
+    fn has_room_to_flush(&self) -> Result<bool, StorageError> {
+        let room = DiskRoom::of(self.path()).context("look for free space", self.path())?;
+        Ok(room.free_bytes >= self.flush_bytes())
+    }
+}
+
+/// Opens the database in `path`, or creates one. Without `kind`, an existing database keeps its engine, and a new one
+/// gets [`EngineKind::default`].
+///
+/// # Errors
+/// `WrongEngine` if the database has another engine than `kind`, `EngineMissing` if this build lacks the engine. The
+/// files are unchanged in both cases.
+pub fn open(
+    path: &Path,
+    kind: Option<EngineKind>,
+    options: EngineOptions,
+) -> Result<Arc<dyn Database>, StorageError> {
+    let found = EngineKind::of_dir(path).or(kind).unwrap_or_default();
+    found.check_built()?;
+    if let Some(expected) = kind.filter(|kind| *kind != found) {
+        return Err(StorageError::WrongEngine { path: path.to_owned(), found, expected });
+    }
+    crate::files::create_dir(path)?;
+    Ok(match found {
+        #[cfg(feature = "rocksdb")]
+        EngineKind::RocksDb => Arc::new(rocks::RocksEngine::open(path, options)?),
+        #[cfg(not(feature = "rocksdb"))]
+        EngineKind::RocksDb => return Err(StorageError::EngineMissing(found)),
+        EngineKind::Btree => Arc::new(btree::BtreeEngine::open(path, options)?),
+        EngineKind::Memory => Arc::new(memory::MapEngine::open(path)?),
+    })
+}
+
+/// Copies all rows into an empty database, durably.
+pub fn copy(from: &dyn RowSource, to: &dyn Database) -> Result<(), StorageError> {
+    let copied = in_batches(from, |batch| to.write(batch)).and_then(|()| to.flush());
+    copied.map_err(|error| write_error(to.path(), error))
+}
+
+/// Passes all rows to `write`, in batches of [`BATCH_BYTES`].
+fn in_batches(
+    rows: &dyn RowSource,
+    mut write: impl FnMut(&WriteBatch) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    let mut batch = WriteBatch::new();
+    for family in Family::ALL {
+        let mut written = Ok(());
+        rows.visit_rows(family, &mut |key, value| {
+            batch.put(family, key, value);
+            if batch.size_bytes() >= BATCH_BYTES {
+                written = write(&std::mem::take(&mut batch));
+            }
+            if written.is_ok() { ScanStep::Next } else { ScanStep::Stop }
+        })?;
+        written?;
+    }
+    write(&batch)
+}
+
+/// Returns whether a write or a flush was rejected because the disk is full. It may then be repeated.
+pub fn is_no_space(error: &EngineError) -> bool {
+    error.0.contains("No space left") || error.0.contains("NoSpace")
+}
+
+/// Returns an error for which [`is_no_space`] holds.
+fn no_space() -> EngineError {
+    EngineError("No space left on device".into())
+}
+
+/// Converts a failed write into an error for operators.
+pub(crate) fn write_error(path: &Path, error: EngineError) -> StorageError {
+    let path = path.to_owned();
+    if is_no_space(&error) {
+        return StorageError::NoSpace { action: "write the database", path };
+    }
+    StorageError::Engine { path, reason: error.0 }
+}
+
+/// Counts the open views of an engine: each view holds a clone.
+#[derive(Clone, Default)]
+struct ViewCount(Arc<()>);
+
+impl ViewCount {
+    fn get(&self) -> u64 {
+        Arc::strong_count(&self.0) as u64 - 1
+    }
+}
