@@ -154,7 +154,7 @@ impl Cluster {
         let mut member = Member::new(&format!("m{}", self.members.len() + 1), &self.program)?;
         member.process.settings.joins = true;
         let peer_urls = vec![member.process.settings.peer_url()];
-        let request = pb::MemberAddRequest { peer_urls, is_learner: learner };
+        let request = pb::MemberAddRequest { peer_urls, is_learner: learner, is_observer: false };
         let answer: pb::MemberAddResponse =
             self.members[through].call("/etcdserverpb.Cluster/MemberAdd", &request).await?;
         let id = answer.member.map_or(0, |member| member.id);

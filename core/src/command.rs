@@ -14,8 +14,8 @@
 //!
 //! [`ENTRY_FORMAT`] increases each time the format is extended. A build that supports only format 1 halts when it
 //! reaches a format 2 command, so members reject such commands with `NotCapable` until the cluster has agreed on format
-//! 2 ([`Kind::EntryFormat`]). New clusters start at format 2. In older clusters, the leader proposes the upgrade once
-//! every member has reported that it supports format 2; older builds ignore these reports. If a member with an older
+//! 2 ([`Kind::EntryFormat`]). New clusters start at the newest one. In older clusters, the leader proposes the upgrade
+//! once every member has reported that it supports it; older builds ignore these reports. If a member with an older
 //! build joins after the upgrade, it halts at the first format 2 command.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
@@ -30,8 +30,8 @@ use crate::types::MemberId;
 pub const ENTRY_VERSION: u8 = 1;
 
 /// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
-/// kinds up to 29, and callers.
-pub const ENTRY_FORMAT: u64 = 2;
+/// kinds up to 29, and callers. Format 3 adds observers and zones.
+pub const ENTRY_FORMAT: u64 = 3;
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;

@@ -106,6 +106,8 @@ errors! {
     MemberNotFound = NotFound, "etcdserver: member not found";
     /// The member to promote is already a voter.
     MemberNotLearner = FailedPrecondition, "etcdserver: can only promote a learner member";
+    /// The member to promote is an observer.
+    ObserverCannotVote = FailedPrecondition, "folkmoot: an observer cannot vote: remove it, then add it as a learner and promote that";
     /// The learner to promote has not caught up with the leader.
     LearnerNotReady = FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader";
     /// The cluster already has the maximum number of learners.

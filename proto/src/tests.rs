@@ -84,6 +84,8 @@ fn a_member_carries_its_urls_and_its_learner_mark_in_fields_3_to_5() {
         peer_urls: vec!["p".into()],
         client_urls: vec!["c".into()],
         is_learner: true,
+        is_observer: false,
+        zone: String::new(),
     };
     let mut wanted = vec![varint(1), 1, bytes(2), 1, b'a', bytes(3), 1, b'p'];
     wanted.extend([bytes(4), 1, b'c', varint(5), 1]);

@@ -145,6 +145,7 @@ impl Default for ClientBuilder {
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(5),
             auto_sync: None,
+            zone: std::env::var("FOLKMOOT_ZONE").ok().filter(|zone| !zone.is_empty()),
             runtime: None,
         };
         Self { endpoints: None, namespace: Vec::new(), options }
@@ -222,6 +223,8 @@ impl ClientBuilder {
     ///
     /// Members must advertise client URLs that this client can reach. Endpoints given as URLs stay in use. Members
     /// found through DNS are replaced by the cluster's list; the client falls back to DNS if all members fail.
+    ///
+    /// If the environment variable `FOLKMOOT_ZONE` is set, the client prefers the members with that `--zone`.
     pub fn auto_sync(mut self, interval: Duration) -> Self {
         self.options.auto_sync = Some(interval);
         self

@@ -87,7 +87,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> Result<(Member, Vec<Member>)> {
-        let message = pb::MemberAddRequest { peer_urls, is_learner: learner };
+        let message = pb::MemberAddRequest { peer_urls, is_learner: learner, is_observer: false };
         let answer = self.messages().member_add(message).await?;
         let member =
             answer.member.ok_or_else(|| Error::internal("response does not contain the added member"))?;

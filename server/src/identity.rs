@@ -52,6 +52,8 @@ pub fn of_new_cluster(
             peer_urls: member.peer_urls.clone(),
             client_urls: Vec::new(),
             learner: false,
+            observer: false,
+            zone: String::new(),
             disk_id: 0,
         })
         .collect();

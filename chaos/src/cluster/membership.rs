@@ -160,7 +160,11 @@ impl Cluster {
                 Some(found) => return Ok((found.id, members)),
                 None => {}
             }
-            let add = pb::MemberAddRequest { peer_urls: vec![url.clone()], is_learner: learner };
+            let add = pb::MemberAddRequest {
+                peer_urls: vec![url.clone()],
+                is_learner: learner,
+                is_observer: false,
+            };
             let added = within(CALL_PATIENCE, client.member_add(add)).await?;
             Ok((added.member.map_or(0, |member| member.id), added.members))
         };

@@ -42,6 +42,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   folkmoot member add m4 --peer-urls http://10.0.0.4:2380 --learner
+  folkmoot member add o1 --peer-urls http://10.1.0.1:2380 --observer
   Replace a member whose disk was lost:
     folkmoot member remove 8211f1d0f64f3269
     folkmoot member add m3 --peer-urls http://10.0.0.3:2380")]
@@ -54,6 +55,9 @@ Examples:
         /// Add it as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
+        /// Add it as an observer, which serves all requests and never votes
+        #[arg(long, conflicts_with = "learner")]
+        observer: bool,
     },
     /// Promote a learner that has caught up to a voter
     #[command(after_help = "\
@@ -101,13 +105,18 @@ impl MemberArgs {
                     || json::members(response.header.as_ref(), None, &response.members),
                 )
             }
-            MemberCommand::Add { name, peer_urls, learner } => {
+            MemberCommand::Add { name, peer_urls, learner, observer } => {
                 let known = cluster.member_list(MemberListRequest { linearizable: true }).await?.members;
                 reject_used_name(&name, &known)?;
                 let peer_urls = split_endpoints(&peer_urls);
-                let request = MemberAddRequest { peer_urls, is_learner: learner };
+                let request =
+                    MemberAddRequest { peer_urls, is_learner: learner || observer, is_observer: observer };
                 let response = cluster.member_add(request).await?;
                 let added = response.member.clone().unwrap_or_default();
+                if observer && !added.is_observer {
+                    cluster.member_remove(MemberRemoveRequest { id: added.id }).await?;
+                    return Err(Failure::new("this store has no observers: upgrade it, or use --learner"));
+                }
                 context.printer.print(
                     || plain::lines(how_to_start(&name, &added, &response.members, response.header.as_ref())),
                     || json::members(response.header.as_ref(), Some(&added), &response.members),

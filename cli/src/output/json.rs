@@ -197,6 +197,8 @@ fn member(member: &Member) -> Value {
         .some("peerURLs", member.peer_urls.clone())
         .some("clientURLs", member.client_urls.clone())
         .some("isLearner", member.is_learner)
+        .some("isObserver", member.is_observer)
+        .some("zone", member.zone.as_str())
         .into()
 }
 

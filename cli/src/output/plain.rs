@@ -133,7 +133,7 @@ pub fn member(member: &Member) -> Vec<String> {
         member.name.clone(),
         member.peer_urls.join(","),
         member.client_urls.join(","),
-        member.is_learner.to_string(),
+        if member.is_observer { "observer".into() } else { member.is_learner.to_string() },
     ]
 }
 

@@ -524,8 +524,12 @@ impl Machine {
     /// Stores the name and client URLs that a member published, and leaves its other fields unchanged.
     fn publish(&mut self, announced: cluster::Member, effects: &mut Vec<Effect>) {
         let Some(known) = self.members.get(announced.id) else { return };
-        let member =
-            cluster::Member { name: announced.name, client_urls: announced.client_urls, ..known.clone() };
+        let member = cluster::Member {
+            name: announced.name,
+            client_urls: announced.client_urls,
+            zone: announced.zone,
+            ..known.clone()
+        };
         cluster::rows::put_member(&mut self.rows, &member);
         self.members.put(member);
         effects.push(Effect::ClusterChanged);

@@ -86,7 +86,7 @@ impl Machine {
     ) -> Result<Reply, Failure> {
         self.check_promote(id)?;
         if let Some(member) = self.members.get(id) {
-            let member = Member { learner: false, ..member.clone() };
+            let member = Member { learner: false, observer: false, ..member.clone() };
             rows::put_member(&mut self.rows, &member);
             self.members.put(member);
         }

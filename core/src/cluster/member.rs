@@ -17,6 +17,10 @@ pub struct Member {
     pub client_urls: Vec<String>,
     /// Whether the member is a learner: it receives the log but does not vote.
     pub learner: bool,
+    /// Whether the member is an observer: a learner that serves all requests and is never promoted.
+    pub observer: bool,
+    /// Zone that the member has published; empty for none.
+    pub zone: String,
     /// Random number that identifies the member's data directory; 0 until the member has reported it. If the member
     /// returns with a different number, it has lost its votes and acknowledged log entries.
     pub disk_id: u64,

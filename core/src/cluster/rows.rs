@@ -26,11 +26,15 @@ fn id_key(prefix: &[u8], id: MemberId) -> Vec<u8> {
 /// Writes a member.
 pub fn put_member(rows: &mut WriteBatch, member: &Member) {
     let mut value = Vec::new();
-    value.put_u8(u8::from(member.learner));
+    value.put_u8(u8::from(member.learner) + u8::from(member.observer));
     put_bytes(&mut value, member.name.as_bytes());
     put_list(&mut value, &member.peer_urls);
     put_list(&mut value, &member.client_urls);
     value.put_u64_le(member.disk_id);
+    // Without a zone, the row and so the state hash equal those of older builds.
+    if !member.zone.is_empty() {
+        put_bytes(&mut value, member.zone.as_bytes());
+    }
     rows.put(Family::Sys, &id_key(MEMBER, member.id), &value);
 }
 
@@ -130,9 +134,10 @@ fn read_id(bytes: &[u8]) -> Option<MemberId> {
 
 fn read_member(id: MemberId, value: &[u8]) -> Option<Member> {
     let mut rest = Bytes::copy_from_slice(value);
-    let learner = match rest.has_remaining().then(|| rest.get_u8())? {
-        0 => false,
-        1 => true,
+    let (learner, observer) = match rest.has_remaining().then(|| rest.get_u8())? {
+        0 => (false, false),
+        1 => (true, false),
+        2 => (true, true),
         _ => return None,
     };
     let name = get_text(&mut rest)?;
@@ -140,7 +145,8 @@ fn read_member(id: MemberId, value: &[u8]) -> Option<Member> {
     let client_urls = get_list(&mut rest)?;
     // Rows written by an older release do not have this field.
     let disk_id = if rest.has_remaining() { rest.try_get_u64_le().ok()? } else { 0 };
-    Some(Member { id, name, peer_urls, client_urls, learner, disk_id })
+    let zone = if rest.has_remaining() { get_text(&mut rest)? } else { String::new() };
+    Some(Member { id, name, peer_urls, client_urls, learner, observer, zone, disk_id })
 }
 
 fn put_list(buf: &mut Vec<u8>, list: &[String]) {
@@ -174,6 +180,8 @@ mod tests {
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
             client_urls: vec![],
             learner: true,
+            observer: true,
+            zone: "west".into(),
             disk_id: 77,
         };
         let alarm = Alarm { member: MemberId(9), kind: AlarmKind::Corrupt };

@@ -144,7 +144,9 @@ pub fn decode_member(body: Bytes) -> Result<Member, Fatal> {
         name: member.name,
         peer_urls: member.peer_urls,
         client_urls: member.client_urls,
-        learner: member.is_learner,
+        learner: member.is_learner || member.is_observer,
+        observer: member.is_observer,
+        zone: member.zone,
         disk_id: 0,
     })
 }
@@ -156,6 +158,9 @@ pub fn member_to_wire(member: &Member) -> pb::Member {
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
-        is_learner: member.learner,
+        // etcd's clients skip learners, and operators promote them.
+        is_learner: member.learner && !member.observer,
+        is_observer: member.observer,
+        zone: member.zone.clone(),
     }
 }

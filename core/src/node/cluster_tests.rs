@@ -20,6 +20,8 @@ pub(super) fn named(world: &mut World, at: usize) {
         peer_urls: vec![],
         client_urls: vec![],
         learner: false,
+        observer: false,
+        zone: String::new(),
         disk_id: 0,
     };
     world.command(at, codec::cluster::publish(&member));
@@ -54,6 +56,8 @@ pub(super) fn add(id: u64, learner: bool) -> Command {
         peer_urls: vec![format!("http://m{id}:2380")],
         client_urls: vec![],
         learner,
+        observer: false,
+        zone: String::new(),
         disk_id: 0,
     })
 }

@@ -10,7 +10,7 @@ use super::Node;
 use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
-use crate::command::{Command, ENTRY_FORMAT};
+use crate::command::{Command, ENTRY_FORMAT, Kind};
 use crate::error::Error;
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
@@ -23,6 +23,14 @@ const REPORT_VALID_FOR: Duration = Duration::from_millis(2500);
 #[derive(Default)]
 pub struct EntryFormats {
     reported: BTreeMap<MemberId, Instant64>,
+}
+
+/// Returns the first entry format that contains this command.
+fn format_of(command: &Command) -> u64 {
+    let has_extension = matches!(command.kind, Kind::MemberAdd | Kind::MemberPublish)
+        && codec::cluster::decode_member(command.body.clone())
+            .is_ok_and(|member| member.observer || !member.zone.is_empty());
+    if has_extension { 3 } else { command.kind.entry_format() }
 }
 
 impl Node {
@@ -59,7 +67,7 @@ impl Node {
     /// `NotCapable` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
     /// exceeds the maximum user name length.
     pub(super) fn in_agreed_format(&self, command: Command) -> Result<Command, Error> {
-        if command.kind.entry_format() > self.machine.entry_format() {
+        if format_of(&command) > self.machine.entry_format() {
             return Err(Error::NotCapable);
         }
         if !self.machine.auth().is_enabled() {

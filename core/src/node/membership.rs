@@ -311,6 +311,10 @@ impl Node {
         match (command.kind, change) {
             (Kind::MemberPromote, MembershipChange::AddVoter(id)) => {
                 self.machine.check_promote(id)?;
+                // Not checked at apply time, because `--force-new-cluster` promotes a surviving observer.
+                if self.machine.members().get(id).is_some_and(|member| member.observer) {
+                    return Err(Error::ObserverCannotVote);
+                }
                 self.check_caught_up(id)?;
                 if strict { reconfig::check_promote(&voters) } else { Ok(()) }
             }
@@ -328,8 +332,9 @@ impl Node {
                 let member =
                     codec::cluster::decode_member(command.body.clone()).map_err(|_| Error::MemberBadUrls)?;
                 self.machine.check_add(&member)?;
-                let learners = self.machine.members().iter().filter(|member| member.learner).count();
-                if learner && learners >= self.config.max_learners {
+                let learners =
+                    self.machine.members().iter().filter(|member| member.learner && !member.observer).count();
+                if learner && !member.observer && learners >= self.config.max_learners {
                     return Err(Error::TooManyLearners);
                 }
                 Ok(())

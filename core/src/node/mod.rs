@@ -384,7 +384,9 @@ impl Node {
         // paused start an election against a healthy leader.
         if !first {
             self.lessor.stalled |= self.now.since(self.next_tick) > self.config.election_timeout();
-            match self.may_campaign() {
+            // `raft` would let an observer follow a lost leader for ever, and its clients would wait in vain.
+            let me = self.machine.members().get(self.config.member_id);
+            match !me.is_some_and(|me| me.observer) && self.may_campaign() {
                 _ if self.membership.removed => {}
                 true => self.raft.tick(),
                 false => self.raft.tick_without_campaign(),

@@ -20,9 +20,9 @@ pub struct Status {
     /// Applied log index.
     pub applied: LogIndex,
     /// Whether linearizable reads may use the published state without a read-index round. This holds when the member is
-    /// the leader and the only voter, and has applied an entry from its current term.
+    /// the leader and the only voter, and has applied an entry from its current term, and there is no observer.
     pub sole_leader: bool,
-    /// Whether this member is a learner.
+    /// Whether this member is a learner and not an observer, and so serves only a few requests.
     pub learner: bool,
     /// Whether this member's state is corrupt: it differs from the state of a quorum. The member then rejects client
     /// requests.
@@ -76,7 +76,7 @@ impl PublishedStatus {
             committed: raft.committed(),
             applied: applied.index,
             sole_leader: false,
-            learner: applied.conf_state.learners.contains(&config.member_id),
+            learner: is_learner(machine, config.member_id),
             corrupt: false,
             compared: 0,
             state_hash: (applied.index, applied.chain_hash),
@@ -89,6 +89,10 @@ impl PublishedStatus {
         };
         Self { current, changed: true }
     }
+}
+
+fn is_learner(machine: &Machine, id: MemberId) -> bool {
+    machine.members().get(id).is_some_and(|member| member.learner && !member.observer)
 }
 
 fn counts(raft: &RaftDriver, machine: &Machine) -> StatusCounts {
@@ -107,7 +111,7 @@ impl Node {
         status.removed = Arc::new(self.machine.members().removed());
         status.alarms = Arc::new(self.machine.alarms().list(None));
         status.cluster_version = self.machine.cluster_version().into();
-        status.learner = self.machine.applied().conf_state.learners.contains(&self.config.member_id);
+        status.learner = is_learner(&self.machine, self.config.member_id);
         self.status.changed = true;
     }
 
@@ -117,7 +121,9 @@ impl Node {
         let (committed, applied) = (self.raft.committed(), self.machine.applied().index);
         let sole_leader = self.raft.is_sole_voter() && self.raft.has_committed_in_term()
             // Once an entry of this term is applied, so are all entries committed in earlier terms.
-            && self.machine.applied().term == term;
+            && self.machine.applied().term == term
+            // An observer may acknowledge a write before this member has applied it.
+            && !self.machine.members().iter().any(|member| member.observer);
         let status = &mut self.status.current;
         let changed = std::mem::take(&mut self.status.changed)
             || (term, leader, committed, applied, sole_leader)

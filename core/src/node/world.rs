@@ -154,6 +154,8 @@ impl World {
                 peer_urls: vec![format!("http://m{id}:2380")],
                 client_urls: vec![],
                 learner: false,
+                observer: false,
+                zone: String::new(),
                 disk_id: 0,
             })
             .collect();

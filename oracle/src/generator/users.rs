@@ -211,7 +211,11 @@ impl Generator {
         let request = match self.rng.random_range(0..14) {
             0 => {
                 let peer_urls = vec![if self.once_in(4) { "invalid".into() } else { OWN_URL.into() }];
-                AdminRequest::MemberAdd(pb::MemberAddRequest { peer_urls, is_learner: false })
+                AdminRequest::MemberAdd(pb::MemberAddRequest {
+                    peer_urls,
+                    is_learner: false,
+                    is_observer: false,
+                })
             }
             1 => AdminRequest::MemberRemove(pb::MemberRemoveRequest { id }),
             2 => {

@@ -289,6 +289,12 @@ pub struct Member {
     /// Whether the member is a learner, which replicates the log but does not vote.
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
+    /// Only in Folkmoot: whether the member is an observer, which serves all requests but never votes.
+    #[prost(bool, tag = "1000")]
+    pub is_observer: bool,
+    /// Only in Folkmoot: the zone that the member has published; empty for none.
+    #[prost(string, tag = "1001")]
+    pub zone: ::prost::alloc::string::String,
 }
 /// Request to add a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -299,6 +305,9 @@ pub struct MemberAddRequest {
     /// Add the member as a learner, which does not vote until it is promoted.
     #[prost(bool, tag = "2")]
     pub is_learner: bool,
+    /// Only in Folkmoot: add the member as an observer. Set isLearner as well, so that etcd adds no voter.
+    #[prost(bool, tag = "1000")]
+    pub is_observer: bool,
 }
 /// The member was added.
 #[derive(Clone, PartialEq, ::prost::Message)]

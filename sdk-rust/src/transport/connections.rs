@@ -117,6 +117,12 @@ impl Connections {
         self.ask(&roster);
     }
 
+    /// Prefers the members whose URL passes the filter.
+    pub fn prefer(&self, filter: impl Fn(&str) -> bool) {
+        let links = self.links.read();
+        self.pool.lock().prefer((0..links.len()).filter(|index| filter(&links[*index].target.url)).collect());
+    }
+
     /// Sets the members found by DNS for the endpoint with this index.
     pub fn set_found(&self, index: usize, targets: Vec<Target>) {
         let mut roster = self.roster.lock();

@@ -20,6 +20,8 @@ pub(crate) struct Options {
     pub request_timeout: Duration,
     /// Interval at which the member list is requested.
     pub auto_sync: Option<Duration>,
+    /// Zone whose members are preferred.
+    pub zone: Option<String>,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
 }

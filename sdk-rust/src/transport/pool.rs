@@ -30,13 +30,20 @@ pub(crate) enum Failure {
 pub(crate) struct Pool {
     slots: Vec<Slot>,
     turn: usize,
+    /// Indexes of the members in the zone of the client.
+    preferred: Vec<usize>,
 }
 
 impl Pool {
     /// Creates the pool, starting the round robin at `turn`. Varying `turn` spreads out clients that start together.
     pub fn new(count: usize, turn: usize) -> Self {
         assert!(count > 0, "a client has at least one endpoint");
-        Self { slots: vec![Slot::default(); count], turn: turn % count }
+        Self { slots: vec![Slot::default(); count], turn: turn % count, preferred: Vec::new() }
+    }
+
+    /// Sets the members that get the first attempt of each call while they are healthy.
+    pub fn prefer(&mut self, preferred: Vec<usize>) {
+        self.preferred = preferred;
     }
 
     /// Returns the next member in round-robin order. Prefers healthy members to suspects. Among equally healthy
@@ -44,9 +51,12 @@ impl Pool {
     pub fn pick(&mut self, avoid: Option<usize>) -> usize {
         let count = self.slots.len();
         let in_turn = (0..count).map(|step| (self.turn + step) % count);
+        // Retries ignore the zone, because all of its members may be cut off from the leader.
+        let is_second =
+            |index| avoid.map_or_else(|| !self.preferred.contains(&index), |avoid| avoid == index);
         let chosen = in_turn
             .filter(|index| !self.slots[*index].retired)
-            .min_by_key(|index| (self.slots[*index].is_suspect, Some(*index) == avoid))
+            .min_by_key(|index| (self.slots[*index].is_suspect, is_second(*index)))
             .expect("there is at least one");
         self.turn = (chosen + 1) % count;
         chosen
@@ -164,6 +174,17 @@ mod tests {
         assert_eq!([1, 2].map(|index| pool.is_suspect(index)), [false, true]);
         pool.retire(1, false);
         assert_eq!(picks(&mut pool), [1, 1], "it comes back without its past");
+    }
+
+    #[test]
+    fn the_own_zone_is_preferred_except_for_retries_and_suspects() {
+        let mut pool = Pool::new(4, 0);
+        pool.prefer(vec![1, 2]);
+        assert_eq!(picks(&mut pool), [1, 2, 1, 2]);
+        assert_eq!(pool.pick(Some(2)), 3);
+        pool.failed(1, Silent);
+        pool.failed(2, Silent);
+        assert_eq!(picks(&mut pool), [0, 3, 0]);
     }
 
     #[test]

@@ -20,7 +20,11 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
         let mut closing = strong.closing();
         match members(&strong).await {
             Ok(urls) if urls.is_empty() => {}
-            Ok(urls) => strong.set_members(&urls),
+            Ok(urls) => {
+                strong.set_members(&Vec::from_iter(urls.iter().map(|(url, _)| url.clone())));
+                let own = strong.options.zone.as_ref();
+                strong.prefer(|wanted| urls.iter().any(|(url, zone)| url == wanted && Some(zone) == own));
+            }
             // The known members stay in use.
             Err(error) => tracing::debug!(%error, "member list could not be read"),
         }
@@ -32,19 +36,19 @@ pub(crate) async fn follow(connections: Weak<Connections>, interval: Duration) {
     }
 }
 
-/// Returns the client URLs of all voting members. Learners are skipped because they reject most requests.
-async fn members(connections: &Connections) -> Result<Vec<String>> {
+/// Returns the client URLs of all members, with their zones. Learners are skipped because they reject most requests.
+async fn members(connections: &Connections) -> Result<Vec<(String, String)>> {
     let rpc = |channel, request| async move { ClusterClient::new(channel).member_list(request).await };
     let message = pb::MemberListRequest { linearizable: true };
     let answer: pb::MemberListResponse = connections.unary(Call::read(), message, rpc).await?;
     // A client that uses TLS does not use unencrypted URLs, even if a member advertises some.
     let tls =
         connections.options.tls.is_some() || connections.options.endpoints.iter().any(Given::is_encrypted);
-    let voters = answer.members.into_iter().filter(|member| !member.is_learner);
+    let serving = answer.members.iter().filter(|member| !member.is_learner);
     let mut urls = Vec::new();
-    for url in voters.flat_map(|member| member.client_urls) {
-        match endpoint::normalize(&url, tls) {
-            Ok(url) => urls.push(url),
+    for (url, zone) in serving.flat_map(|member| member.client_urls.iter().map(|url| (url, &member.zone))) {
+        match endpoint::normalize(url, tls) {
+            Ok(url) => urls.push((url, zone.clone())),
             Err(error) => tracing::debug!(%error, "ignored an invalid member URL"),
         }
     }

@@ -99,11 +99,13 @@ impl cluster_server::Cluster for Cluster {
             name: String::new(),
             peer_urls: urls,
             client_urls: Vec::new(),
-            learner: request.is_learner,
+            learner: request.is_learner || request.is_observer,
+            observer: request.is_observer,
+            zone: String::new(),
             disk_id: 0,
         };
         let members = self.change(&caller, codec::cluster::member_add(&member)).await?;
-        tracing::info!("added-member-id" = %member.id, learner = member.learner, "added member");
+        tracing::info!("added-member-id" = %member.id, learner = member.learner, observer = member.observer, "added member");
         Ok(Response::new(pb::MemberAddResponse {
             header: self.header(),
             member: Some(codec::cluster::member_to_wire(&member)),

@@ -71,6 +71,8 @@ pub enum LogFormat {
 pub struct Config {
     /// `--name`: name of this member.
     pub name: String,
+    /// `--zone`: zone published to clients; empty for none.
+    pub zone: String,
     /// `--data-dir`: directory of all data.
     pub data_dir: PathBuf,
     /// `--wal-dir`: directory for the write-ahead log, which goes in a subdirectory named after the member id. `None`
@@ -210,6 +212,7 @@ impl Default for Config {
         Self {
             name: "default".into(),
             data_dir: "default.folkmoot".into(),
+            zone: String::new(),
             wal_dir: None,
             listen_client_urls: vec![LISTEN_CLIENT_URL_DEFAULT.into()],
             advertise_client_urls: Vec::new(),

@@ -235,6 +235,8 @@ mod tests {
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
             learner: false,
+            observer: false,
+            zone: String::new(),
             disk_id: 0,
         };
         let uncounted = |id, is_back, seconds| Uncounted {

@@ -60,6 +60,8 @@ mod tests {
             peer_urls: vec![],
             client_urls: vec![],
             learner: id == 4,
+            observer: false,
+            zone: String::new(),
             disk_id: 0,
         };
         (1..=4).map(member).collect()

@@ -21,7 +21,7 @@ use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
-use folkmoot_core::error::Fatal;
+use folkmoot_core::error::{Error, Fatal};
 use folkmoot_storage::{DataDir, StorageError};
 use folkmoot_tls::Acceptor;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -454,15 +454,22 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     if settings.initial_corrupt_check {
         check_state(node).await?;
     }
-    let publish = codec::cluster::publish(&Member {
+    let mut member = Member {
         id: node.member_id(),
         name: settings.config.name.clone(),
         peer_urls: settings.advertise_peer.clone(),
         client_urls: settings.advertise_client.clone(),
         learner: false,
+        observer: false,
+        zone: String::new(),
         disk_id: 0,
-    });
-    propose_until_done(node, publish, "publish the member").await;
+    };
+    propose_until_done(node, codec::cluster::publish(&member), "publish the member").await;
+    if !settings.config.zone.is_empty() {
+        // Sent separately, because a member has the cluster's entry format only after it has caught up.
+        member.zone.clone_from(&settings.config.zone);
+        propose_until_done(node, codec::cluster::publish(&member), "publish the member's zone").await;
+    }
     let disk = codec::cluster::member_disk(node.member_id(), node.data_dir().disk_id());
     propose_until_done(node, disk, "publish the member's disk").await;
     // The first member to run a newer version raises the cluster version.
@@ -510,6 +517,10 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
 async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
     const PAUSE: Duration = Duration::from_millis(100);
     while let Err(error) = node.propose(&Caller::Member, command.clone()).await {
+        if error == Error::NotCapable.into() {
+            tracing::warn!("cannot {what}: upgrade all members, then restart this one");
+            return;
+        }
         tracing::warn!(?error, "cannot {what}, retrying");
         tokio::time::sleep(PAUSE).await;
     }

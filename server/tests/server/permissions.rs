@@ -190,7 +190,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row("/etcdserverpb.Cluster/MemberPromote", &pb::MemberPromoteRequest { id: 1 }, root_gets(not_found)),
         row(
             "/etcdserverpb.Cluster/MemberAdd",
-            &pb::MemberAddRequest { peer_urls: url(), is_learner: true },
+            &pb::MemberAddRequest { peer_urls: url(), is_learner: true, is_observer: true },
             ROOT,
         ),
         row("/etcdserverpb.Maintenance/Alarm", &pb::AlarmRequest::default(), ANY_USER),

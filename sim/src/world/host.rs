@@ -463,6 +463,8 @@ pub fn member(id: MemberId, learner: bool) -> Member {
         peer_urls: vec![format!("http://m{}:2380", id.0)],
         client_urls: Vec::new(),
         learner,
+        observer: false,
+        zone: String::new(),
         disk_id: 0,
     }
 }

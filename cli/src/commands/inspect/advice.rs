@@ -176,7 +176,7 @@ fn topology(members: &[MemberReport]) -> Vec<Advice> {
             ));
         }
     }
-    if members.iter().filter(|member| !member.member.is_learner).count() == 2 {
+    if members.iter().filter(|member| !member.member.is_learner && !member.member.is_observer).count() == 2 {
         all.push(advice(
             "with two voters, the cluster stops if either of them fails: add a third one",
             "folkmoot member add NAME --peer-urls http://HOST:2380 --learner",

@@ -108,6 +108,7 @@ fn role(member: &MemberReport, status: &StatusResponse) -> &'static str {
     match status.leader == member.member.id {
         true => "leader",
         false if member.member.is_learner => "learner",
+        false if member.member.is_observer => "observer",
         false => "follower",
     }
 }

@@ -118,6 +118,8 @@ fn members_have_the_names_of_the_protocol() {
         peer_urls: vec!["http://p:1".into()],
         client_urls: vec!["http://c:1".into()],
         is_learner: false,
+        is_observer: false,
+        zone: String::new(),
     };
     let wanted = concat!(
         r#"{"members":[{"ID":13668033151171901709,"name":"default","#,

@@ -38,6 +38,8 @@ settings! {
     "Member" {
         "name" "NAME" "default" "Name of this member, as in --initial-cluster" =>
             |config, text| text_into(&mut config.name, text);
+        "zone" "NAME" "" "Zone of this member; clients with the same FOLKMOOT_ZONE prefer it" differs "not in etcd" =>
+            |config, text| text_into(&mut config.zone, text);
         "data-dir" "DIR" "<name>.folkmoot" "Data directory" differs "the default ends in .etcd in etcd" =>
             |config, text| { config.data_dir = text.into(); Ok(()) };
         "wal-dir" "DIR" "the data directory" "Directory for the write-ahead log, for example on a disk of its own"

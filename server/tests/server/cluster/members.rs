@@ -107,7 +107,7 @@ async fn peer_urls_that_could_not_be_dialled_are_refused() {
         let refused = cluster.add(0, url, false).await;
         assert_status(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
-    let request = pb::MemberAddRequest { peer_urls: many, is_learner: false };
+    let request = pb::MemberAddRequest { peer_urls: many, is_learner: false, is_observer: false };
     let refused = cluster.cluster(0).await.member_add(request).await;
     assert_status(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     assert_eq!(cluster.members(0).await.len(), 1);
@@ -167,7 +167,11 @@ async fn what_is_no_sensible_change_is_refused_in_etcds_words() {
         let taken = cluster.update(at, cluster.id(0), &other_url).await;
         assert_status(taken, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
     }
-    let none = folkmoot_proto::etcdserverpb::MemberAddRequest { peer_urls: vec![], is_learner: false };
+    let none = folkmoot_proto::etcdserverpb::MemberAddRequest {
+        peer_urls: vec![],
+        is_learner: false,
+        is_observer: false,
+    };
     let refused = cluster.cluster(leader).await.member_add(none).await;
     assert_status(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     assert_eq!(cluster.wait_for_members(3).await.len(), 3);

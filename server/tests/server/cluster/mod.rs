@@ -11,6 +11,7 @@ mod leader;
 mod learners;
 mod leases;
 mod members;
+mod observers;
 mod quorum;
 mod removal;
 mod security;

@@ -175,7 +175,8 @@ impl Cluster {
         url: &str,
         learner: bool,
     ) -> Result<pb::MemberAddResponse, Status> {
-        let request = pb::MemberAddRequest { peer_urls: vec![url.to_owned()], is_learner: learner };
+        let request =
+            pb::MemberAddRequest { peer_urls: vec![url.to_owned()], is_learner: learner, is_observer: false };
         Ok(self.cluster(through).await.member_add(request).await?.into_inner())
     }
 
