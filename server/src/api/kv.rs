@@ -112,7 +112,7 @@ impl Kv {
         let put = codec::kv::put_from_wire(request.message);
         quota::check(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
-        match self.propose(caller, Kind::Put, request.encoded).await.map_err(status)? {
+        match self.propose(caller, Kind::Put, &put.key, request.encoded).await.map_err(status)? {
             Reply::Put(response) => Ok(codec::kv::put_to_wire(response, bare_header(&self.node))),
             other => unreachable!("unexpected reply to a put: {other:?}"),
         }
@@ -127,12 +127,16 @@ impl Kv {
         let delete = codec::kv::delete_range_from_wire(request.message);
         validate::check_delete_range(&delete).map_err(status)?;
         if delete.prev_kv {
-            let success = vec![RequestOp::DeleteRange(delete)];
+            let success = vec![RequestOp::DeleteRange(delete.clone())];
             self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() }, ANSWER_BYTES_MAX)
                 .await
                 .map_err(status)?;
         }
-        let answer = match self.propose(caller, Kind::DeleteRange, request.encoded).await.map_err(status)? {
+        let answer = match self
+            .propose(caller, Kind::DeleteRange, &delete.key, request.encoded)
+            .await
+            .map_err(status)?
+        {
             Reply::DeleteRange(answer) => answer,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
@@ -165,9 +169,10 @@ impl Kv {
             measured.succeeded();
             response
         } else {
+            let key = first_written_key(&txn).cloned().unwrap_or_default();
             // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
             drop(txn);
-            let answer = match self.propose(caller, Kind::Txn, request.encoded).await.map_err(status)? {
+            let answer = match self.propose(caller, Kind::Txn, &key, request.encoded).await.map_err(status)? {
                 Reply::Txn(answer) => answer,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
             };
@@ -182,7 +187,7 @@ impl Kv {
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, CallError> {
         let encoded = Received::from_message(request).encoded;
-        let result = self.propose(caller, Kind::Compact, encoded).await;
+        let result = self.node.propose(caller, Command::new(Kind::Compact, encoded)).await;
         if request.physical {
             match result {
                 Ok(_) => self.node.storage().garbage_collected(request.revision).await?,
@@ -272,9 +277,24 @@ impl Kv {
         result.map_err(|failure| self.node.failed(failure))
     }
 
-    async fn propose(&self, caller: &Caller, kind: Kind, body: bytes::Bytes) -> Result<Reply, CallError> {
-        self.node.propose(caller, Command::new(kind, body)).await
+    async fn propose(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        key: &[u8],
+        body: bytes::Bytes,
+    ) -> Result<Reply, CallError> {
+        self.node.propose_for_key(caller, Some(key), Command::new(kind, body)).await
     }
+}
+
+fn first_written_key(txn: &TxnRequest) -> Option<&bytes::Bytes> {
+    txn.success.iter().chain(&txn.failure).find_map(|op| match op {
+        RequestOp::Put(put) => Some(&put.key),
+        RequestOp::DeleteRange(delete) => Some(&delete.key),
+        RequestOp::Txn(inner) => first_written_key(inner),
+        RequestOp::Range(_) | RequestOp::Unset => None,
+    })
 }
 
 /// Returns a transaction's nesting depth, which is 1 if nothing is nested. The decoder limits the depth, so this

@@ -65,6 +65,8 @@ pub struct ClientLimits {
     pub pending_proposals: usize,
     /// `--max-pending-bytes`: total size of the writes waiting to be applied, counting only those larger than 4 KiB.
     pub pending_bytes: usize,
+    /// `--write-window-bytes`: size of the writes in flight above which further ones wait for their fair share.
+    pub write_window_bytes: usize,
 }
 
 impl Default for ClientLimits {
@@ -94,6 +96,7 @@ impl Default for ClientLimits {
             password_threads: 0,
             pending_proposals: limits::PENDING_COMMANDS_MAX,
             pending_bytes: PENDING_BYTES_MAX,
+            write_window_bytes: 2 << 20,
         }
     }
 }
@@ -119,6 +122,7 @@ impl ClientLimits {
             ("password-hash-threads", self.password_threads, 0, 64),
             ("max-pending-proposals", self.pending_proposals, 1, limits::PENDING_COMMANDS_MAX),
             ("max-pending-bytes", self.pending_bytes, 1 << 20, PENDING_BYTES_MAX),
+            ("write-window-bytes", self.write_window_bytes, 1, ANY),
         ] {
             if !(min..=max).contains(&value) {
                 let allowed =

@@ -129,6 +129,8 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Further limits for clients.
     pub limits: ClientLimits,
+    /// `--write-prefixes`: key prefixes whose writes have a fair share and metrics of their own.
+    pub write_prefixes: Vec<String>,
     /// Makes the program's allocator return unused memory to the system. Does nothing by default.
     pub release_memory: fn(),
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
@@ -239,6 +241,9 @@ impl Default for Config {
             max_request_bytes: limits::REQUEST_BYTES_MAX_DEFAULT,
             max_concurrent_streams: 65_536,
             limits: ClientLimits::default(),
+            write_prefixes: ["events", "leases", "minions", "pods"]
+                .map(|kind| format!("/registry/{kind}/"))
+                .into(),
             release_memory: || {},
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),

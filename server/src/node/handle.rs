@@ -28,7 +28,7 @@ use crate::observe::traces::Traces;
 use crate::peer::Peers;
 use crate::tasks::FatalHandler;
 use crate::watch::{HubHandle, WakeQueue, WatchStream};
-use crate::work::{ConnectionTable, Copies, despite_cancellation};
+use crate::work::{ConnectionTable, Copies, WritePermit, WriteQueue, current_usage, despite_cancellation};
 
 /// Commands up to this size bypass the byte budget in [`Shared::room`], unless the watch hub is falling behind.
 const SMALL_COMMAND_BYTES: usize = 4096;
@@ -65,6 +65,8 @@ pub struct Shared {
     pub room: Arc<Semaphore>,
     /// Limits the number of pending client commands. Each holds one permit until it is applied.
     pub proposals: Arc<Semaphore>,
+    /// Orders the writes of clients while there are too many.
+    pub writes: Arc<WriteQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
     /// Copies of the store for `Maintenance.Snapshot`.
@@ -246,10 +248,22 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+        // Leases have no key, and share the prefix of this one. Administration never waits for writes.
+        let key = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke).then_some(&b"\0leases/"[..]);
+        self.propose_for_key(caller, key, command).await
+    }
+
+    /// Like [`Self::propose`]. With a key, the command counts towards the fair share of that key's prefix.
+    pub async fn propose_for_key(
+        &self,
+        caller: &Caller,
+        key: Option<&[u8]>,
+        command: Command,
+    ) -> Result<Reply, CallError> {
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
         let decision = audit.map(|_| Decision::of_command(&command));
-        let permits = match self.admit(caller, &command).await {
+        let permits = match self.admit(caller, key, &command).await {
             Ok(permits) => permits,
             Err(error) => return self.audited(caller, decision, Err(error)),
         };
@@ -291,10 +305,11 @@ impl NodeHandle {
     async fn admit(
         &self,
         caller: &Caller,
+        key: Option<&[u8]>,
         command: &Command,
-    ) -> Result<[Option<OwnedSemaphorePermit>; 2], CallError> {
+    ) -> Result<([Option<OwnedSemaphorePermit>; 2], Option<WritePermit>), CallError> {
         if *caller == Caller::Member {
-            return Ok([None, None]);
+            return Ok(Default::default());
         }
         // Reject anonymous commands now. They would be denied at apply time, but only after every member had written
         // them to disk.
@@ -311,7 +326,15 @@ impl NodeHandle {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests.into());
         };
-        Ok([Some(pending), self.room_for(command.body.len()).await?])
+        let connection = || Arc::as_ptr(&current_usage()).addr() as u64;
+        let mut share = key.map(|key| self.shared.writes.enter(connection, key, command.body.len()));
+        if let Some(share) = &mut share
+            && !share.start_within(self.settings().request_timeout).await
+        {
+            limited(Limit::WriteWindow);
+            return Err(Error::TooManyRequests.into());
+        }
+        Ok(([Some(pending), self.room_for(command.body.len()).await?], share))
     }
 
     async fn replicate(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {

@@ -160,6 +160,10 @@ pub fn start(
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         connections,
+        writes: crate::work::WriteQueue::new(
+            settings.config.limits.write_window_bytes,
+            settings.config.write_prefixes.clone(),
+        ),
         room: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_bytes)),
         proposals: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_proposals)),
         settings,

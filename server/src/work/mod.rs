@@ -13,6 +13,7 @@ mod connections;
 mod copies;
 mod copy_writer;
 mod usage;
+mod write_queue;
 
 pub use background::{Apart, Length, in_background, read_in_background};
 pub use client::{
@@ -24,3 +25,4 @@ pub use connections::{Admitted, ConnectionTable, WatchPermit};
 pub use copies::{Copies, CopyPermit, StoreCopy};
 pub use copy_writer::CopyWriter;
 pub use usage::{Charge, OpenCall, Usage};
+pub use write_queue::{WriteCounts, WritePermit, WriteQueue};

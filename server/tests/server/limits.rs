@@ -212,3 +212,16 @@ async fn writes_above_the_limit_of_pending_ones_are_rejected_without_an_effect()
     assert_eq!(put(&mut kv, "a", "1").await, done.len() as i64 + 2);
     assert_counted(&server, &["pending_requests"]).await;
 }
+
+#[tokio::test]
+async fn a_write_overtakes_a_flood_to_another_prefix() {
+    let server = with_limits(|limits| limits.write_window_bytes = 1);
+    let kv = server.kv().await;
+    let keys = (0..=2000).map(|number| if number < 2000 { "/registry/events/a" } else { "/registry/pods/a" });
+    let revisions = join_all(keys.map(async |key| put(&mut kv.clone(), key, "1").await)).await;
+    assert!(revisions[2000] < 1900, "the last request got revision {}", revisions[2000]);
+    let text = crate::metrics::metrics(&server).await;
+    let of_events = |name| crate::metrics::value(&text, &format!("{name}{{prefix=\"/registry/events/\"}}"));
+    assert_eq!((of_events("folkmoot_writes_total"), of_events("folkmoot_write_queue_length")), (2000.0, 0.0));
+    assert!(of_events("folkmoot_write_queue_seconds_total") > 0.0);
+}

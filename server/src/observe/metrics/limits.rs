@@ -86,6 +86,8 @@ limits! {
     PendingRequests = "pending_requests" "--max-pending-proposals",
     /// Bytes of commands that are not applied yet.
     PendingBytes = "pending_bytes" "--max-pending-bytes",
+    /// Time that a write waits for its fair share.
+    WriteWindow = "write_window" "--write-window-bytes",
 }
 
 static LIMITED: [AtomicU64; Limit::ALL.len()] = [const { AtomicU64::new(0) }; Limit::ALL.len()];

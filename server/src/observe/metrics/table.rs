@@ -287,6 +287,16 @@ metrics! {
         |view, out| out.value(view.node.shared().connections.limits().memory_bytes);
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
+    "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
+        |view, out| out.labelled(&[view.node.shared().engine.current().kind().name()], true);
+    "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>
+        |view, out| out.value(view.node.shared().writes.queued_connections());
+    "folkmoot_write_queue_length" Gauge ["prefix"] "Writes that wait for their fair share." =>
+        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.queued));
+    "folkmoot_write_queue_seconds_total" Counter ["prefix"] "Time that writes have waited for their fair share." =>
+        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.waited.as_secs_f64()));
+    "folkmoot_writes_total" Counter ["prefix"] "Writes of this member's clients by --write-prefixes; the label is empty for all others." =>
+        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.writes));
     "grpc_server_handled_total" Counter ["grpc_code" "grpc_method" "grpc_service" "grpc_type"] "Calls that ended, by status." =>
         |view, out| for (number, method) in METHODS.iter().enumerate() {
             let (service, name) = method.names();

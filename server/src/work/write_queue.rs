@@ -1,0 +1,258 @@
+//! Shares the log fairly among clients and key prefixes.
+//!
+//! Writes enter the log at once while those in flight are smaller than a window. Beyond it they queue here, and not in
+//! the log, where no write can overtake another. The queue uses self-clocked fair queueing (Golestani, 1994). A *flow*
+//! is the queued writes of one connection to one prefix. The cost of a write is multiplied by the number of flows of
+//! its connection or of its prefix, whichever is larger. So a prefix gains nothing from many connections, and a
+//! connection gains nothing from many prefixes.
+//!
+//! Invariants: the writes of a flow start in order; a write queues only while the window is full.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Cost of a write in addition to its size, in bytes.
+const WRITE_BYTES: usize = 1024;
+
+/// Counters of the writes to one configured prefix, or to all others.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct WriteCounts {
+    /// Writes that have arrived.
+    pub writes: u64,
+    /// Writes that are queued now.
+    pub queued: u64,
+    /// Time that writes have spent in the queue.
+    pub waited: Duration,
+}
+
+/// The queue of one member; see the module.
+pub struct WriteQueue {
+    window_bytes: usize,
+    prefixes: Vec<String>,
+    hasher: RandomState,
+    state: Mutex<State>,
+}
+
+/// Id of a connection, and hash of a prefix.
+type FlowId = (u64, u64);
+/// Virtual finish time, and order of arrival.
+type Position = (u128, u64);
+
+#[derive(Default)]
+struct State {
+    in_flight_bytes: usize,
+    /// Virtual finish time of the write that left the queue last.
+    clock: u128,
+    arrivals: u64,
+    queue: BTreeMap<Position, Queued>,
+    flows: HashMap<FlowId, Flow>,
+    flows_of_connection: HashMap<u64, usize>,
+    flows_of_prefix: HashMap<u64, usize>,
+    /// One entry per configured prefix, and one for the others.
+    counts: Vec<WriteCounts>,
+}
+
+struct Flow {
+    queued: usize,
+    /// Virtual finish time of its last write.
+    finish: u128,
+}
+
+struct Queued {
+    flow: FlowId,
+    bytes: usize,
+    counts: usize,
+    since: Instant,
+    /// Dropped when the write may start.
+    _start: oneshot::Sender<()>,
+}
+
+/// A write that is queued or in flight. Drop it when the write is applied or abandoned.
+pub struct WritePermit {
+    queue: Arc<WriteQueue>,
+    bytes: usize,
+    queued: Option<(Position, oneshot::Receiver<()>)>,
+}
+
+impl WriteQueue {
+    /// Creates a queue. Each of `prefixes` gets a share and counters of its own.
+    pub fn new(window_bytes: usize, prefixes: Vec<String>) -> Arc<Self> {
+        let state = State { counts: vec![WriteCounts::default(); prefixes.len() + 1], ..State::default() };
+        Arc::new(Self { window_bytes, prefixes, hasher: RandomState::new(), state: Mutex::new(state) })
+    }
+
+    /// Registers a write of `bytes` to `key`. `connection` is called only if the write must queue.
+    pub fn enter(
+        self: &Arc<Self>,
+        connection: impl FnOnce() -> u64,
+        key: &[u8],
+        bytes: usize,
+    ) -> WritePermit {
+        let matching =
+            self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
+        let configured = matching.max_by_key(|(_, prefix)| prefix.len());
+        let (counts, bytes) = (configured.map_or(self.prefixes.len(), |(at, _)| at), bytes + WRITE_BYTES);
+        let mut state = self.state.lock();
+        state.counts[counts].writes += 1;
+        let queued = if state.in_flight_bytes < self.window_bytes {
+            state.in_flight_bytes += bytes;
+            None
+        } else {
+            let prefix = configured.map_or_else(|| default_prefix(key), |(_, prefix)| prefix.as_bytes());
+            let (flow, (start, started)) = ((connection(), self.hasher.hash_one(prefix)), oneshot::channel());
+            Some((state.push(Queued { flow, bytes, counts, since: Instant::now(), _start: start }), started))
+        };
+        WritePermit { queue: Arc::clone(self), bytes, queued }
+    }
+
+    /// Returns the counters by configured prefix. The empty prefix stands for all other writes.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, WriteCounts)> {
+        self.prefixes.iter().map(String::as_str).chain([""]).zip(self.state.lock().counts.clone())
+    }
+
+    /// Returns the number of connections that have queued writes.
+    pub fn queued_connections(&self) -> usize {
+        self.state.lock().flows_of_connection.len()
+    }
+}
+
+/// Returns up to two leading directories of a key, such as `/registry/pods/`.
+fn default_prefix(key: &[u8]) -> &[u8] {
+    let slash = memchr::memchr_iter(b'/', key).filter(|at| *at > 0).take(2).last();
+    &key[..slash.map_or(0, |at| at + 1)]
+}
+
+impl State {
+    fn push(&mut self, write: Queued) -> Position {
+        let flow = self.flows.entry(write.flow).or_insert(Flow { queued: 0, finish: self.clock });
+        let of_connection = self.flows_of_connection.entry(write.flow.0).or_default();
+        let of_prefix = self.flows_of_prefix.entry(write.flow.1).or_default();
+        *of_connection += usize::from(flow.queued == 0);
+        *of_prefix += usize::from(flow.queued == 0);
+        flow.queued += 1;
+        flow.finish += write.bytes as u128 * *of_connection.max(of_prefix) as u128;
+        self.arrivals += 1;
+        self.counts[write.counts].queued += 1;
+        self.queue.insert((flow.finish, self.arrivals), write);
+        (flow.finish, self.arrivals)
+    }
+
+    /// Updates flows and counters for a write that has left the queue.
+    fn left(&mut self, write: &Queued) {
+        self.counts[write.counts].queued -= 1;
+        self.counts[write.counts].waited += write.since.elapsed();
+        let flow = self.flows.get_mut(&write.flow).expect("a queued write has a flow");
+        flow.queued -= 1;
+        if flow.queued == 0 {
+            self.flows.remove(&write.flow);
+            for (flows, id) in
+                [(&mut self.flows_of_connection, write.flow.0), (&mut self.flows_of_prefix, write.flow.1)]
+            {
+                if let Some(count @ 2..) = flows.remove(&id) {
+                    flows.insert(id, count - 1);
+                }
+            }
+        }
+    }
+}
+
+impl WritePermit {
+    /// Waits until the write may enter the log. Returns `false` after `timeout`.
+    pub async fn start_within(&mut self, timeout: Duration) -> bool {
+        if let Some((_, started)) = &mut self.queued
+            && tokio::time::timeout(timeout, started).await.is_ok()
+        {
+            self.queued = None;
+        }
+        self.queued.is_none()
+    }
+}
+
+impl Drop for WritePermit {
+    fn drop(&mut self) {
+        // Declared first, so that the tasks are woken after the lock is released.
+        let mut started = Vec::new();
+        let mut state = self.queue.state.lock();
+        match self.queued.as_ref().and_then(|(position, _)| state.queue.remove(position)) {
+            Some(abandoned) => state.left(&abandoned),
+            None => state.in_flight_bytes -= self.bytes,
+        }
+        while state.in_flight_bytes < self.queue.window_bytes
+            && let Some(((finish, _), write)) = state.queue.pop_first()
+        {
+            state.clock = finish;
+            state.in_flight_bytes += write.bytes;
+            state.left(&write);
+            started.push(write);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn has_started(permit: &WritePermit) -> bool {
+        permit
+            .queued
+            .as_ref()
+            .is_none_or(|(position, _)| !permit.queue.state.lock().queue.contains_key(position))
+    }
+
+    /// Queues 1,000 writes, then one of connection 0 to `/r/pods/a`. Returns how many start before that one.
+    fn writes_ahead(flood: impl Fn(u64) -> (u64, String)) -> usize {
+        let queue = WriteQueue::new(1, Vec::new());
+        let enter = |(connection, key): (u64, String)| queue.enter(|| connection, key.as_bytes(), 100);
+        let mut flood: Vec<_> = (0..1000).map(flood).map(enter).collect();
+        let last = enter((0, "/r/pods/a".into()));
+        while !has_started(&last) {
+            flood.remove(flood.iter().position(has_started).expect("one write is in flight"));
+        }
+        1000 - flood.len()
+    }
+
+    #[test]
+    fn a_write_overtakes_every_flood_except_that_of_its_own_flow() {
+        assert_eq!(writes_ahead(|n| (0, format!("/r/events/{n}"))), 3, "same connection");
+        assert_eq!(writes_ahead(|n| (1, format!("/r/pods/{n}"))), 3, "same prefix");
+        assert_eq!(writes_ahead(|n| (n + 1, format!("/r/events/{n}/a"))), 2, "many connections");
+        assert_eq!(writes_ahead(|n| (1, format!("/r/{n}/a"))), 2, "many prefixes");
+        assert_eq!(writes_ahead(|n| (0, format!("/r/pods/{n}"))), 1000);
+    }
+
+    #[test]
+    fn a_write_is_counted_under_its_longest_configured_prefix() {
+        let queue = WriteQueue::new(1, vec!["ab".into(), "a".into()]);
+        let _permits = ["abc", "abd", "ac", "b"].map(|key| queue.enter(|| 1, key.as_bytes(), 0));
+        let counts: Vec<_> =
+            queue.counts().map(|(prefix, counts)| (prefix, counts.writes, counts.queued)).collect();
+        assert_eq!(counts, [("ab", 2, 1), ("a", 1, 1), ("", 1, 1)]);
+    }
+
+    proptest! {
+        #[test]
+        fn cancellations_leak_nothing(steps in prop::collection::vec((0..3u64, 0..3u8, 0..4000usize), 0..200)) {
+            let (queue, mut permits) = (WriteQueue::new(5000, Vec::new()), Vec::new());
+            for (connection, prefix, number) in steps {
+                permits.push(queue.enter(|| connection, &[prefix, b'/'], number));
+                if number % 2 == 0 {
+                    permits.remove(number / 2 % permits.len());
+                }
+                let started: usize = permits.iter().filter(|one| has_started(one)).map(|one| one.bytes).sum();
+                let state = queue.state.lock();
+                prop_assert!(state.in_flight_bytes == started && (started >= 5000 || state.queue.is_empty()));
+            }
+            drop(permits);
+            let state = queue.state.lock();
+            let left = [state.flows.len(), state.flows_of_connection.len(), state.flows_of_prefix.len()];
+            prop_assert_eq!((state.in_flight_bytes, left), (0, [0; 3]));
+        }
+    }
+}
