@@ -25,6 +25,7 @@ mod failure;
 mod output;
 mod password;
 mod program;
+mod proxy;
 mod serve;
 mod signals;
 mod txn_text;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
 fn run(words: Vec<OsString>) -> Result<()> {
     match program::select(words)? {
         Program::Server(words) => serve::run(words),
+        Program::Proxy(words) => proxy::run(words),
         Program::Command(words) => run_command(Cli::parse_from(words)),
     }
 }

@@ -15,6 +15,8 @@ const ETCDUTL_COMMANDS: [&str; 5] = ["snapshot", "defrag", "version", "completio
 pub enum Program {
     /// Runs a member. Holds the arguments after the program name or after `serve`.
     Server(Vec<OsString>),
+    /// Runs `gateway` or `grpc-proxy`. The arguments include the program name.
+    Proxy(Vec<OsString>),
     /// Runs any other command. The arguments include the program name.
     Command(Vec<OsString>),
 }
@@ -28,15 +30,13 @@ pub fn name() -> String {
 /// Selects the program by the name of this binary and the first word after it.
 ///
 /// # Errors
-/// Fails for an etcd or etcdutl subcommand that Folkmoot does not support.
+/// Fails for an etcdutl subcommand that Folkmoot does not support.
 pub fn select(words: Vec<OsString>) -> Result<Program> {
     let name = words.first().and_then(|word| Path::new(word).file_name()).unwrap_or_default();
     let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();
     let after = |count: usize| words.iter().skip(count).cloned().collect();
     match name.to_str().unwrap_or_default() {
-        "etcd" if matches!(first, "gateway" | "grpc-proxy") => Err(Failure::usage(format!(
-            "etcd {first} is not supported: connect clients to the members, or use a TCP proxy"
-        ))),
+        _ if matches!(first, "gateway" | "grpc-proxy") => Ok(Program::Proxy(words)),
         "etcd" => Ok(Program::Server(after(1))),
         "etcdctl" => Ok(Program::Command(words)),
         "etcdutl" if !first.is_empty() && !first.starts_with('-') && !ETCDUTL_COMMANDS.contains(&first) => {
@@ -92,13 +92,7 @@ mod tests {
 
     #[test]
     fn a_command_that_does_not_exist_here_is_refused_by_name() {
-        for (line, name) in [
-            ("etcd gateway start", "etcd gateway"),
-            ("etcd grpc-proxy start", "etcd grpc-proxy"),
-            ("etcdutl migrate --data-dir d", "etcdutl migrate"),
-        ] {
-            let failure = select(words(line)).expect_err(line);
-            assert!(failure.is_usage() && failure.message().starts_with(name), "{failure:?}");
-        }
+        let failure = select(words("etcdutl migrate --data-dir d")).expect_err("is not supported");
+        assert!(failure.is_usage() && failure.message().starts_with("etcdutl migrate"), "{failure:?}");
     }
 }

@@ -25,6 +25,7 @@ pub mod http;
 pub mod node;
 pub mod observe;
 pub mod peer;
+pub mod proxy;
 pub mod read;
 pub mod version;
 pub mod watch;

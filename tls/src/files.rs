@@ -78,6 +78,23 @@ pub(crate) struct Identity {
     key: Named,
 }
 
+impl TlsOptions {
+    /// Checks that the certificate for outgoing connections has no Common Name. A member would take that name as the
+    /// user of every client behind a proxy.
+    ///
+    /// # Errors
+    /// The certificate has a Common Name, or cannot be read.
+    pub fn check_anonymous(&self) -> Result<(), TlsError> {
+        let Some(Identity { certificate: file, .. }) = Identity::of_client(self) else { return Ok(()) };
+        match file.certificates()?.first().and_then(crate::Certificate::parse) {
+            Some(certificate) if certificate.common_name().is_empty() => Ok(()),
+            _ => Err(file.error(
+                "cert has non empty Common Name, so all clients would act as that user: use one without",
+            )),
+        }
+    }
+}
+
 impl Identity {
     /// Returns the files for accepted connections.
     pub fn of_server(options: &TlsOptions) -> Option<Self> {

@@ -211,7 +211,7 @@ struct Members {
 }
 
 /// Creates a resolver with the settings of the system.
-fn resolver() -> Result<TokioResolver> {
+pub fn resolver() -> Result<TokioResolver> {
     TokioResolver::builder_tokio().map_err(no_resolver)?.build().map_err(no_resolver)
 }
 

@@ -21,6 +21,7 @@ mod discovery;
 mod line;
 mod settings;
 
+pub use discovery::resolver;
 pub use line::is_flag;
 
 use line::Request;

@@ -2,8 +2,8 @@
 
 use std::process::Output;
 
-use crate::support::{STORES, Server, eventually, failure, folkmoot, member_as, run, text};
-use folkmoot_harness::{Authority, Kind, Member};
+use crate::support::{STORES, Server, eventually, failure, folkmoot, member_as, run, spawn, text};
+use folkmoot_harness::{Authority, Kind, Member, Port};
 use tempfile::TempDir;
 
 /// A store whose clients must use TLS and a certificate.
@@ -24,6 +24,8 @@ impl Secured {
         Authority::create(folder.path(), "other");
         authority.issue("server", &["127.0.0.1"]);
         authority.issue("client", &[]);
+        // Has no Common Name.
+        authority.issue("", &[]);
         let file = |flag: &str, name: &str| format!("--{flag}={}", folder.path().join(name).display());
         member.settings.tls = true;
         member.settings.flags = vec![
@@ -100,5 +102,34 @@ fn commands_log_in_with_a_name_and_a_password() {
             assert!(failure(&run_with(line, &["--user", "root"]), 2).contains("password missing"));
         }
         assert_eq!(store.text(["--user", "root:secret", "lock", "l", "true"]), "");
+    }
+}
+
+#[test]
+fn proxies_forward_to_a_reachable_member_and_lend_no_identity() {
+    let store = Secured::start(Kind::Folkmoot).expect("is built");
+    let [down, gateway, proxy] =
+        [(); 3].map(|()| format!("127.0.0.1:{}", Port::reserve().expect("a port").keep()));
+    let command = |line: &str| {
+        let mut command = folkmoot(line.split(' '));
+        command.current_dir(store.folder.path());
+        command
+    };
+    let start =
+        |name, address| format!("{name} start --listen-addr {address} --endpoints={down},{}", store.url);
+    let (named, verify) = ("--cert client.pem --key client.key", "--cacert ca.pem");
+    let _gateway = spawn(&mut command(&start("gateway", &gateway)));
+    let start = format!("{} {verify}", start("grpc-proxy", &proxy));
+    assert!(
+        failure(&run(&mut command(&format!("{start} {named}")), ""), 1).contains("non empty Common Name")
+    );
+    assert!(failure(&run(&mut command(&format!("{start} --namespace=a/")), ""), 2).contains("--namespace"));
+    let own = "--cert .pem --key .key --cert-file server.pem --key-file server.key --trusted-ca-file ca.pem";
+    let _proxy = spawn(&mut command(&format!("{start} {own} --max-send-bytes 9")));
+    for address in [&gateway, &proxy] {
+        let call = |line: &str| run(&mut command(&format!("{line} --endpoints {address} {verify}")), "");
+        eventually("the proxy", || call(&format!("put a {address} {named}")).status.success());
+        assert_eq!(text(&call(&format!("get a {named}"))), format!("a\n{address}\n"));
+        failure(&call("get a"), 1);
     }
 }

@@ -358,7 +358,7 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
 
 /// Raises the limit of open files to the maximum. Every connection takes a file descriptor, and the usual limit of
 /// 1024 is meant for programs that use `select`.
-fn raise_file_limit() {
+pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {

@@ -1,0 +1,282 @@
+//! `gateway start` and `grpc-proxy start`, with etcd's flags. Both forward connections to members.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+use folkmoot_server::config::{Config, LogLevel, ServiceUrl};
+use folkmoot_server::observe::log;
+use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};
+use hickory_resolver::proto::rr::RData;
+
+use crate::args::duration;
+use crate::failure::{Failure, Result};
+use crate::signals::StopRequests;
+
+/// Flags of etcd's gRPC proxy that tune it, and do not apply to forwarded connections.
+const IGNORED: [&str; 12] = [
+    "advertise-client-url",
+    "dial-keepalive-time",
+    "dial-keepalive-timeout",
+    "enable-pprof",
+    "endpoints-auto-sync-interval",
+    "grpc-keepalive-interval",
+    "grpc-keepalive-min-time",
+    "grpc-keepalive-timeout",
+    "max-concurrent-streams",
+    "max-recv-bytes",
+    "max-send-bytes",
+    "permit-without-stream",
+];
+/// Flags that would change keys, guarantees or addresses, each with an alternative.
+const REFUSED: [(&str, &str); 7] = [
+    ("namespace", "set the namespace in the clients"),
+    ("resolver-prefix", "add observers, which clients find in the member list"),
+    ("resolver-ttl", "add observers, which clients find in the member list"),
+    ("metrics-addr", "scrape the members"),
+    ("experimental-leasing-prefix", "send serializable reads to an observer"),
+    ("experimental-serializable-ordering", "list a single endpoint"),
+    ("experimental-enable-grpc-logging", "start the members with --log-level debug"),
+];
+
+/// Forward client connections to members
+#[derive(Parser)]
+#[command(args_override_self = true)]
+enum ProxyCli {
+    /// Forward connections unchanged
+    #[command(subcommand)]
+    Gateway(Start<Route>),
+    /// Forward connections, with separate TLS towards clients and members
+    #[command(subcommand)]
+    GrpcProxy(Start<Box<GrpcProxyArgs>>),
+}
+
+#[derive(Subcommand)]
+enum Start<T: Args> {
+    /// Run until SIGINT or SIGTERM
+    Start(T),
+}
+
+#[derive(Args)]
+struct Route {
+    /// Address to listen on
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
+    listen_addr: String,
+    /// Client addresses of the members, comma-separated
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    endpoints: Vec<String>,
+    /// Find the members in the SRV records of this domain, once at the start
+    #[arg(long, value_name = "DOMAIN")]
+    discovery_srv: Option<String>,
+    /// Suffix of the service name in the SRV records
+    #[arg(long, value_name = "NAME")]
+    discovery_srv_name: Option<String>,
+    /// Also accept SRV records of members without TLS
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_discovery: Option<bool>,
+    /// Time for which an unreachable member is tried last
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]
+    retry_delay: Duration,
+}
+
+#[derive(Args)]
+#[command(args = IGNORED.into_iter().chain(REFUSED.map(|(flag, _)| flag)).map(|flag| clap::Arg::new(flag).long(flag).num_args(0..=1).hide(true)))]
+struct GrpcProxyArgs {
+    #[command(flatten)]
+    route: Route,
+    /// Verify the members with this CA bundle
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Certificate for the members; must have no Common Name
+    #[arg(long, value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// Key of --cert
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// Do not verify the members
+    #[arg(long, conflicts_with_all = ["cert", "cacert"], num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_skip_tls_verify: Option<bool>,
+    /// Certificate for clients
+    #[arg(long, value_name = "FILE", requires = "key_file")]
+    cert_file: Option<PathBuf>,
+    /// Key of --cert-file
+    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    key_file: Option<PathBuf>,
+    /// Require client certificates from this CA bundle
+    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    trusted_ca_file: Option<PathBuf>,
+    /// Reject the client certificates in this revocation list
+    #[arg(long, value_name = "FILE", requires = "trusted_ca_file")]
+    client_crl_file: Option<PathBuf>,
+    /// Generate a self-signed certificate for clients
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    auto_tls: Option<bool>,
+    /// Validity of the self-signed certificate, in years
+    #[arg(long, value_name = "YEARS", default_value_t = 1)]
+    self_signed_cert_validity: u32,
+    /// Directory for the self-signed certificate
+    #[arg(long, value_name = "DIR", default_value = "default.proxy")]
+    data_dir: PathBuf,
+    /// Oldest TLS version for clients
+    #[arg(long, value_name = "VERSION", default_value = "TLS1.2")]
+    tls_min_version: String,
+    /// Newest TLS version for clients
+    #[arg(long, value_name = "VERSION", default_value = "TLS1.3")]
+    tls_max_version: String,
+    /// Cipher suites for clients, comma-separated
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    listen_cipher_suites: Vec<String>,
+    /// Log at the debug level
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    debug: Option<bool>,
+}
+
+fn failed(error: impl ToString) -> Failure {
+    Failure::new(error.to_string())
+}
+
+/// Runs a proxy until the process receives a stop signal. `words` include the name of the program.
+pub fn run(words: Vec<std::ffi::OsString>) -> Result<()> {
+    let has_flag = |flag| {
+        words
+            .iter()
+            .filter_map(|word| word.to_str()?.strip_prefix("--")?.split('=').next())
+            .any(|name| name == flag)
+    };
+    let cli = ProxyCli::parse_from(&words);
+    if let Some((flag, advice)) = REFUSED.into_iter().find(|(flag, _)| has_flag(*flag)) {
+        return Err(Failure::usage(format!("--{flag} is not supported: {advice}")));
+    }
+    let debug = matches!(&cli, ProxyCli::GrpcProxy(Start::Start(args)) if args.debug == Some(true));
+    let log_level = if debug { LogLevel::Debug } else { LogLevel::Info };
+    log::init(&Config { log_level, ..Config::default() }).map_err(failed)?;
+    for flag in IGNORED.into_iter().filter(|flag| has_flag(*flag)) {
+        tracing::warn!(setting = format!("--{flag}"), "no effect: the proxy forwards connections");
+    }
+    tokio::runtime::Runtime::new()?.block_on(async {
+        // The messages are etcd's: test frameworks wait for them.
+        match cli {
+            ProxyCli::Gateway(Start::Start(route)) => {
+                let members = route.members(|_| false).await?;
+                route
+                    .serve(
+                        ProxyConfig { members, ..ProxyConfig::default() },
+                        "ready to proxy client requests",
+                    )
+                    .await
+            }
+            ProxyCli::GrpcProxy(Start::Start(args)) => args.serve().await,
+        }
+    })
+}
+
+impl GrpcProxyArgs {
+    async fn serve(self) -> Result<()> {
+        let member_tls = TlsOptions {
+            cert_file: self.cert,
+            key_file: self.key,
+            trusted_ca_file: self.cacert,
+            auto_tls: self.insecure_skip_tls_verify == Some(true),
+            ..TlsOptions::default()
+        };
+        let has_tls = member_tls.is_on() || member_tls.trusted_ca_file.is_some();
+        let members = self.route.members(|is_https| is_https.unwrap_or(has_tls)).await?;
+        if !has_tls && members.iter().any(ServiceUrl::is_secure) {
+            return Err(Failure::usage("endpoints with https need --cacert"));
+        }
+        let protocol = TlsProtocol {
+            min_version: self.tls_min_version,
+            max_version: self.tls_max_version,
+            cipher_suites: self.listen_cipher_suites,
+            self_signed_cert_validity: self.self_signed_cert_validity,
+            ..TlsProtocol::default()
+        };
+        let client_tls = TlsOptions {
+            cert_file: self.cert_file,
+            key_file: self.key_file,
+            trusted_ca_file: self.trusted_ca_file,
+            crl_file: self.client_crl_file,
+            auto_tls: self.auto_tls == Some(true),
+            ..TlsOptions::default()
+        };
+        let hosts = [self.route.listen_url()?.host, "localhost".into()];
+        let client_tls = client_tls.with_self_signed(&self.data_dir, &hosts, &protocol).map_err(failed)?;
+        let config = ProxyConfig { members, client_tls, member_tls, protocol, ..ProxyConfig::default() };
+        self.route.serve(config, "started gRPC proxy").await
+    }
+}
+
+impl Route {
+    fn listen_url(&self) -> Result<ServiceUrl> {
+        let any = if self.listen_addr.starts_with(':') { "0.0.0.0" } else { "" };
+        ServiceUrl::parse(&format!("http://{any}{}", self.listen_addr)).map_err(|_| {
+            Failure::usage(format!("--listen-addr must be HOST:PORT (set to {})", self.listen_addr))
+        })
+    }
+
+    /// Returns the members. `encrypts` gets whether an endpoint has the scheme `https`, or `None` if it has no scheme.
+    async fn members(&self, encrypts: impl Fn(Option<bool>) -> bool) -> Result<Vec<ServiceUrl>> {
+        let endpoints = match &self.discovery_srv {
+            Some(domain) => self.look_up(domain).await?,
+            None => self.endpoints.clone(),
+        };
+        let parse = |endpoint: &String| {
+            let (is_https, address) = match endpoint.split_once("://") {
+                Some((scheme @ ("http" | "https"), address)) => (Some(scheme == "https"), address),
+                _ => (None, endpoint.as_str()),
+            };
+            if address == self.listen_addr {
+                return Err(Failure::usage(format!(
+                    "--endpoints must not contain --listen-addr: {endpoint}"
+                )));
+            }
+            ServiceUrl::parse(&format!("{}://{address}", if encrypts(is_https) { "https" } else { "http" }))
+                .map_err(|_| {
+                    Failure::usage(format!("--endpoints must be HOST:PORT or http(s) URLs: {endpoint}"))
+                })
+        };
+        endpoints.iter().map(parse).collect()
+    }
+
+    async fn look_up(&self, domain: &str) -> Result<Vec<String>> {
+        let suffix = self.discovery_srv_name.as_ref().map_or_else(String::new, |name| format!("-{name}"));
+        let plain = (self.insecure_discovery == Some(true)).then_some(("http", "etcd-client"));
+        let (resolver, mut urls) = (crate::serve::resolver()?, Vec::new());
+        for (scheme, service) in std::iter::once(("https", "etcd-client-ssl")).chain(plain) {
+            let Ok(answer) = resolver.srv_lookup(format!("_{service}{suffix}._tcp.{domain}")).await else {
+                continue;
+            };
+            for record in answer.answers() {
+                if let RData::SRV(srv) = &record.data
+                    && !srv.target.is_root()
+                {
+                    urls.push(format!(
+                        "{scheme}://{}:{}",
+                        srv.target.to_ascii().trim_end_matches('.'),
+                        srv.port
+                    ));
+                }
+            }
+        }
+        if urls.is_empty() {
+            return Err(failed(format!(
+                "no SRV records found, and members without TLS need --insecure-discovery: domain={domain}"
+            )));
+        }
+        Ok(urls)
+    }
+
+    async fn serve(&self, config: ProxyConfig, ready: &str) -> Result<()> {
+        let proxy = Proxy::new(ProxyConfig { retry_delay: self.retry_delay, ..config }).map_err(failed)?;
+        let (url, mut stop) = (self.listen_url()?, StopRequests::listen()?);
+        let listener = tokio::net::TcpListener::bind((url.host, url.port)).await;
+        let listener = listener
+            .map_err(|error| failed(format!("cannot listen: {error}; address={}", self.listen_addr)))?;
+        tracing::info!(address = %listener.local_addr()?, "{ready}");
+        tokio::select! {
+            () = proxy.serve(listener) => {}
+            () = stop.next() => {}
+        }
+        Ok(())
+    }
+}
