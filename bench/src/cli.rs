@@ -51,6 +51,49 @@ pub enum Command {
     Logins(LoginsArgs),
     /// Measure the latency of puts and the memory beside idle connections and stalled readers.
     Connections(ConnectionsArgs),
+    /// Send the requests of the API servers of a Kubernetes cluster.
+    Kubernetes(KubernetesArgs),
+    /// Fill a store, and measure gets, memory, a restart, and puts during a compaction.
+    Large(LargeArgs),
+    /// Measure gets that are spread over all members, before and after adding two observers.
+    Observers(ClusterArgs),
+}
+
+/// Settings of the Kubernetes load.
+#[derive(Debug, Args)]
+pub struct KubernetesArgs {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Number of nodes; all rates grow with it.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub nodes: u64,
+    /// Number of pods on each node.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=250))]
+    pub pods_per_node: u64,
+    /// Length of the load.
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// Additional event writes to keep in flight; their latency is not counted.
+    #[arg(long, default_value_t = 0)]
+    pub event_flood: u16,
+}
+
+/// Settings of the measurement of a large store.
+#[derive(Debug, Args)]
+pub struct LargeArgs {
+    /// The cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Number of keys, of 32 bytes each.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(200_000..=1_000_000_000))]
+    pub keys: u64,
+    /// Size of each value in bytes.
+    #[arg(long, default_value_t = 256, value_parser = parse_value_bytes)]
+    pub value_bytes: usize,
+    /// Overwrite a quarter of the keys at the end, and measure puts while their old revisions are removed.
+    #[arg(long)]
+    pub compact: bool,
 }
 
 /// Settings of one run.

@@ -18,7 +18,7 @@ pub use member::{Member, Program, ServerError};
 pub use security::{PASSWORD, issue_certificate};
 
 /// Longest wait for a started member to answer a linearizable read.
-const START_MAX: Duration = Duration::from_secs(120);
+const START_MAX: Duration = Duration::from_secs(600);
 /// Longest wait for all members to report the same leader.
 const AGREE_MAX: Duration = Duration::from_secs(30);
 const AGREE_POLL: Duration = Duration::from_millis(20);
@@ -150,11 +150,13 @@ impl Cluster {
 
     /// Sends `MemberAdd` to the member at index `through`, and starts the new member. Does not wait until it serves
     /// requests.
-    pub async fn add(&mut self, through: usize, learner: bool) -> Result<Newcomer, ServerError> {
+    pub async fn add(&mut self, through: usize, role: Role) -> Result<Newcomer, ServerError> {
         let mut member = Member::new(&format!("m{}", self.members.len() + 1), &self.program)?;
         member.process.settings.joins = true;
+        let learner = role == Role::Learner;
         let peer_urls = vec![member.process.settings.peer_url()];
-        let request = pb::MemberAddRequest { peer_urls, is_learner: learner, is_observer: false };
+        let request =
+            pb::MemberAddRequest { peer_urls, is_learner: learner, is_observer: role == Role::Observer };
         let answer: pb::MemberAddResponse =
             self.members[through].call("/etcdserverpb.Cluster/MemberAdd", &request).await?;
         let id = answer.member.map_or(0, |member| member.id);
@@ -201,6 +203,17 @@ impl Cluster {
     fn initial_cluster(&self) -> String {
         self.members.iter().map(|member| member.process.settings.entry()).collect::<Vec<_>>().join(",")
     }
+}
+
+/// Role of a new member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Votes at once.
+    Voter,
+    /// Votes after its promotion.
+    Learner,
+    /// Never votes.
+    Observer,
 }
 
 /// The leader of a cluster.

@@ -28,6 +28,7 @@ use crate::wire::{Access, CallError};
 pub use calls::{call_all, connect};
 pub use fill::count_keys;
 use fill::fill;
+pub use kubernetes::{guarded_put, random_value};
 
 /// How long to keep waiting for outstanding responses after the measured window ends.
 const DRAIN: Duration = Duration::from_secs(10);

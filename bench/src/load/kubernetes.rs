@@ -25,7 +25,6 @@ static POOL: LazyLock<Bytes> = LazyLock::new(|| payload::value(16 << 20));
 #[derive(Debug)]
 pub struct Writer {
     channel: UnaryChannel,
-    pool: Bytes,
     /// Key and mod revision of each object.
     objects: Vec<(Bytes, i64)>,
 }
@@ -35,16 +34,15 @@ impl Writer {
     pub fn new(channel: UnaryChannel, id: usize) -> Self {
         let prefix = format!("bench/registry/pods/{id}/");
         let objects = (0..OBJECTS).map(|number| (payload::key(&prefix, number), 0)).collect();
-        Self { channel, pool: POOL.clone(), objects }
+        Self { channel, objects }
     }
 
     /// Writes a random object. Retries after a failed compare, with the revision that the transaction has read.
     pub async fn write(&mut self, random: &mut SmallRng) -> Result<(), CallError> {
         let (key, revision) = &mut self.objects[random.random_range(0..OBJECTS as usize)];
-        let from = random.random_range(0..self.pool.len() - OBJECT_BYTES.end());
-        let value = self.pool.slice(from..from + random.random_range(OBJECT_BYTES));
+        let value = random_value(random.random_range(OBJECT_BYTES), random);
         loop {
-            let request = frame(&update(key, *revision, &value));
+            let request = frame(&guarded_put(key, *revision, &value, 0));
             let response = pb::TxnResponse::decode(self.channel.call(request).await?)?;
             if response.succeeded {
                 *revision = response.header.map_or(0, |header| header.revision);
@@ -59,7 +57,14 @@ impl Writer {
     }
 }
 
-fn update(key: &Bytes, revision: i64, value: &Bytes) -> pb::TxnRequest {
+/// Returns a value of this size that LZ4 cannot compress.
+pub fn random_value(bytes: usize, random: &mut impl RngExt) -> Bytes {
+    let from = random.random_range(0..POOL.len() - bytes);
+    POOL.slice(from..from + bytes)
+}
+
+/// Returns a transaction that puts the key if its mod revision is `revision`, and otherwise reads it.
+pub fn guarded_put(key: &Bytes, revision: i64, value: &Bytes, lease: i64) -> pb::TxnRequest {
     let compare = pb::Compare {
         key: key.clone(),
         target: pb::compare::CompareTarget::Mod as i32,
@@ -67,7 +72,7 @@ fn update(key: &Bytes, revision: i64, value: &Bytes) -> pb::TxnRequest {
         target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
-    let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+    let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
     let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
     pb::TxnRequest {
         compare: vec![compare],

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::{Error, ScenarioResults, cpu_line, latency_line, measure_each, mib, sound, still_leads, within};
 use crate::cli::CatchUpArgs;
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, Role};
 use crate::load::{Spec, Workload, call_all, connect, count_keys, run_until};
 use crate::payload::{KEY_PREFIX, key};
 use crate::procfs;
@@ -137,7 +137,8 @@ async fn measure(args: &CatchUpArgs, key_count: u64, mut cluster: Cluster) -> Re
     };
     let (before, ()) = run_until(&spec, tokio::time::sleep(args.duration)).await?;
     let admitting = async {
-        let newcomer = cluster.add(leader.index, args.learner).await?;
+        let newcomer =
+            cluster.add(leader.index, if args.learner { Role::Learner } else { Role::Voter }).await?;
         let after = cluster.settle(&newcomer, leader.index, STEP_MAX).await?;
         Ok::<_, Error>((newcomer, after))
     };

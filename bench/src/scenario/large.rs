@@ -1,0 +1,191 @@
+//! Measures how the cost of gets, the memory and the start time grow with the size of the store.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use folkmoot_proto::etcdserverpb as pb;
+use prost::Message as _;
+use rand::RngExt as _;
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use super::{Error, ScenarioResults, latency_line, measure_each, mib, sound};
+use crate::cli::LargeArgs;
+use crate::cluster::{Cluster, Member};
+use crate::load::{Meter, Spec, call_all, connect, random_value, run_until};
+use crate::payload::key;
+use crate::report::Report;
+use crate::wire::{Access, CallError, Channel, Method, UnaryChannel, frame};
+
+/// Makes keys of 32 bytes.
+const PREFIX: &str = "bench/large/objects/";
+/// Number of keys in the small store that the large one is compared with.
+const SMALL_KEYS: u64 = 100_000;
+const GETS_FOR: Duration = Duration::from_secs(5);
+
+/// Runs the scenario on each server binary in `args`.
+pub async fn large(args: &LargeArgs) -> Result<ExitCode, String> {
+    let bytes = args.keys * (args.value_bytes as u64 + 200);
+    measure_each(&args.cluster, 4 * bytes, &[], async |cluster| measure(args, cluster).await).await
+}
+
+#[derive(Serialize)]
+struct Gets {
+    per_s: f64,
+    cpu_us: f64,
+}
+
+#[derive(Serialize)]
+struct Results {
+    keys: u64,
+    filled_per_s: f64,
+    small: Gets,
+    large: Gets,
+    disk_bytes: u64,
+    /// Resident memory after the gets, with full caches.
+    used_bytes: u64,
+    /// Resident memory after the restart.
+    started_bytes: u64,
+    restart_s: f64,
+    during_compaction: Option<Report>,
+}
+
+impl ScenarioResults for Results {
+    fn lines(&self) -> Vec<(&'static str, String)> {
+        let gets = |gets: &Gets| format!("{:.0}/s, {:.1} µs of CPU each", gets.per_s, gets.cpu_us);
+        let memory = |bytes| format!("{:.0} MiB, {} bytes per key", mib(bytes), bytes / self.keys);
+        let mut lines = vec![
+            (
+                "filled",
+                format!("{:.0} keys/s, database of {:.0} MiB", self.filled_per_s, mib(self.disk_bytes)),
+            ),
+            ("gets among 100,000 keys", gets(&self.small)),
+            (
+                "gets among all keys",
+                format!("{} = {:.2} times", gets(&self.large), self.large.cpu_us / self.small.cpu_us),
+            ),
+            ("memory with full caches", memory(self.used_bytes)),
+            ("memory after a start", memory(self.started_bytes)),
+            ("start after kill -9", format!("{:.2} s", self.restart_s)),
+        ];
+        lines.extend(self.during_compaction.iter().map(|puts| {
+            ("puts during compaction", format!("{:.0?}, {}", puts.elapsed, latency_line(&puts.latency)))
+        }));
+        lines
+    }
+
+    fn missed(&self) -> Vec<String> {
+        let is_slow = self.during_compaction.as_ref().is_some_and(|puts| puts.latency.p99_us >= 10_000.0);
+        let targets = [
+            (
+                self.large.cpu_us > 2.0 * self.small.cpu_us,
+                "CPU of a get at most twice that among 100,000 keys",
+            ),
+            (self.keys >= 10_000_000 && self.started_bytes > 120 * self.keys, "at most 120 bytes per key"),
+            (self.restart_s > 5.0, "start within 5 s"),
+            (is_slow, "p99 during compaction below 10 ms"),
+        ];
+        targets.into_iter().filter(|(missed, _)| *missed).map(|(_, target)| target.into()).collect()
+    }
+}
+
+async fn measure(args: &LargeArgs, mut cluster: Cluster) -> Result<Results, Error> {
+    cluster.start().await?;
+    let member = &cluster.members()[0];
+    fill(member, 0..SMALL_KEYS, args.value_bytes).await?;
+    let small = gets(member, SMALL_KEYS).await?;
+    let began = Instant::now();
+    fill(member, SMALL_KEYS..args.keys, args.value_bytes).await?;
+    let filled_per_s = (args.keys - SMALL_KEYS) as f64 / began.elapsed().as_secs_f64();
+    let large = gets(member, args.keys).await?;
+    let used_bytes = member.settled_memory().await?.rss_bytes;
+    let disk_bytes = member.status().await?.db_size.unsigned_abs();
+    cluster.kill().await?;
+    let restart_s = cluster.start().await?.as_secs_f64();
+    let member = &cluster.members()[0];
+    let started_bytes = member.settled_memory().await?.rss_bytes;
+    let during_compaction = if args.compact { Some(compact(args, member).await?) } else { None };
+    Ok(Results {
+        keys: args.keys,
+        filled_per_s,
+        small,
+        large,
+        disk_bytes,
+        used_bytes,
+        started_bytes,
+        restart_s,
+        during_compaction,
+    })
+}
+
+/// Puts the keys with these numbers, in transactions of up to 128 puts or 256 KiB.
+async fn fill(
+    member: &Member,
+    mut numbers: impl Iterator<Item = u64> + Send + 'static,
+    value_bytes: usize,
+) -> Result<(), Error> {
+    let put = move |number| {
+        let value = random_value(value_bytes, &mut rand::rng());
+        let put = pb::PutRequest { key: key(PREFIX, number), value, ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    let requests = std::iter::from_fn(move || {
+        let success: Vec<_> =
+            numbers.by_ref().take(((256 << 10) / value_bytes).clamp(1, 128)).map(put).collect();
+        (!success.is_empty()).then(|| frame(&pb::TxnRequest { success, ..Default::default() }))
+    });
+    let channels = connect(&[member.endpoint()], 0..4).await?;
+    call_all(&channels, 2, &Method::new("/etcdserverpb.KV/Txn"), requests, |_, _| Ok(())).await?;
+    Ok(member.rest().await?)
+}
+
+/// Gets random keys on 8 connections with 32 calls each. The first of two windows warms the caches.
+async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
+    window_of_gets(member, keys).await?;
+    window_of_gets(member, keys).await
+}
+
+async fn window_of_gets(member: &Member, keys: u64) -> Result<Gets, Error> {
+    let (meter, until) = (Meter::start(member.pid().as_slice())?, Instant::now() + GETS_FOR);
+    let mut readers = JoinSet::new();
+    for _ in 0..8 {
+        let channel =
+            UnaryChannel::connect(&member.endpoint(), "/etcdserverpb.KV/Range", &Access::default()).await?;
+        for channel in vec![channel; 32] {
+            readers.spawn(async move {
+                let mut count = 0.0;
+                while Instant::now() < until {
+                    let get = pb::RangeRequest {
+                        key: key(PREFIX, rand::rng().random_range(0..keys)),
+                        ..Default::default()
+                    };
+                    if pb::RangeResponse::decode(channel.call(frame(&get)).await?)?.kvs.is_empty() {
+                        return Err(CallError::Answer(format!("key is missing key={:?}", get.key)));
+                    }
+                    count += 1.0;
+                }
+                Ok(count)
+            });
+        }
+    }
+    let count = readers.join_all().await.into_iter().sum::<Result<f64, _>>()?;
+    let used = meter.stop()?;
+    Ok(Gets {
+        per_s: count / used.elapsed.as_secs_f64(),
+        cpu_us: used.servers[0].cpu.as_secs_f64() * 1e6 / count,
+    })
+}
+
+/// Overwrites every fourth key, then sends 1,000 puts per second until the old revisions are removed.
+async fn compact(args: &LargeArgs, member: &Member) -> Result<Report, Error> {
+    fill(member, (0..args.keys).step_by(4), args.value_bytes).await?;
+    let revision = member.status().await?.header.map_or(0, |header| header.revision);
+    let (mut channel, method) =
+        (Channel::connect(&member.endpoint()).await?, Method::new("/etcdserverpb.KV/Compact"));
+    let compaction = channel.unary(&method, frame(&pb::CompactionRequest { revision, physical: true }));
+    let puts =
+        Spec { endpoints: vec![member.endpoint()], rate: Some(1000.0), preload: false, ..Spec::default() };
+    let (report, compacted) = run_until(&puts, compaction).await?;
+    compacted?;
+    sound(report)
+}
