@@ -398,6 +398,7 @@ sim: tools
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_TIME) --profile small
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_TIME) --profile operators
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_TIME) --profile users
+	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_TIME) --profile observers
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim

@@ -27,14 +27,16 @@ pub enum Profile {
     Operators,
     /// Users whose permissions change all the time, under the faults of [`Self::Default`].
     Users,
+    /// One or three voters, and observers that serve clients, under the faults of [`Self::Default`].
+    Observers,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 8] =
-        ["default", "quick", "hostile", "leases", "small", "operators", "users", "calm"];
+    pub const NAMES: [&'static str; 9] =
+        ["default", "quick", "hostile", "leases", "small", "operators", "users", "observers", "calm"];
 
     /// Looks up a profile by name.
     pub fn parse(name: &str) -> Option<Self> {
@@ -46,6 +48,7 @@ impl Profile {
             "small" => Self::Small,
             "operators" => Self::Operators,
             "users" => Self::Users,
+            "observers" => Self::Observers,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -61,6 +64,7 @@ impl Profile {
             Self::Small => "small",
             Self::Operators => "operators",
             Self::Users => "users",
+            Self::Observers => "observers",
             Self::Calm => "calm",
         }
     }
@@ -91,6 +95,8 @@ pub struct Plan {
     pub removals_are_judged: bool,
     /// Whether half of the learners are never promoted. Also enables faults that matter only with one or two voters.
     pub learners_stay: bool,
+    /// Whether [`FaultKind::AddLearner`] adds observers.
+    pub observers: bool,
     /// Time during which faults happen.
     pub fault_time: Nanos,
     /// Latency of links between members.
@@ -165,6 +171,7 @@ impl Plan {
         };
         let members = match profile {
             Profile::Small => *random.pick(&[1, 1, 1, 1, 2]),
+            Profile::Observers => *random.pick(&[1, 3, 3]),
             _ => *random.pick(&[3, 3, 3, 3, 5]),
         };
         let fast = random.one_in(2);
@@ -175,6 +182,7 @@ impl Plan {
             members,
             removals_are_judged: profile == Profile::Operators,
             learners_stay: profile == Profile::Small,
+            observers: profile == Profile::Observers,
             fault_time,
             latency: if fast { (50 * US, 500 * US) } else { (200 * US, 10 * MS) },
             client_latency: (30 * US, 300 * US),
@@ -221,6 +229,10 @@ impl Plan {
         }
         let mut random = Random::new(seed, "episodes", 0);
         plan.episodes = draw_episodes(&mut random, &plan.enabled, plan.fault_time, profile);
+        if plan.observers {
+            plan.enabled.insert(FaultKind::AddLearner);
+            plan.episodes.iter_mut().take(2).for_each(|episode| episode.kind = FaultKind::AddLearner);
+        }
         plan.episodes.retain(|episode| !overrides.without.contains(&episode.kind));
         if let Some(end) = overrides.end {
             plan.fault_time = plan.fault_time.min(end);
@@ -310,7 +322,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             rest.truncate(6);
             kinds = [AddLearner, PowerCut, CrashMidOutputs, SlowDisk].into_iter().chain(rest).collect();
         }
-        Profile::Default | Profile::Quick | Profile::Users => {
+        Profile::Default | Profile::Quick | Profile::Users | Profile::Observers => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));
         }

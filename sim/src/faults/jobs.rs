@@ -23,6 +23,7 @@ enum JobStep {
         id: MemberId,
         learner: bool,
     },
+    AddObserver(MemberId),
     /// Adds the id of a removed member again, which must be refused.
     AddAgain(MemberId),
     Promote(MemberId),
@@ -64,6 +65,9 @@ impl World {
         let replacing = self.faults.jobs.values().any(|job| job.loses_or_removes());
         let full = voters.len() >= VOTERS_MAX || self.removed_member().is_some() && random.one_in(3);
         let (step, then) = match kind {
+            FaultKind::AddLearner if self.plan.observers => {
+                (JobStep::AddObserver(self.take_member_id()), Vec::new())
+            }
             FaultKind::AddLearner if !full => {
                 let id = self.take_member_id();
                 let mut then = vec![JobStep::Promote(id)];
@@ -293,7 +297,7 @@ impl World {
         let members = self.members();
         let find = |id: MemberId| members.iter().find(|member| member.id == id);
         match step {
-            JobStep::Add { id, .. } => find(id).is_some(),
+            JobStep::Add { id, .. } | JobStep::AddObserver(id) => find(id).is_some(),
             JobStep::Promote(id) => find(id).is_some_and(|member| !member.learner),
             JobStep::Remove(id) => find(id).is_none(),
             _ => false,
@@ -307,7 +311,7 @@ impl World {
             self.met(Situation::MemberChangeDuringCut);
         }
         match step {
-            JobStep::Add { id, .. } => {
+            JobStep::Add { id, .. } | JobStep::AddObserver(id) => {
                 self.met(Situation::MemberAdded);
                 self.join(id);
             }
@@ -421,6 +425,11 @@ impl Job {
                 let unstarted = folkmoot_core::cluster::Member { name: String::new(), ..member(id, learner) };
                 codec::cluster::member_add(&unstarted)
             }
+            JobStep::AddObserver(id) => codec::cluster::member_add(&folkmoot_core::cluster::Member {
+                name: String::new(),
+                observer: true,
+                ..member(id, true)
+            }),
             JobStep::AddAgain(id) => {
                 let again = folkmoot_core::cluster::Member { name: String::new(), ..member(id, true) };
                 codec::cluster::member_add(&again)
