@@ -34,6 +34,7 @@ pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageE
         );
         // If the removal fails, the next start removes the directory.
         copied.inspect_err(|_| drop(std::fs::remove_dir_all(&new)))?;
+        dir.prepare_for(kind)?;
         dir.install_engine(&new)?;
         dir.remove_old_engine(&old)?;
     }

@@ -13,7 +13,8 @@ use folkmoot_core::types::LogIndex;
 use folkmoot_core::wal::Recovered;
 use folkmoot_peer::{PeerMember, PeerTls};
 use folkmoot_storage::{
-    DataDir, DirIdentity, EngineOptions, EngineSlot, OpenOptions, Wal, WalOptions, engine, machine,
+    DataDir, DirIdentity, EngineKind, EngineOptions, EngineSlot, OpenOptions, Wal, WalOptions, engine,
+    machine,
 };
 
 use super::StartError;
@@ -65,6 +66,9 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let wal_dir = config.wal_dir.as_deref();
     let dir = DataDir::open(&config.data_dir, OpenOptions { create, wal_dir, ..OpenOptions::default() })?;
     let identity = dir.identity();
+    if EngineKind::of_dir(&dir.db_dir()).is_none() {
+        dir.prepare_for(config.storage_engine.unwrap_or_default())?;
+    }
     let engine = engine::open(
         &dir.db_dir(),
         config.storage_engine,

@@ -121,6 +121,7 @@ fn build(
 ) -> Result<ArchiveSummary, StorageError> {
     let create = OpenOptions { create: Some(options.identity), ..OpenOptions::default() };
     let data = DataDir::open(dir, create)?;
+    data.prepare_for(options.engine)?;
     let engine = engine::open(&data.db_dir(), Some(options.engine), EngineOptions::default())?;
     let summary = load(archive, &*engine, rewrite)?;
     engine.flush().map_err(|error| write_error(engine.path(), error))?;

@@ -3,6 +3,7 @@
 //! Format 1 had no disk id (the `incarnation` field) and always kept the database in `db`. Format 2 adds a pointer file
 //! that names the database directory. A format 1 file is upgraded when the directory is opened. The new format number
 //! makes older releases refuse the directory, instead of ignoring the pointer and opening the wrong database.
+//! Format 3 marks a directory with another engine than RocksDB, in which older releases would create an empty database.
 
 use std::path::Path;
 
@@ -14,6 +15,8 @@ use crate::error::StorageError;
 
 /// Version of the directory's layout.
 pub(super) const FORMAT: u64 = 2;
+/// The newest format, used only if the database may have another engine than RocksDB.
+pub(super) const FORMAT_WITH_ENGINES: u64 = 3;
 /// The last format without `incarnation`.
 const FORMAT_WITHOUT_INCARNATION: u64 = 1;
 const TITLE: &str = "folkmoot data directory";
@@ -28,10 +31,10 @@ pub(super) struct Meta {
 }
 
 /// Encodes the file.
-pub(super) fn encode(identity: DirIdentity, disk_id: u64) -> Vec<u8> {
+pub(super) fn encode(identity: DirIdentity, disk_id: u64, format: u64) -> Vec<u8> {
     let DirIdentity { cluster_id, member_id } = identity;
     let fields = [
-        ("format", FORMAT.to_string()),
+        ("format", format.to_string()),
         ("cluster", cluster_id.to_string()),
         ("member", member_id.to_string()),
         ("incarnation", format!("{disk_id:x}")),
@@ -49,13 +52,17 @@ pub(super) fn decode(path: &Path, bytes: &[u8]) -> Result<Meta, StorageError> {
     let mut fields = Fields::new(path, bytes, TITLE)?;
     // Check the format first, because newer formats may change the fields that follow it.
     let format = fields.next("format")?.parse().map_err(|_| fields.damaged("format is not a number"))?;
-    if format > FORMAT {
-        return Err(StorageError::UnsupportedFormat { path: path.to_owned(), format, newest: FORMAT });
+    if format > FORMAT_WITH_ENGINES {
+        return Err(StorageError::UnsupportedFormat {
+            path: path.to_owned(),
+            format,
+            newest: FORMAT_WITH_ENGINES,
+        });
     }
     let cluster = fields.next("cluster")?;
     let member = fields.next("member")?;
     let disk_id = match format {
-        FORMAT => Some(fields.next("incarnation")?),
+        FORMAT | FORMAT_WITH_ENGINES => Some(fields.next("incarnation")?),
         FORMAT_WITHOUT_INCARNATION => None,
         _ => return Err(fields.damaged("invalid format number")),
     };
@@ -76,9 +83,9 @@ mod tests {
 
     #[test]
     fn a_description_from_a_newer_version_is_named_as_such() {
-        let text = b"folkmoot data directory\nformat 3\nanything\n";
+        let text = b"folkmoot data directory\nformat 4\nanything\n";
         let error = decode(Path::new("meta"), text).expect_err("newer");
-        assert!(matches!(error, StorageError::UnsupportedFormat { format: 3, .. }), "{error}");
+        assert!(matches!(error, StorageError::UnsupportedFormat { format: 4, .. }), "{error}");
     }
 
     #[test]
@@ -90,7 +97,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_of_the_description_is_noticed() {
-        let bytes = encode(OURS, 0xabc);
+        let bytes = encode(OURS, 0xabc, FORMAT);
         assert_eq!(decode(Path::new("meta"), &bytes).expect("whole"), META);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();

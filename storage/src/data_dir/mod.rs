@@ -32,6 +32,7 @@ use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_core::wal::Identity;
 use rustix::fs::FlockOperation;
 
+use crate::engine::EngineKind;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 use crate::snapshot;
@@ -161,7 +162,7 @@ impl DataDir {
         let needs_meta = is_new || disk_id.is_none();
         let disk_id = disk_id.unwrap_or_else(rand::random);
         if needs_meta {
-            let bytes = meta::encode(identity, disk_id);
+            let bytes = meta::encode(identity, disk_id, meta::FORMAT);
             files::replace(&path.join(META), &path.join(META_BESIDE), &bytes)?;
         }
         Ok(Self {
@@ -173,6 +174,15 @@ impl DataDir {
             next_temp: AtomicU64::new(1),
             _lock: lock,
         })
+    }
+
+    /// Makes releases that lack the engine `kind` refuse this directory. Call it before such a database is created.
+    pub fn prepare_for(&self, kind: EngineKind) -> Result<(), StorageError> {
+        if kind == EngineKind::RocksDb {
+            return Ok(());
+        }
+        let bytes = meta::encode(self.identity, self.disk_id, meta::FORMAT_WITH_ENGINES);
+        files::replace(&self.path.join(META), &self.path.join(META_BESIDE), &bytes)
     }
 
     /// Returns the path of the directory.
