@@ -70,12 +70,12 @@ pub fn alarm_to_wire(alarm: Alarm) -> pb::AlarmMember {
 
 /// Returns the command with which a member publishes its name and client URLs.
 pub fn publish(member: &Member) -> Command {
-    Command::new(Kind::MemberPublish, member_to_wire(member).encode_to_vec())
+    Command::new(Kind::MemberPublish, encode_member(member))
 }
 
 /// Returns the command that adds a member with its id, peer URLs and learner flag.
 pub fn member_add(member: &Member) -> Command {
-    Command::new(Kind::MemberAdd, member_to_wire(member).encode_to_vec())
+    Command::new(Kind::MemberAdd, encode_member(member))
 }
 
 /// Returns the command that replaces a member's peer URLs.
@@ -131,6 +131,17 @@ pub fn decode_member_id(body: Bytes) -> Result<MemberId, Fatal> {
     Ok(MemberId(u64::from_le_bytes(bytes)))
 }
 
+/// Returns whether an encoded member is an observer or has a zone, which needs entry format 3.
+pub fn has_extensions(body: &[u8]) -> bool {
+    body.first() == Some(&0)
+}
+
+fn encode_member(member: &Member) -> Vec<u8> {
+    // No protobuf message starts with a zero. So an older build halts, instead of taking an observer for a voter.
+    let mark = (member.observer || !member.zone.is_empty()).then_some(0);
+    mark.into_iter().chain(member_to_wire(member).encode_to_vec()).collect()
+}
+
 /// Decodes a published name and client URLs.
 pub fn decode_publish(body: Bytes) -> Result<Member, Fatal> {
     decode_member(body)
@@ -138,6 +149,7 @@ pub fn decode_publish(body: Bytes) -> Result<Member, Fatal> {
 
 /// Decodes a member; its disk id is not on the wire and is set to 0.
 pub fn decode_member(body: Bytes) -> Result<Member, Fatal> {
+    let body = body.slice(usize::from(has_extensions(&body))..);
     let member = pb::Member::decode(body).map_err(|_| unreadable("member"))?;
     Ok(Member {
         id: MemberId(member.id),

@@ -28,8 +28,7 @@ pub struct EntryFormats {
 /// Returns the first entry format that contains this command.
 fn format_of(command: &Command) -> u64 {
     let has_extension = matches!(command.kind, Kind::MemberAdd | Kind::MemberPublish)
-        && codec::cluster::decode_member(command.body.clone())
-            .is_ok_and(|member| member.observer || !member.zone.is_empty());
+        && codec::cluster::has_extensions(&command.body);
     if has_extension { 3 } else { command.kind.entry_format() }
 }
 
