@@ -160,7 +160,10 @@ impl Node {
             self.snapshots.last += 1;
             let id = SnapshotId(self.snapshots.last);
             self.snapshots.making = Some(id);
+            self.raft.set_making_snapshot(Some(self.machine.applied().index));
             out.push(Output::MakeSnapshot { id });
+        } else if self.snapshots.making.is_none() {
+            self.raft.set_making_snapshot(None);
         }
         let idle = self.snapshots.sending.is_empty() && self.now.since(self.snapshots.used_at) >= KEPT_FOR;
         if idle && let Some(id) = self.snapshots.offered.take() {

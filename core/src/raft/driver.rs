@@ -131,6 +131,8 @@ pub struct RaftDriver {
     pub(super) installing: Option<Installing>,
     /// Entries after this index are kept for a follower that is receiving a snapshot.
     pub(super) kept_from: Option<u64>,
+    /// Index after which entries are retained for a snapshot that is being made.
+    pub(super) making_from: Option<u64>,
     /// Index up to which all other members are known to have applied the log.
     applied_by_others: u64,
     /// Current randomised election timeout in ticks.
@@ -177,6 +179,7 @@ impl RaftDriver {
             pending_reset,
             installing: None,
             kept_from: None,
+            making_from: None,
             applied_by_others: 0,
             election_timeout,
             draws: 0,
@@ -337,9 +340,10 @@ impl RaftDriver {
         let store = self.raw.store();
         // Keep the entries that follow a snapshot in transit, up to `TAIL_BYTES_FOR_SNAPSHOT`. Otherwise a follower
         // that is slow to install it would immediately need another one.
-        let for_snapshot = self.kept_from.map_or(u64::MAX, |kept_from| {
-            kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
-        });
+        let for_snapshot =
+            self.kept_from.into_iter().chain(self.making_from).min().map_or(u64::MAX, |kept_from| {
+                kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
+            });
         // Keep entries longer if a lagging member still needs them, so that it can catch up without a snapshot no
         // matter which member becomes leader. `surplus` stops looking for entries to drop at `for_snapshot`, since
         // later ones are kept anyway.

@@ -78,6 +78,11 @@ impl RaftDriver {
         self.raw.store().take_snapshot_request()
     }
 
+    /// Retains the entries after `index` while a snapshot is being made, which may take minutes. `None` ends that.
+    pub fn set_making_snapshot(&mut self, index: Option<LogIndex>) {
+        self.making_from = index.map(|index| index.0);
+    }
+
     /// Makes an engine copy that includes everything up to `point` available as a snapshot.
     pub fn offer_snapshot(&mut self, id: u64, point: SnapshotPoint, conf_state: &ConfState) {
         let mut snapshot = Snapshot { data: id.to_le_bytes().to_vec(), ..Snapshot::default() };

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::node::{Input, SnapshotId};
@@ -13,6 +14,9 @@ use crate::peer::stop_if_damaged;
 use crate::tasks::spawn_thread;
 use crate::work::CopyWriter;
 
+/// Pause after a failed archive, because each attempt may write the whole store.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
 /// A thread that writes an archive. Dropping this cancels the work, and waits until the core has the result.
 pub struct Archiving(Option<(Arc<()>, JoinHandle<()>)>);
 
@@ -20,6 +24,7 @@ impl Drop for Archiving {
     fn drop(&mut self) {
         if let Some((wanted, thread)) = self.0.take() {
             drop(wanted);
+            thread.thread().unpark();
             // A panic has already been reported.
             let _ = thread.join();
         }
@@ -44,9 +49,16 @@ pub fn make_snapshot(
     let (is_wanted, own_context) = (Arc::downgrade(&wanted), context.clone());
     let work = move || {
         restrain_current_thread();
-        let writer = |file| CopyWriter::new(file, is_wanted, engine.usage().live_bytes);
+        let writer = |file| CopyWriter::new(file, is_wanted.clone(), engine.usage().live_bytes);
         let made = snapshot::make_archive(&*engine.view(), &dir, writer);
-        let made = made.inspect_err(|error| stop_if_damaged(error, &own_context.fatal_handler));
+        if let Err(error) = &made {
+            stop_if_damaged(error, &own_context.fatal_handler);
+            // Members with RocksDB can still catch up from a checkpoint.
+            own_context.snapshots.use_archives(false);
+            if is_wanted.strong_count() > 0 {
+                std::thread::park_timeout(RETRY_PAUSE);
+            }
+        }
         report(id, dir, made, &own_context);
     };
     let thread = spawn_thread("snapshot", &context.fatal_handler, work, || {}).inspect_err(|error| {

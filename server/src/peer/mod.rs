@@ -311,11 +311,14 @@ impl Events {
                 let id = SnapshotId(id);
                 if let Err(SnapshotError::Refused(Refusal::BadSnapshot(reason))) = &outcome {
                     if *reason == StorageError::ArchiveNeeded.to_string() {
-                        self.snapshots.use_archives();
+                        self.snapshots.use_archives(true);
                         self.inbox.complete(Input::SnapshotUnusable { id });
                     } else {
                         self.snapshots.suspect(id, &self.fatal_handler);
                     }
+                }
+                if outcome.is_ok() {
+                    self.snapshots.use_archives(false);
                 }
                 self.snapshots.sent(id);
                 self.inbox.complete(Input::SnapshotSent { to, id, ok: outcome.is_ok() });

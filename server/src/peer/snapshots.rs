@@ -34,7 +34,7 @@ pub struct SnapshotTable {
     last_staged: AtomicU64,
     /// Limit for sending, in bytes per second; 0 for no limit.
     rate: AtomicU64,
-    /// Whether a member has refused a checkpoint since this process started.
+    /// Whether a member has refused a checkpoint and waits for an archive.
     needs_archives: AtomicBool,
 }
 
@@ -59,12 +59,12 @@ impl SnapshotTable {
         self.rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Makes all later snapshots archives, because a member has another engine.
-    pub fn use_archives(&self) {
-        self.needs_archives.store(true, Ordering::Release);
+    /// Sets whether the next snapshots are archives, because their receiver has another engine.
+    pub fn use_archives(&self, needed: bool) {
+        self.needs_archives.store(needed, Ordering::Release);
     }
 
-    /// Returns whether [`Self::use_archives`] was called.
+    /// Returns the value of [`Self::use_archives`].
     pub fn needs_archives(&self) -> bool {
         self.needs_archives.load(Ordering::Acquire)
     }
