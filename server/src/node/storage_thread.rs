@@ -17,7 +17,9 @@ use folkmoot_core::limits;
 use folkmoot_core::mvcc::{GcState, gc};
 use folkmoot_core::node::{Input, SnapshotId, StoreWrite};
 use folkmoot_core::types::LogIndex;
-use folkmoot_storage::{DataDir, Database, EngineOptions, EngineSlot, StorageError, engine, snapshot};
+use folkmoot_storage::{
+    DataDir, Database, EngineKind, EngineOptions, EngineSlot, StorageError, engine, snapshot,
+};
 use tokio::sync::{oneshot, watch};
 
 use super::inbox::Inbox;
@@ -31,6 +33,8 @@ use crate::watch::HubHandle;
 
 /// How long a small batch waits for more batches to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(2);
+/// The same while a B-tree is copied. It reuses no pages meanwhile, so its file grows with each write.
+const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 /// Once the collected batches reach this size, they are written without further waiting.
 const GATHER_BYTES: usize = 256 * 1024;
 /// Default pause between two steps of garbage collection.
@@ -316,7 +320,9 @@ impl StorageThread {
     /// it is not a batch.
     fn write(&mut self, first: StoreWrite, context: &StorageContext) -> Result<Option<Job>, Fatal> {
         let StoreWrite { mut index, mut revision, mut batch } = first;
-        let deadline = Instant::now() + GATHER_TIME;
+        let engine = self.engine.current();
+        let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
+        let deadline = Instant::now() + if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME };
         let mut next = None;
         while batch.size_bytes() < GATHER_BYTES {
             match self.jobs.recv_deadline(deadline) {
