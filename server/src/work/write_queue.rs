@@ -49,7 +49,9 @@ struct State {
     /// Virtual finish time of the write that left the queue last.
     clock: u128,
     arrivals: u64,
-    queue: BTreeMap<Position, Queued>,
+    /// The flows, by the finish time of their first write. Later writes have no time yet, so that a flow does not pay
+    /// for those that time out.
+    turns: BTreeMap<Position, FlowId>,
     flows: HashMap<FlowId, Flow>,
     flows_of_connection: HashMap<u64, usize>,
     flows_of_prefix: HashMap<u64, usize>,
@@ -57,14 +59,15 @@ struct State {
     counts: Vec<WriteCounts>,
 }
 
+#[derive(Default)]
 struct Flow {
-    queued: usize,
-    /// Virtual finish time of its last write.
-    finish: u128,
+    /// Queued writes by their order of arrival; never empty.
+    writes: BTreeMap<u64, Queued>,
+    /// Key in [`State::turns`].
+    turn: Position,
 }
 
 struct Queued {
-    flow: FlowId,
     bytes: usize,
     counts: usize,
     since: Instant,
@@ -76,7 +79,7 @@ struct Queued {
 pub struct WritePermit {
     queue: Arc<WriteQueue>,
     bytes: usize,
-    queued: Option<(Position, oneshot::Receiver<()>)>,
+    queued: Option<(FlowId, u64, oneshot::Receiver<()>)>,
 }
 
 impl WriteQueue {
@@ -105,7 +108,11 @@ impl WriteQueue {
         } else {
             let prefix = configured.map_or_else(|| default_prefix(key), |(_, prefix)| prefix.as_bytes());
             let (flow, (start, started)) = ((connection(), self.hasher.hash_one(prefix)), oneshot::channel());
-            Some((state.push(Queued { flow, bytes, counts, since: Instant::now(), _start: start }), started))
+            Some((
+                flow,
+                state.push(flow, Queued { bytes, counts, since: Instant::now(), _start: start }),
+                started,
+            ))
         };
         WritePermit { queue: Arc::clone(self), bytes, queued }
     }
@@ -128,43 +135,61 @@ fn default_prefix(key: &[u8]) -> &[u8] {
 }
 
 impl State {
-    fn push(&mut self, write: Queued) -> Position {
-        let flow = self.flows.entry(write.flow).or_insert(Flow { queued: 0, finish: self.clock });
-        let of_connection = self.flows_of_connection.entry(write.flow.0).or_default();
-        let of_prefix = self.flows_of_prefix.entry(write.flow.1).or_default();
-        *of_connection += usize::from(flow.queued == 0);
-        *of_prefix += usize::from(flow.queued == 0);
-        flow.queued += 1;
-        flow.finish += write.bytes as u128 * *of_connection.max(of_prefix) as u128;
+    /// Queues a write and returns its number.
+    fn push(&mut self, id: FlowId, write: Queued) -> u64 {
         self.arrivals += 1;
         self.counts[write.counts].queued += 1;
-        self.queue.insert((flow.finish, self.arrivals), write);
-        (flow.finish, self.arrivals)
+        let flow = self.flows.entry(id).or_default();
+        flow.writes.insert(self.arrivals, write);
+        if flow.writes.len() == 1 {
+            *self.flows_of_connection.entry(id.0).or_default() += 1;
+            *self.flows_of_prefix.entry(id.1).or_default() += 1;
+            self.schedule(id);
+        }
+        self.arrivals
     }
 
-    /// Updates flows and counters for a write that has left the queue.
-    fn left(&mut self, write: &Queued) {
+    /// Gives a flow its next turn, if it has more writes.
+    fn schedule(&mut self, id: FlowId) {
+        let Some(flow) = self.flows.get_mut(&id) else { return };
+        let (number, first) = flow.writes.first_key_value().expect("no flow is empty");
+        let sharing = self.flows_of_connection[&id.0].max(self.flows_of_prefix[&id.1]);
+        flow.turn = (self.clock + first.bytes as u128 * sharing as u128, *number);
+        self.turns.insert(flow.turn, id);
+    }
+
+    /// Removes the write whose turn it is.
+    fn pop(&mut self) -> Option<Queued> {
+        let ((finish, _), id) = self.turns.pop_first()?;
+        self.clock = finish;
+        let write = self.remove(id, *self.flows[&id].writes.keys().next()?);
+        self.schedule(id);
+        write
+    }
+
+    /// Removes a write, unless it has left the queue.
+    fn remove(&mut self, id: FlowId, number: u64) -> Option<Queued> {
+        let flow = self.flows.get_mut(&id)?;
+        let write = flow.writes.remove(&number)?;
         self.counts[write.counts].queued -= 1;
         self.counts[write.counts].waited += write.since.elapsed();
-        let flow = self.flows.get_mut(&write.flow).expect("a queued write has a flow");
-        flow.queued -= 1;
-        if flow.queued == 0 {
-            self.flows.remove(&write.flow);
-            for (flows, id) in
-                [(&mut self.flows_of_connection, write.flow.0), (&mut self.flows_of_prefix, write.flow.1)]
-            {
+        if flow.writes.is_empty() {
+            self.turns.remove(&flow.turn);
+            self.flows.remove(&id);
+            for (flows, id) in [(&mut self.flows_of_connection, id.0), (&mut self.flows_of_prefix, id.1)] {
                 if let Some(count @ 2..) = flows.remove(&id) {
                     flows.insert(id, count - 1);
                 }
             }
         }
+        Some(write)
     }
 }
 
 impl WritePermit {
     /// Waits until the write may enter the log. Returns `false` after `timeout`.
     pub async fn start_within(&mut self, timeout: Duration) -> bool {
-        if let Some((_, started)) = &mut self.queued
+        if let Some((.., started)) = &mut self.queued
             && tokio::time::timeout(timeout, started).await.is_ok()
         {
             self.queued = None;
@@ -178,16 +203,13 @@ impl Drop for WritePermit {
         // Declared first, so that the tasks are woken after the lock is released.
         let mut started = Vec::new();
         let mut state = self.queue.state.lock();
-        match self.queued.as_ref().and_then(|(position, _)| state.queue.remove(position)) {
-            Some(abandoned) => state.left(&abandoned),
-            None => state.in_flight_bytes -= self.bytes,
+        if self.queued.as_ref().and_then(|(flow, number, _)| state.remove(*flow, *number)).is_none() {
+            state.in_flight_bytes -= self.bytes;
         }
         while state.in_flight_bytes < self.queue.window_bytes
-            && let Some(((finish, _), write)) = state.queue.pop_first()
+            && let Some(write) = state.pop()
         {
-            state.clock = finish;
             state.in_flight_bytes += write.bytes;
-            state.left(&write);
             started.push(write);
         }
     }
@@ -200,10 +222,18 @@ mod tests {
     use super::*;
 
     fn has_started(permit: &WritePermit) -> bool {
-        permit
-            .queued
-            .as_ref()
-            .is_none_or(|(position, _)| !permit.queue.state.lock().queue.contains_key(position))
+        let Some((flow, number, _)) = &permit.queued else { return true };
+        permit.queue.state.lock().flows.get(flow).is_none_or(|flow| !flow.writes.contains_key(number))
+    }
+
+    #[test]
+    fn a_flow_does_not_pay_for_abandoned_writes() {
+        let queue = WriteQueue::new(1, Vec::new());
+        let mut others: Vec<_> = (0..10).map(|_| queue.enter(|| 1, b"a/", 0)).collect();
+        let mut own: Vec<_> = (0..1000).map(|_| queue.enter(|| 2, b"b/", 0)).collect();
+        own.drain(..999);
+        others.drain(..2);
+        assert!(has_started(&own[0]));
     }
 
     /// Queues 1,000 writes, then one of connection 0 to `/r/pods/a`. Returns how many start before that one.
@@ -220,8 +250,8 @@ mod tests {
 
     #[test]
     fn a_write_overtakes_every_flood_except_that_of_its_own_flow() {
-        assert_eq!(writes_ahead(|n| (0, format!("/r/events/{n}"))), 3, "same connection");
-        assert_eq!(writes_ahead(|n| (1, format!("/r/pods/{n}"))), 3, "same prefix");
+        assert_eq!(writes_ahead(|n| (0, format!("/r/events/{n}"))), 2, "same connection");
+        assert_eq!(writes_ahead(|n| (1, format!("/r/pods/{n}"))), 2, "same prefix");
         assert_eq!(writes_ahead(|n| (n + 1, format!("/r/events/{n}/a"))), 2, "many connections");
         assert_eq!(writes_ahead(|n| (1, format!("/r/{n}/a"))), 2, "many prefixes");
         assert_eq!(writes_ahead(|n| (0, format!("/r/pods/{n}"))), 1000);
@@ -247,7 +277,7 @@ mod tests {
                 }
                 let started: usize = permits.iter().filter(|one| has_started(one)).map(|one| one.bytes).sum();
                 let state = queue.state.lock();
-                prop_assert!(state.in_flight_bytes == started && (started >= 5000 || state.queue.is_empty()));
+                prop_assert!(state.in_flight_bytes == started && (started >= 5000 || state.turns.is_empty()));
             }
             drop(permits);
             let state = queue.state.lock();
