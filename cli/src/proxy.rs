@@ -45,7 +45,7 @@ const REFUSED: [(&str, &str); 7] = [
 enum ProxyCli {
     /// Forward connections unchanged
     #[command(subcommand)]
-    Gateway(Start<Route>),
+    Gateway(Start<GatewayArgs>),
     /// Forward connections, with separate TLS towards clients and members
     #[command(subcommand)]
     GrpcProxy(Start<Box<GrpcProxyArgs>>),
@@ -55,6 +55,15 @@ enum ProxyCli {
 enum Start<T: Args> {
     /// Run until SIGINT or SIGTERM
     Start(T),
+}
+
+#[derive(Args)]
+struct GatewayArgs {
+    #[command(flatten)]
+    route: Route,
+    /// In etcd, this only verifies the members of --discovery-srv. Here the clients verify them
+    #[arg(long, hide = true, conflicts_with = "discovery_srv")]
+    trusted_ca_file: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -94,7 +103,7 @@ struct GrpcProxyArgs {
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// Do not verify the members
-    #[arg(long, conflicts_with_all = ["cert", "cacert"], num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_skip_tls_verify: Option<bool>,
     /// Certificate for clients
     #[arg(long, value_name = "FILE", requires = "key_file")]
@@ -156,7 +165,7 @@ pub fn run(words: Vec<std::ffi::OsString>) -> Result<()> {
     tokio::runtime::Runtime::new()?.block_on(async {
         // The messages are etcd's: test frameworks wait for them.
         match cli {
-            ProxyCli::Gateway(Start::Start(route)) => {
+            ProxyCli::Gateway(Start::Start(GatewayArgs { route, .. })) => {
                 let members = route.members(|_| false).await?;
                 route
                     .serve(
@@ -179,6 +188,11 @@ impl GrpcProxyArgs {
             auto_tls: self.insecure_skip_tls_verify == Some(true),
             ..TlsOptions::default()
         };
+        if member_tls.auto_tls && (member_tls.has_certificate() || member_tls.trusted_ca_file.is_some()) {
+            return Err(Failure::usage(
+                "--insecure-skip-tls-verify cannot be combined with --cert or --cacert",
+            ));
+        }
         let has_tls = member_tls.is_on() || member_tls.trusted_ca_file.is_some();
         let members = self.route.members(|is_https| is_https.unwrap_or(has_tls)).await?;
         if !has_tls && members.iter().any(ServiceUrl::is_secure) {

@@ -102,7 +102,7 @@ impl Listener {
             }
             Some(ip) => {
                 let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
-                notice_vanished_clients(&listener)?;
+                enable_keepalive(&listener)?;
                 limit_unsent_bytes(&listener);
                 // Use the largest backlog that the system allows, because a client that finds it full waits a second to
                 // retry.
@@ -159,7 +159,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
 
 /// Enables TCP keepalive, so that connections of vanished clients end within minutes even while idle.
 /// Accepted connections inherit it.
-fn notice_vanished_clients(listener: &std::net::TcpListener) -> io::Result<()> {
+pub(crate) fn enable_keepalive(listener: &impl std::os::fd::AsFd) -> io::Result<()> {
     const EVERY: Duration = Duration::from_secs(30);
     sockopt::set_socket_keepalive(listener, true)?;
     sockopt::set_tcp_keepidle(listener, EVERY)?;

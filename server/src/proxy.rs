@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::config::ServiceUrl;
+use crate::listener::enable_keepalive;
 use crate::observe::LogThrottle;
 
 /// Timeout of a connection to a member, including TLS.
@@ -82,6 +83,8 @@ impl Proxy {
     }
 
     async fn forward(self: Arc<Self>, socket: TcpStream) {
+        // Fails only if the connection has ended already.
+        let _ = enable_keepalive(&socket);
         let mut client = match self.acceptor.accept(socket).await {
             Ok(client) => client,
             Err(error) => {
@@ -123,6 +126,7 @@ impl Proxy {
 
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
+        enable_keepalive(&socket)?;
         if url.is_secure() { self.connector.connect(socket, &url.host).await } else { Stream::plain(socket) }
     }
 }
