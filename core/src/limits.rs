@@ -81,7 +81,7 @@ pub const CONDITION_VALUE_BYTES: usize = 4096;
 pub const ANSWER_BYTES_LIGHT: usize = 256 * 1024;
 
 /// Default size in bytes of the cache that keeps values in memory beside the key index.
-pub const VALUE_CACHE_BYTES_DEFAULT: usize = 32 << 20;
+pub const VALUE_CACHE_BYTES_DEFAULT: usize = 44 << 20;
 /// Bytes of recent events kept in memory for watchers that lag.
 pub const WATCH_RING_BYTES: usize = 16 << 20;
 /// Bytes of responses queued for one watch stream.

@@ -77,12 +77,14 @@ struct Child {
 }
 
 impl Keyed for Live {
+    #[inline]
     fn key(&self) -> &[u8] {
         &self.key
     }
 }
 
 impl Keyed for Child {
+    #[inline]
     fn key(&self) -> &[u8] {
         &self.low
     }

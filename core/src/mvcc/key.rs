@@ -17,6 +17,7 @@ pub(super) enum Key {
 }
 
 impl Key {
+    #[inline]
     pub fn new(key: &[u8]) -> Self {
         match key.len() {
             ..=COPIED_BYTES_MAX => Self::Copied(key.into()),
@@ -41,6 +42,7 @@ impl From<Key> for Bytes {
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Copied(key) => key,

@@ -55,6 +55,7 @@ impl<T> DerefMut for Sorted<T> {
     }
 }
 
+#[inline]
 fn head(key: &[u8], shared: usize) -> u32 {
     let rest = key.get(shared..).unwrap_or_default();
     match rest.first_chunk() {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::index::{Live, Tree};
 use crate::types::Revision;
 
-/// Memory overhead per cached value: the allocation, reference counts and queue entry.
-const VALUE_OVERHEAD_BYTES: usize = 64;
+/// Memory overhead per cached value: the allocation, reference counts, and the queue entry with its key.
+const VALUE_OVERHEAD_BYTES: usize = 176;
 
 /// Total size of the cached values, and the queue for their eviction.
 pub(super) struct Values {

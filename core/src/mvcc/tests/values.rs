@@ -12,7 +12,7 @@ fn in_memory(world: &World) -> Vec<String> {
 #[test]
 fn a_value_stays_until_it_is_stored_and_then_the_oldest_go_first() {
     // Enough for two values of ten bytes with their overhead.
-    let mut world = World::new(150);
+    let mut world = World::new(374);
     for key in ["a", "b", "c", "d"] {
         world.put(key, "ten bytes.");
     }
@@ -26,7 +26,7 @@ fn a_value_stays_until_it_is_stored_and_then_the_oldest_go_first() {
 
 #[test]
 fn an_overwritten_or_deleted_value_frees_its_share() {
-    let mut world = World::new(150);
+    let mut world = World::new(374);
     world.put("a", "ten bytes.");
     world.put("b", "ten bytes.");
     world.put("a", "another 10");
@@ -34,7 +34,7 @@ fn an_overwritten_or_deleted_value_frees_its_share() {
     world.put("c", "ten bytes.");
     world.store_all();
     assert_eq!(in_memory(&world), ["a", "c"]);
-    assert_eq!(world.store.value_bytes(), 148);
+    assert_eq!(world.store.value_bytes(), 372);
 }
 
 #[test]
