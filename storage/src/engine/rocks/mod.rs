@@ -24,6 +24,9 @@ use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
+/// Only one of this many gets adds its block to the cache. Blocks that are read often still get there, while a list or
+/// random gets in a large store do not pay for an eviction each.
+const GETS_PER_CACHED_BLOCK: u32 = 16;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
 
@@ -33,6 +36,8 @@ pub struct RocksEngine {
     path: PathBuf,
     options: EngineOptions,
     write_buffers: WriteBufferManager,
+    /// Options for gets that do not add a missing block to the cache, and for those that do.
+    get_options: [ReadOptions; 2],
 }
 
 impl RocksEngine {
@@ -63,7 +68,9 @@ impl RocksEngine {
             .map(|family| ColumnFamilyDescriptor::new(family.name(), options::family(family, &cache)));
         let families = std::iter::once(default).chain(families).collect();
         let db = open(&mut database, families).map_err(failed)?;
-        Ok(Self { db, path: path.to_owned(), options, write_buffers })
+        let mut get_options = <[ReadOptions; 2]>::default();
+        get_options[0].fill_cache(false);
+        Ok(Self { db, path: path.to_owned(), options, write_buffers, get_options })
     }
 
     fn check_room_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
@@ -152,7 +159,8 @@ fn visit_rows(
 
 impl Engine for RocksEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let found = self.db.get_pinned_cf(self.family(family), key).map_err(read_error)?;
+        let options = &self.get_options[usize::from(rand::random_ratio(1, GETS_PER_CACHED_BLOCK))];
+        let found = self.db.get_pinned_cf_opt(self.family(family), key, options).map_err(read_error)?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
