@@ -33,6 +33,8 @@ pub async fn large(args: &LargeArgs) -> Result<ExitCode, String> {
 struct Gets {
     per_s: f64,
     cpu_us: f64,
+    /// Bytes per get that came from the disk and not from the page cache.
+    disk_bytes: f64,
 }
 
 #[derive(Serialize)]
@@ -52,7 +54,12 @@ struct Results {
 
 impl ScenarioResults for Results {
     fn lines(&self) -> Vec<(&'static str, String)> {
-        let gets = |gets: &Gets| format!("{:.0}/s, {:.1} µs of CPU each", gets.per_s, gets.cpu_us);
+        let gets = |gets: &Gets| {
+            format!(
+                "{:.0}/s, {:.1} µs of CPU and {:.0} bytes from disk each",
+                gets.per_s, gets.cpu_us, gets.disk_bytes
+            )
+        };
         let memory = |bytes| format!("{:.0} MiB, {} bytes per key", mib(bytes), bytes / self.keys);
         let mut lines = vec![
             (
@@ -139,14 +146,33 @@ async fn fill(
     Ok(member.rest().await?)
 }
 
-/// Gets random keys on 8 connections with 32 calls each. The first of two windows warms the caches.
+/// Gets random keys on 8 connections with 32 calls each. Reading all files and a first window warm the caches.
 async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
+    read_files(&member.process.settings.data_dir);
     window_of_gets(member, keys).await?;
     window_of_gets(member, keys).await
 }
 
+fn read_files(dir: &std::path::Path) {
+    for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        read_files(&path);
+        // Fails for directories, and for files that the server has removed meanwhile.
+        let _ = std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut std::io::sink()));
+    }
+}
+
+/// Returns the bytes that the member has read from disk, or NaN if the system does not report them.
+fn disk_reads(member: &Member) -> f64 {
+    let text = member
+        .pid()
+        .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/io")).ok())
+        .unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(f64::NAN)
+}
+
 async fn window_of_gets(member: &Member, keys: u64) -> Result<Gets, Error> {
     let (meter, until) = (Meter::start(member.pid().as_slice())?, Instant::now() + GETS_FOR);
+    let read_before = disk_reads(member);
     let mut readers = JoinSet::new();
     for _ in 0..8 {
         let channel =
@@ -171,6 +197,7 @@ async fn window_of_gets(member: &Member, keys: u64) -> Result<Gets, Error> {
     let count = readers.join_all().await.into_iter().sum::<Result<f64, _>>()?;
     let used = meter.stop()?;
     Ok(Gets {
+        disk_bytes: (disk_reads(member) - read_before) / count,
         per_s: count / used.elapsed.as_secs_f64(),
         cpu_us: used.servers[0].cpu.as_secs_f64() * 1e6 / count,
     })
