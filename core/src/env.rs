@@ -137,6 +137,18 @@ impl WriteBatch {
         Self::default()
     }
 
+    /// Allocates memory for this many more bytes.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.buf.reserve(bytes);
+    }
+
+    /// Frees unused memory if it is most of the batch's.
+    pub fn trim(&mut self) {
+        if self.buf.len() < self.buf.capacity() / 3 {
+            self.buf.shrink_to_fit();
+        }
+    }
+
     /// Adds a put.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.begin_record(family, 0, key, value.len());

@@ -214,6 +214,7 @@ impl Machine {
             return std::mem::take(&mut self.rows);
         }
         self.applied.write(&mut self.rows);
+        self.rows.trim();
         std::mem::take(&mut self.rows)
     }
 
@@ -236,6 +237,10 @@ impl Machine {
             observer.begins();
         }
         let rows_before = self.rows.size_bytes();
+        if rows_before == 0 && entry.data.len() > crate::limits::ENTRY_BYTES_TARGET / 2 {
+            // More large entries usually follow, and a growing batch would be copied several times.
+            self.rows.reserve(crate::limits::APPLY_BYTES_BUDGET + 2 * crate::limits::ENTRY_BYTES_TARGET);
+        }
         let mut hash = self.applied.chain_hash;
         fold(&mut hash, &[entry.index.0.to_le_bytes(), entry.term.0.to_le_bytes()].concat());
         let data = match entry.conf_change {

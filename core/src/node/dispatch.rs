@@ -19,7 +19,7 @@ impl Node {
     pub(super) fn receive(&mut self, from: MemberId, message: Bytes) {
         self.contacts.received(from, self.now);
         match Message::decode(message) {
-            Some(Message::Raft(message)) => self.receive_raft(from, &message),
+            Some(Message::Raft(message)) => self.receive_raft(from, message),
             Some(Message::Forward { term, entry }) => self.commands_forwarded(from, term, entry),
             Some(Message::Membership { term, entry }) => self.membership_forwarded(from, term, entry),
             Some(Message::Refused { boot, error, requests }) => self.forwards_refused(boot, error, &requests),
@@ -44,7 +44,7 @@ impl Node {
         }
     }
 
-    fn receive_raft(&mut self, from: MemberId, message: &[u8]) {
+    fn receive_raft(&mut self, from: MemberId, message: Bytes) {
         if self.membership.removed {
             return;
         }

@@ -284,10 +284,10 @@ impl RaftDriver {
     pub fn peer_message(
         &mut self,
         from: MemberId,
-        bytes: &[u8],
+        bytes: bytes::Bytes,
         readiness: Readiness,
     ) -> Result<bool, Refused> {
-        let mut message = ingress::check(bytes, from, self.config.id, self.last_index().0)?;
+        let mut message = ingress::check_buffer(bytes, from, self.config.id, self.last_index().0)?;
         if message.msg_type == MessageType::MsgSnapshot as i32 {
             return Err(Refused::BareSnapshot);
         }
@@ -416,6 +416,7 @@ impl RaftDriver {
                 let messages = ready.take_messages().into_iter();
                 write.messages.extend(messages.filter(|message| message.msg_type != heartbeat));
             }
+            batch.reserve(ready.entries().iter().map(|entry| entry.data.len()));
             for entry in ready.entries() {
                 batch.push_entry(
                     LogIndex(entry.index),

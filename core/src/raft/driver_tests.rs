@@ -52,7 +52,7 @@ fn append(driver: &RaftDriver, up_to: u64, commit: u64) -> Message {
 }
 
 fn receive(driver: &mut RaftDriver, message: &Message) -> Result<bool, Refused> {
-    driver.peer_message(PEER, &message.encode_to_vec(), READINESS)
+    driver.peer_message(PEER, message.encode_to_vec().into(), READINESS)
 }
 
 /// Drains the driver, and returns its output and the log write's number. The write is not reported as durable.
@@ -247,7 +247,9 @@ fn an_unfit_member_ignores_a_leadership_transfer() {
         let entries = append(&driver, 2, 2);
         receive(&mut driver, &entries).unwrap();
         let timeout_now = message(MessageType::MsgTimeoutNow).encode_to_vec();
-        driver.peer_message(PEER, &timeout_now, Readiness { to_lead: is_fit, ..READINESS }).unwrap();
+        driver
+            .peer_message(PEER, timeout_now.clone().into(), Readiness { to_lead: is_fit, ..READINESS })
+            .unwrap();
         assert_eq!(driver.role() == Role::Candidate, is_fit);
     }
 }

@@ -95,6 +95,16 @@ pub fn check_answer(message: &Message, last_index: u64) -> Result<(), Refused> {
 
 /// Decodes and checks a message from `from` to `me`, whose log ends at `last_index`.
 pub fn check(bytes: &[u8], from: MemberId, me: MemberId, last_index: u64) -> Result<Message, Refused> {
+    check_buffer(bytes, from, me, last_index)
+}
+
+/// Like [`check`]. prost copies the entries once from [`bytes::Bytes`], and twice from a slice.
+pub fn check_buffer(
+    bytes: impl bytes::Buf,
+    from: MemberId,
+    me: MemberId,
+    last_index: u64,
+) -> Result<Message, Refused> {
     let message = Message::decode(bytes).map_err(|_| Refused::Undecodable)?;
     let kind = MessageType::from_i32(message.msg_type).ok_or(Refused::UnknownKind)?;
     if message.entries.iter().any(|entry| EntryType::from_i32(entry.entry_type).is_none()) {

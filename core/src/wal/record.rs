@@ -136,6 +136,11 @@ impl BatchBuilder {
         Self::default()
     }
 
+    /// Allocates memory for entries of these sizes and a hard state, so that large batches are not copied as they grow.
+    pub fn reserve(&mut self, entry_sizes: impl Iterator<Item = usize>) {
+        self.batch.bytes.reserve(entry_sizes.map(|bytes| 3 * ENTRY_HEADER_BYTES + bytes).sum());
+    }
+
     /// Appends an entry; `kind` is `raft`'s `EntryType` as an integer.
     ///
     /// An index at or below the last one replaces the log from there on. The index must not leave a gap, or the log
