@@ -41,7 +41,7 @@ pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResp
 /// Estimates how long a range takes.
 fn length(node: &NodeHandle, request: &RangeRequest) -> Length {
     let reader = node.reader();
-    // An old revision may have had far more keys, and sorting by value loads all values.
+    // An old revision may have had far more keys, and sorting by value reads all values.
     let is_past = request.revision > 0 && request.revision < reader.revision();
     if is_past || request.sort_target == sort_target::VALUE {
         return Length::Long;
