@@ -32,7 +32,7 @@ use crate::tasks::FatalHandler;
 use crate::watch::HubHandle;
 
 /// How long a small batch waits for more batches to share its write.
-const GATHER_TIME: Duration = Duration::from_millis(2);
+const GATHER_TIME: Duration = Duration::from_millis(8);
 /// The same while a B-tree is copied. It reuses no pages meanwhile, so its file grows with each write.
 const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 /// Once the collected batches reach this size, they are written without further waiting.
@@ -322,10 +322,10 @@ impl StorageThread {
         let StoreWrite { mut index, mut revision, mut batch } = first;
         let engine = self.engine.current();
         let retains_pages = engine.kind() == EngineKind::Btree && engine.view_count() > 0;
-        let deadline = Instant::now() + if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME };
+        let mut pause = Some(if retains_pages { GATHER_TIME_DURING_COPY } else { GATHER_TIME });
         let mut next = None;
         while batch.size_bytes() < GATHER_BYTES {
-            match self.jobs.recv_deadline(deadline) {
+            match self.jobs.try_recv() {
                 Ok(Job::Store(more)) => {
                     batch.append(&more.batch);
                     (index, revision) = (more.index, more.revision);
@@ -334,7 +334,11 @@ impl StorageThread {
                     next = Some(other);
                     break;
                 }
-                Err(_) => break,
+                // Sleeping once is cheaper than being woken for each batch.
+                Err(_) => match pause.take() {
+                    Some(pause) => std::thread::sleep(pause),
+                    None => break,
+                },
             }
         }
         let start = Instant::now();
