@@ -92,7 +92,7 @@ setup-test: setup
 # The server and its command line. ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
 build: setup
 ifeq ($(ROCKSDB),no)
-	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 6 minutes on two cores'
+	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
 	$(CARGO) build --release --locked -p folkmoot --no-default-features
 else
 	@test -x $(FOLKMOOT) || echo 'building folkmoot and RocksDB: about 15 minutes on two cores, seconds for later builds'
