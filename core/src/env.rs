@@ -142,7 +142,7 @@ impl WriteBatch {
         self.buf.reserve(bytes);
     }
 
-    /// Frees unused memory if it is most of the batch's.
+    /// Frees the unused capacity if less than a third of it is used.
     pub fn trim(&mut self) {
         if self.buf.len() < self.buf.capacity() / 3 {
             self.buf.shrink_to_fit();

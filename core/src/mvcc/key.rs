@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// Longest key that is copied instead of shared, in bytes.
 const COPIED_BYTES_MAX: usize = 128;
 
-/// An owned key of 16 bytes plus its content. A shared [`Bytes`] would take 56 bytes plus its content.
+/// An owned key. A short one has 16 bytes of overhead, where a shared [`Bytes`] has 56.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Copied(Box<[u8]>),

@@ -248,7 +248,7 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // Leases have no key, and share the prefix of this one. Administration never waits for writes.
+        // Grants and revocations have no key, so they share a placeholder prefix. Other commands skip the fair queue.
         let key = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke).then_some(&b"\0leases/"[..]);
         self.propose_for_key(caller, key, command).await
     }
