@@ -259,7 +259,13 @@ impl Wire {
                 }
                 let cut = hit(&self.cut_at);
                 let sent = to_acceptor.write_all(&bytes[..cut.unwrap_or(read)]).await;
-                if cut.is_some() || sent.is_err() {
+                if cut.is_some() {
+                    // Cut the dialler off only after the acceptor has read everything and closed its end. Otherwise the
+                    // next connection could replace this one while megabytes are still in the socket's buffer.
+                    let _ = to_acceptor.shutdown().await;
+                    std::future::pending::<()>().await;
+                }
+                if sent.is_err() {
                     return;
                 }
             }
