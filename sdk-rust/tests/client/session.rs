@@ -43,9 +43,15 @@ on_each! {
         let mut states = session.watch_state();
         assert_eq!(states.next().await, Some(SessionState::Active));
         proxy.set(Faults::BLACK_HOLE);
-        let error = soon("the loss", session.lost()).await;
+        // The two events are only 200 ms apart, so on a busy machine a get after the loss may not find the key any more.
+        let expiry = async {
+            while direct.get("k").await.unwrap().count == 1 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(session.remaining(), Duration::ZERO, "the key was deleted while the session was valid");
+        };
+        let (error, ()) = tokio::join!(soon("the loss", session.lost()), soon("the expiry", expiry));
         assert_eq!(error.kind(), ErrorKind::SessionLost);
-        assert_eq!(direct.get("k").await.unwrap().count, 1, "the store still has it");
         assert_eq!(session.check().unwrap_err().kind(), ErrorKind::SessionLost);
         let mut seen = Vec::new();
         while let Some(state) = states.next().await {
@@ -53,9 +59,6 @@ on_each! {
         }
         assert_eq!(seen.last(), Some(&SessionState::Lost(LostReason::Expired)), "{seen:?}");
         proxy.set(Faults::NONE);
-        eventually("the end in the store", async || {
-            (direct.get("k").await.unwrap().count == 0).then_some(())
-        }).await;
         assert_eq!(session.check().unwrap_err().kind(), ErrorKind::SessionLost, "lost is final");
     }
 
