@@ -21,9 +21,12 @@ CONFORMANCE := $(TARGET)/release/folkmoot-conformance
 PARITY := $(TARGET)/release/folkmoot-parity
 
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
-# features, and the features depend on the selected packages. Excluded are the code generators, and the native libraries
-# of SDKs that are built with other features.
-ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen python ffi)
+# features, and the features depend on the selected packages. Only the code generators are built separately.
+ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen)
+# The release binary does not need the features that these SDKs enable.
+DIST_BUILD := build --profile dist --locked $(ALL) $(addprefix --exclude folkmoot-,python ffi) --bin folkmoot
+CARGO_LIBRARIES := $(abspath scripts/cargo-libraries)
+HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
 
 # Seeds of the comparison with etcd, and rounds of the crash test, in `make test`. For more: `make oracle SEEDS=10000`.
 SEEDS ?= 300
@@ -38,11 +41,14 @@ SIZES ?= 3 5
 # MINUTES limits the time of each simulation profile.
 SIM_TIME = --start $(START) --jobs $$(nproc) $(if $(MINUTES),--minutes $(MINUTES))
 MEMBERS ?= 3
+JVM := $(abspath $(TARGET))/jvm
 PYTHON ?= python3
 PYTHON_ENV := $(abspath $(TARGET))/python
 IN_PYTHON_ENV := VIRTUAL_ENV=$(PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$$PATH
-# Builds for an explicit target, as the tool for Node always does. So both SDKs share their crates.
-MATURIN = $(IN_PYTHON_ENV) CARGO_BUILD_TARGET=$$(rustc --print host-tuple) maturin
+# $(call maturin,COMMAND,PROFILE). The release profile shares its crates with the server. The client profile shares them
+# with the Node SDK, which is always built for an explicit target.
+maturin = cd sdk-python && $(IN_PYTHON_ENV) \
+	$(if $(filter release,$2),CARGO=$(CARGO_LIBRARIES),CARGO_BUILD_TARGET=$(HOST)) maturin $1 --profile $2 --locked
 ENDPOINT ?= 127.0.0.1:2379
 # Stores for `make conformance`, also folkmoot=PATH. ARGS is passed to the interpreter.
 STORES ?= embedded etcd
@@ -51,7 +57,7 @@ ARGS ?=
 
 .PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
-	ffi-dev jvm-dev jvm jvm-bench ruby swift \
+	client-tools generators ffi-dev jvm-dev jvm jvm-bench ruby swift \
 	packages packages-aarch64 jar gem parity actors spring-dev \
 	conformance engines examples examples-dev attacks fuzz sim-dose oracle-dose lint verify fix bench clean
 
@@ -109,18 +115,21 @@ cluster: build
 tools: setup
 	$(CARGO) build --release --locked $(ALL)
 
-programs: tools
-	$(CARGO) test --release --locked $(ALL) --tests --no-run
+programs: setup
+	$(CARGO) build --release --locked $(ALL) --lib --bins --tests
 
-# All tests. Each part is a target. Parts with a "!" run alone: builds, and chaos, which limits the time without a
-# successful write.
-PARTS ?= programs! clients! conformance unit sdk python node examples jvm ruby software compat sim quick-starts \
+# All tests. Each part is a target. Parts with a "!" run alone: the last build, and chaos, which limits the time without
+# a successful write.
+PARTS ?= programs client-tools clients! conformance unit sdk python node examples jvm ruby software compat sim quick-starts \
 	oracle crash tour chaos!
 # The limits keep the whole run short on slow machines.
 test: export MINUTES = 2
 test: export ROUNDS = 2
 test: setup-test
 	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(PARTS)
+
+# Downloads and compiles the parts of the SDKs that do not need cargo.
+client-tools: $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(JVM)/arguments
 
 # Builds the SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in parallel.
 clients:
@@ -133,7 +142,7 @@ check: setup-test
 # The release binary, with link-time optimisation. It keeps the names of functions for profiles; line tables are in a
 # separate file.
 dist: setup-test
-	$(CARGO) build --profile dist --locked $(ALL) --bin folkmoot
+	$(CARGO) $(DIST_BUILD)
 	mkdir -p $(dir $(DIST))
 	objcopy --only-keep-debug $(TARGET)/dist/folkmoot $(DIST).debug
 	objcopy --strip-debug --add-gnu-debuglink=$(DIST).debug $(TARGET)/dist/folkmoot $(DIST)
@@ -177,7 +186,7 @@ $(PYTHON_ENV)/ready: sdk-python/requirements-dev.txt
 
 # Installs the Python SDK in place.
 python-dev: $(PYTHON_ENV)/ready
-	$(if $(CLIENTS_READY),@:,cd sdk-python && $(MATURIN) develop --quiet --release --locked)
+	$(if $(CLIENTS_READY),@:,$(call maturin,develop --quiet,release))
 
 # Types, lints and tests of the Python SDK, against Folkmoot and etcd.
 python: tools python-dev
@@ -190,7 +199,7 @@ PROFILE ?= client
 # Packages for this machine.
 LOCAL_PACKAGES = $(abspath $(TARGET))/$(if $(filter client,$(PROFILE)),local,test)-packages
 python-wheel: $(PYTHON_ENV)/ready
-	cd sdk-python && $(MATURIN) build --profile $(PROFILE) --locked --out $(LOCAL_PACKAGES)
+	$(call maturin,build,$(PROFILE)) --out $(LOCAL_PACKAGES)
 
 # If the installed Node is too old for the tools, a newer one from npm is used.
 NODE_ENV_DIR := $(abspath $(TARGET))/node
@@ -203,7 +212,7 @@ sdk-node/node_modules/.ready: sdk-node/package-lock.json
 
 # Builds the Node SDK in place.
 node-dev: sdk-node/node_modules/.ready
-	$(if $(CLIENTS_READY),@:,cd sdk-node && $(IN_NODE) npm run --silent build:native -- --release -- --locked)
+	$(if $(CLIENTS_READY),@:,cd sdk-node && $(CARGO_LIBRARIES) build | $(IN_NODE) node link-native.mjs $(HOST))
 	$(if $(CLIENTS_READY),@:,cd sdk-node && $(IN_NODE) npm run --silent build:ts)
 
 # Types, lints and tests of the Node SDK, against Folkmoot and etcd.
@@ -218,14 +227,12 @@ node-package: sdk-node/node_modules/.ready
 	mkdir -p $(LOCAL_PACKAGES) && cp LICENSE CHANGELOG.md sdk-node
 	cd sdk-node && $(IN_NODE) npm run --silent build:ts && npm pack --pack-destination $(LOCAL_PACKAGES)
 
-# The native library of the SDKs for Kotlin, Java, Ruby and Swift. Its explicit target is that of the other SDKs.
-HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
-LIBRARY = $(abspath $(TARGET))/$(HOST)/release/libfolkmoot_ffi.$(if $(findstring apple,$(HOST)),dylib,so)
+# The native library of the SDKs for Kotlin, Java, Ruby and Swift.
+LIBRARY = $(abspath $(TARGET))/release/libfolkmoot_ffi.$(if $(findstring apple,$(HOST)),dylib,so)
 WITH_LIBRARY = env FOLKMOOT_LIBRARY=$(LIBRARY) FOLKMOOT_BINARY=$(abspath $(FOLKMOOT))
 ffi-dev:
-	$(if $(CLIENTS_READY),@:,$(CARGO) build --release --locked --target $(HOST) -p folkmoot-ffi)
+	$(if $(CLIENTS_READY),@:,$(CARGO) build --release --locked $(ALL) --lib)
 
-JVM := $(abspath $(TARGET))/jvm
 # These programs run for seconds, too short for the optimising compiler to pay off.
 JAVA_FLAGS := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 # A repository of their own, so that builds for tests do not replace a jar that the user has installed.
@@ -296,7 +303,7 @@ packages-aarch64: build
 # Compares the puts per second with aetcd, against a running server: `make python-bench ENDPOINT=host:port`.
 python-bench: $(PYTHON_ENV)/ready
 	$(IN_PYTHON_ENV) pip install --quiet aetcd
-	cd sdk-python && $(MATURIN) develop --quiet --profile client --locked
+	$(call maturin,develop --quiet,client)
 	cd sdk-python && $(IN_PYTHON_ENV) python bench/puts.py $(ENDPOINT)
 
 LANGUAGES ?= rust python node kotlin java ruby
@@ -432,11 +439,16 @@ lint:
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --locked $(ALL) --all-targets -- -D warnings
 
-verify: lint ffi-dev
-	$(CARGO) clippy --release --locked -p folkmoot-python -p folkmoot-ffi -- -D warnings
-	$(CARGO) clippy --release --locked -p folkmoot-proto-gen -- -D warnings
-	$(CARGO) run --release --locked -p folkmoot-proto-gen -- --check
-	scripts/bindings --check $(LIBRARY)
+# The generators run for a second, and would take minutes to optimise. Clippy checks them while they are compiled.
+generators:
+	CARGO_PROFILE_DEV_DEBUG=false RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings \
+		$(CARGO) build --locked -p folkmoot-proto-gen -p folkmoot-bindgen
+PROTO_GEN := CARGO_MANIFEST_DIR=$(abspath proto/gen) $(TARGET)/debug/folkmoot-proto-gen
+BINDGEN := $(TARGET)/debug/folkmoot-bindgen
+
+verify: lint ffi-dev generators
+	$(PROTO_GEN) --check
+	scripts/bindings --check $(BINDGEN) $(LIBRARY)
 	scripts/version
 	scripts/clauses
 	scripts/compatibility
@@ -444,16 +456,16 @@ verify: lint ffi-dev
 	@if command -v cargo-deny >/dev/null; then $(CARGO) deny --offline check bans licenses sources; \
 	else echo 'cargo-deny is not installed: licences and sources are not checked'; fi
 
-fix:
+fix: generators
 	scripts/version --write
-	$(CARGO) run --release -p folkmoot-proto-gen
+	$(PROTO_GEN)
 	$(MAKE) --no-print-directory ffi-dev
-	scripts/bindings $(LIBRARY)
+	scripts/bindings $(BINDGEN) $(LIBRARY)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 bench: setup-test tools
-	$(CARGO) build --profile dist --locked $(ALL) --bin folkmoot
+	$(CARGO) $(DIST_BUILD)
 	$(BENCH) compare --folkmoot $(TARGET)/dist/folkmoot --etcd "$$(scripts/setup which-etcd)" $(ARGS)
 
 clean:

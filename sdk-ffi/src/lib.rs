@@ -8,6 +8,9 @@
 //! Methods behave like those of the same name in `folkmoot-bridge`, which documents them. Records are those of
 //! `folkmoot-client`.
 
+// This crate has no Rust tests, but `cargo test --lib` would compile it again.
+#![cfg(not(test))]
+
 mod admin;
 mod client;
 mod completions;

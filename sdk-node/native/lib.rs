@@ -9,6 +9,9 @@
 //!   process alive.
 //! - Bytes of arguments are copied on the caller's thread, so no other thread refers to JavaScript objects.
 
+// This crate has no Rust tests, but `cargo test --lib` would compile it again.
+#![cfg(not(test))]
+
 // The public TypeScript classes, which are the only callers, document the functions.
 #![allow(missing_docs)]
 // In a test build, napi registers no functions, so they are unused.

@@ -6,6 +6,9 @@
 //! Invariant: no thread of the bridge's runtime ever takes the GIL, because it could not renew leases while waiting for
 //! it. Callbacks run on separate threads that are allowed to block.
 
+// This crate has no Rust tests, but `cargo test --lib` would compile it again.
+#![cfg(not(test))]
+
 #![allow(clippy::too_many_arguments, reason = "Python passes the arguments one by one")]
 
 mod callback;
