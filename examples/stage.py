@@ -42,7 +42,8 @@ def rust(name: str) -> list[str]:
 
 def python(script: str) -> list[str]:
     """Return the command of a Python program."""
-    # -E ignores PYTHONUNBUFFERED. Without a buffer, a log line of another thread can land inside a line.
+    # -E ignores PYTHONUNBUFFERED. With unbuffered output, another thread's log message could land in the
+    # middle of a printed line.
     return [sys.executable, "-X", "faulthandler", "-E", str(HERE / script)]
 
 
@@ -68,7 +69,7 @@ class Program:
         self.name = name
         self.lines: list[str] = []
         self.ended = False
-        # The JVM reports the signal even after an orderly shutdown.
+        # After SIGTERM, the JVM exits with 128 + the signal number, even if it shut down cleanly.
         self._clean_status = 128 + signal.SIGTERM if command[0] == "java" else 0
         self._stage = stage
         self._read = 0
@@ -113,7 +114,7 @@ class Program:
         self._reader.join()
 
     def terminate(self) -> None:
-        """Send SIGTERM, and wait until the process has exited in order."""
+        """Send SIGTERM, and wait until the process has exited cleanly."""
         self._stage.say(f"SIGTERM to {self.name}")
         self.process.send_signal(signal.SIGTERM)
         try:

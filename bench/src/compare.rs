@@ -254,7 +254,7 @@ impl Bench<'_> {
             Group::Prefix => (spec.connections, spec.in_flight) = (2, 2),
             Group::WatchFanout => spec.in_flight = 1,
             Group::PutSecure => (spec.access, spec.preload) = (access.clone(), false),
-            // As many calls in flight as with gRPC.
+            // HTTP/1.1 allows one call per connection, so it takes 256 connections to match gRPC's calls in flight.
             Group::GatewayPut | Group::GatewayRange => (spec.connections, spec.in_flight) = (256, 1),
             _ => {}
         }
@@ -267,7 +267,7 @@ impl Bench<'_> {
         Ok(report)
     }
 
-    /// Returns the load for this cluster. The leader is the first endpoint and the first process.
+    /// Returns the load settings for this cluster. The leader comes first in both `endpoints` and `pids`.
     fn spec(&self, cluster: &Cluster, leader: Leader) -> Spec {
         let members = || cluster.beginning_with(leader.index);
         let load_count = if self.plan.spread { self.plan.members } else { 1 };

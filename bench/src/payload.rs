@@ -1,7 +1,8 @@
 //! Keys, values and requests of the workloads.
 //!
 //! A [`Template`] is a framed request that is encoded once and copied for each call. Each call supplies a key number,
-//! and only those digits are overwritten. All keys have the same length, so every length prefix stays valid.
+//! and only the digits at the end of each key are overwritten. All keys have the same length, so every length prefix
+//! stays valid.
 
 use std::ops::Range;
 

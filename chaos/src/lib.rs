@@ -16,7 +16,7 @@ pub mod wire;
 
 use std::io::Write as _;
 
-/// Prints a line; errors of stdout are ignored.
+/// Prints a line; write errors are ignored.
 pub fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

@@ -1,9 +1,9 @@
 //! Measures how long writes are interrupted by a change of leader.
 //!
 //! Writes go to every member at a steady rate, whether earlier ones were answered or not. Two durations are measured.
-//! The first runs from the disruptive [`Event`] until a new leader (recognized by the term in its response)
-//! acknowledges a write that was sent after the event. The second is the longest gap between two acknowledged writes
-//! around the event.
+//! The first runs from the disruptive [`Event`] until a write that was sent after the event is acknowledged under a new
+//! leader. A higher term in the response shows that the leader is new. The second is the longest gap between two
+//! acknowledged writes around the event.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

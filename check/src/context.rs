@@ -1,4 +1,4 @@
-//! Data shared by all checkers, computed once per history: the usable operations, and the last revision.
+//! Data shared by all checkers, computed once per history: the usable (well-formed) operations, and the last revision.
 
 use std::collections::HashSet;
 
@@ -61,9 +61,10 @@ impl<'a> Context<'a> {
         )
     }
 
-    /// Returns the store's last revision. If the history includes the committed changes (ground truth), it is taken
-    /// from those. Otherwise it is the largest revision that a client observed, capped at what the recorded writes and
-    /// lease deletions could have produced. The cap keeps a corrupt response header from inflating the result.
+    /// Returns the store's last revision. If the history includes the committed changes (ground truth), it is the
+    /// revision of the last change. Otherwise it is the largest revision that a client observed, capped at what the
+    /// recorded writes and lease deletions could have produced. The cap keeps a corrupt response header from inflating
+    /// the result.
     fn last_revision(&self) -> Revision {
         if let Some(truth) = &self.history.truth {
             let bound = i64::try_from(truth.len()).unwrap_or(i64::MAX).saturating_mul(2).saturating_add(1000);

@@ -66,8 +66,8 @@ struct Leases<'a> {
     context: &'a Context<'a>,
     timeline: &'a Timeline,
     lives: BTreeMap<LeaseId, Life>,
-    /// Whether a lease with an unknown id may exist. This happens when a grant leaves the id to the store and gets no
-    /// reply.
+    /// Whether a lease with an unknown id may exist. This happens when a client lets the store choose the id and never
+    /// receives the reply.
     unnamed_grants: bool,
 }
 
@@ -296,8 +296,8 @@ impl Leases<'_> {
             let Some((_, renewed)) = before.checked_sub(1).map(|index| may_renew[index]) else { continue };
             let overdue = settings.live.iter().find_map(|period| {
                 let bound = renewed.max(period.from).saturating_add(time);
-                // Count a reply only while the cluster is healthy (a live period). At other times, a deposed leader may
-                // still report that the lease exists.
+                // A reply proves that the lease exists only while the cluster is healthy (a live period). At other
+                // times, a deposed leader may still report that the lease exists.
                 let answer = matches!(known, Known::Operation(_));
                 (bound < *at && bound <= period.to && (!answer || *at <= period.to)).then_some(bound)
             });
@@ -344,7 +344,7 @@ impl Leases<'_> {
                 ended.entry(lease).or_insert(revision);
             }
             for event in &resolved.events {
-                // For a put that keeps the lease, the key was attached before.
+                // This includes puts with `ignore_lease`, whose events carry the lease that the key already had.
                 let Some(end) = ended.get(&event.kv.lease) else { continue };
                 let granted_again = self.lives.get(&event.kv.lease).is_some_and(|life| life.grants > 1);
                 if event.kind == EventKind::Put && !granted_again && resolved.known {

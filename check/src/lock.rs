@@ -83,8 +83,8 @@ fn check_hold(hold: &LockHold, keys: &[&Bytes], timeline: &Timeline, context: &C
         hold.token,
         hold.acquired_revision
     );
-    // Unless the store's committed changes were recorded, the key may also have been deleted without any client seeing
-    // it.
+    // Skip the check if the key's last change is not fully known. That happens when the store's committed changes were
+    // not recorded and no client observed the whole revision.
     if live(&hold.key) != Some(hold.token) && !uncertain {
         let last = timeline.key_at(&hold.key, hold.acquired_revision);
         report.add(Rule::LockExclusion, || {
@@ -106,7 +106,8 @@ fn check_hold(hold: &LockHold, keys: &[&Bytes], timeline: &Timeline, context: &C
     }
 }
 
-/// Whether an unknown change may have affected a key since the key's last known change.
+/// Whether `key` may have changed unobserved: some revision after its last known change, up to `until`, is not fully
+/// known.
 fn doubtful(key: &Bytes, until: Revision, timeline: &Timeline) -> bool {
     let Some((changed, _)) = timeline.key_at(key, until) else { return true };
     timeline.has_unknown()

@@ -1,8 +1,8 @@
 //! Reference model: a minimal store with etcd's rules for keys and revisions.
 //!
-//! Requests are planned first: this computes the reply and the changes, but applies nothing. Changes are applied in a
-//! second step, because some committed changes have no known request. The model stores which keys are attached to
-//! which lease, but no deadlines.
+//! A request is handled in two steps: `plan` computes the reply and the changes, and `apply` applies the changes. The
+//! steps are separate so that a committed change can be applied even if the request behind it is unknown. The model
+//! stores which keys are attached to which lease, but no deadlines.
 //!
 //! A key is *uncertain* if it may have been changed without any client seeing the change. Replies about uncertain keys
 //! cannot be checked.

@@ -19,7 +19,8 @@ pub enum Source {
 pub struct Observed {
     /// `(time, largest revision observed until then, its source)`.
     seen: Vec<(Nanos, Revision, Source)>,
-    /// `(revision, latest time)`: a linearizable operation invoked at this time returned at most this revision.
+    /// `(revision, time)`, ordered by revision. Among the linearizable operations that returned at most `revision`, the
+    /// last one was invoked at `time`.
     below: Vec<(Revision, Nanos)>,
 }
 

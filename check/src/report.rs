@@ -53,8 +53,8 @@ pub enum Rule {
     /// A progress notification moved backwards or overtook undelivered events, or a response header had an older
     /// revision than its events.
     WatchProgress,
-    /// A watch was cancelled by a compaction that did not happen or did not affect it, or it continued after the
-    /// cancellation.
+    /// A watch was cancelled as compacted although the revisions it needed were still available, or a watch kept
+    /// delivering messages after such a cancellation.
     WatchCompaction,
     /// A lease ended before its time to live had passed.
     LeaseEarly,

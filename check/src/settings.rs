@@ -31,7 +31,7 @@ pub struct LeaseSettings {
     /// Time that a lease may exist beyond its time to live (etcd: an election timeout plus 2 seconds). The time to
     /// live counts from the last renewal, or from the start of the live period if that is later.
     pub slack: Nanos,
-    /// How long after the client's timeout a request can still take effect, because it was in transit or queued at a
+    /// How long a request can still take effect after the client has timed out. It may be in transit, or queued at a
     /// paused member. `None` means no limit. In that case, a lease is not checked for late expiry if one of its
     /// renewals has an unknown outcome.
     pub linger: Option<Nanos>,

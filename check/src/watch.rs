@@ -2,8 +2,8 @@
 //! events, it must report that to the client.
 //!
 //! A session starts with the first request, and again each time the client resumes the watch. Each session is checked
-//! separately: its events must be exactly those of the [`Timeline`] that match the request, from its start to the
-//! last message.
+//! separately: from its start to its last message, it must deliver exactly the events in the [`Timeline`] that match
+//! the request.
 
 use crate::context::Context;
 use crate::display::{At, List};
@@ -134,7 +134,7 @@ impl Judge<'_> {
             WatchMessage::Progress { at, revision } => self.progress(*at, *revision),
             WatchMessage::Compacted { at, compact_revision } => self.compacted(*at, *compact_revision),
             WatchMessage::Ended { .. } => {
-                // A stream that breaks in the middle of a fragmented revision is no violation.
+                // A stream that breaks in the middle of a fragmented revision is not a violation.
                 if self.watch.request.fragment {
                     self.session.open = None;
                 }
@@ -193,8 +193,8 @@ impl Judge<'_> {
         }
         if revision <= session.last_event {
             let (last, again) = (session.last_event, session.delivered.binary_search(&revision).is_ok());
-            // This is the rest of a revision that was split across messages. Its first part already reported
-            // `WatchTorn`.
+            // This is the rest of a revision that was split across messages. `WatchTorn` was already reported for the
+            // first part.
             if again && last == revision && !self.repeats(event) {
                 return;
             }
@@ -232,7 +232,7 @@ impl Judge<'_> {
         first.is_none_or(|first| first.kv == event.kv)
     }
 
-    /// Checks the events of the open revision, which is now complete.
+    /// Checks the events collected in `Session::open`, once no more events of that revision are expected.
     fn close(&mut self) {
         let Some((revision, seen)) = self.session.open.take() else { return };
         let Some(resolved) = self.timeline.get(revision) else {

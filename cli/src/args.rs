@@ -20,7 +20,8 @@ use crate::serve::ServeArgs;
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Prefixes of the environment variables that stand in for flags; if both are set, the first wins.
+/// Prefixes of the environment variables that stand in for flags. If a variable is set under both prefixes, the first
+/// prefix wins.
 const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
 
 /// A key-value and coordination store that speaks the etcd v3 API: server and client

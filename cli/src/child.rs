@@ -110,9 +110,9 @@ impl Running {
         self.wait().await
     }
 
-    /// Waits until the process exits. If `lost` resolves first, stops the process and returns that failure. If this
-    /// process is signalled to stop, it sends the child SIGTERM; the caller holds its lock or leadership until the
-    /// process has exited.
+    /// Waits until the child exits. If `lost` resolves first, meaning that the caller has lost its lock or leadership,
+    /// stops the child and returns that failure. On SIGINT or SIGTERM, sends the child SIGTERM and keeps waiting, so
+    /// the caller holds its lock or leadership until the child has exited.
     ///
     /// The exit code is converted by [`outcome`].
     pub async fn run_while_held(

@@ -23,8 +23,8 @@ pub struct ConnectOptions {
     pub dial_timeout: Duration,
     /// Timeout of one call, unless the call waits by design, as for a lock.
     pub command_timeout: Duration,
-    /// TLS settings. With `None` only connections to `https://` endpoints are encrypted, and verified with the system's
-    /// root certificates.
+    /// TLS settings. With `None`, only `https://` endpoints use TLS, and they are verified against the system's root
+    /// certificates.
     pub tls: Option<TlsOptions>,
     /// User name and password.
     pub credentials: Option<(String, String)>,

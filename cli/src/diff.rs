@@ -32,7 +32,7 @@ fn middle<'a>(old: &[&'a str], new: &[&'a str], all: &mut Vec<Line<'a>>) {
     let (mut at_old, mut at_new) = (0, 0);
     if old.len().saturating_mul(new.len()) <= PAIRS_MAX {
         let width = new.len() + 1;
-        // Length of the longest common subsequence from this row and column on.
+        // Each cell holds the length of the longest common subsequence of `old[row..]` and `new[column..]`.
         let mut common = vec![0_u32; (old.len() + 1) * width];
         for row in (0..old.len()).rev() {
             for column in (0..new.len()).rev() {

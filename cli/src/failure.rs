@@ -56,8 +56,8 @@ impl Failure {
 }
 
 impl From<folkmoot_client::Error> for Failure {
-    /// Keeps the store's message unchanged, because users search for it. If no response arrived, adds the endpoint,
-    /// and, for a write, states whether it may have been applied.
+    /// Keeps the store's message unchanged, because users search for it. If no response arrived, appends the endpoint,
+    /// plus a warning if a write may have been applied anyway.
     fn from(error: folkmoot_client::Error) -> Self {
         let mut message = error.message().to_owned();
         let Some(endpoint) = error.endpoint() else {

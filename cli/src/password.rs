@@ -1,5 +1,5 @@
-//! Passwords from the terminal or from standard input. Other programs can read the command line, so a password should
-//! not be part of it.
+//! Passwords from the terminal or from standard input. This keeps them off the command line, which other programs can
+//! read.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

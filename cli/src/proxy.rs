@@ -13,7 +13,7 @@ use crate::args::duration;
 use crate::failure::{Failure, Result};
 use crate::signals::StopRequests;
 
-/// Flags of etcd's gRPC proxy that tune it, and do not apply to forwarded connections.
+/// Tuning flags of etcd's gRPC proxy. They are accepted but ignored, because this proxy only forwards connections.
 const IGNORED: [&str; 12] = [
     "advertise-client-url",
     "dial-keepalive-time",
@@ -28,7 +28,8 @@ const IGNORED: [&str; 12] = [
     "max-send-bytes",
     "permit-without-stream",
 ];
-/// Flags that would change keys, guarantees or addresses, each with an alternative.
+/// Unsupported flags of etcd's gRPC proxy, each with a suggested alternative. They affect keys, guarantees or
+/// addresses, so they are rejected instead of ignored.
 const REFUSED: [(&str, &str); 7] = [
     ("namespace", "set the namespace in the clients"),
     ("resolver-prefix", "add observers, which clients find in the member list"),
@@ -144,7 +145,7 @@ fn failed(error: impl ToString) -> Failure {
     Failure::new(error.to_string())
 }
 
-/// Runs a proxy until the process receives a stop signal. `words` include the name of the program.
+/// Runs a proxy until the process receives a stop signal. `words` is the command line, including the program name.
 pub fn run(words: Vec<std::ffi::OsString>) -> Result<()> {
     let has_flag = |flag| {
         words
@@ -163,7 +164,7 @@ pub fn run(words: Vec<std::ffi::OsString>) -> Result<()> {
         tracing::warn!(setting = format!("--{flag}"), "no effect: the proxy forwards connections");
     }
     tokio::runtime::Runtime::new()?.block_on(async {
-        // The messages are etcd's: test frameworks wait for them.
+        // The readiness log messages match etcd's, because test frameworks wait for them.
         match cli {
             ProxyCli::Gateway(Start::Start(GatewayArgs { route, .. })) => {
                 let members = route.members(|_| false).await?;
@@ -228,7 +229,8 @@ impl Route {
         })
     }
 
-    /// Returns the members. `encrypts` gets whether an endpoint has the scheme `https`, or `None` if it has no scheme.
+    /// Returns the URLs of the members to forward to. `encrypts` decides whether the proxy uses TLS for an endpoint.
+    /// Its argument is `Some(true)` for `https`, `Some(false)` for `http`, and `None` for an endpoint without a scheme.
     async fn members(&self, encrypts: impl Fn(Option<bool>) -> bool) -> Result<Vec<ServiceUrl>> {
         let endpoints = match &self.discovery_srv {
             Some(domain) => self.look_up(domain).await?,

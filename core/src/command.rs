@@ -14,9 +14,9 @@
 //!
 //! [`ENTRY_FORMAT`] increases each time the format is extended. A build that supports only format 1 halts when it
 //! reaches a format 2 command, so members reject such commands with `NotCapable` until the cluster has agreed on format
-//! 2 ([`Kind::EntryFormat`]). New clusters start at the newest one. In older clusters, the leader proposes the upgrade
-//! once every member has reported that it supports it; older builds ignore these reports. If a member with an older
-//! build joins after the upgrade, it halts at the first format 2 command.
+//! 2 ([`Kind::EntryFormat`]). New clusters start at the newest format. In older clusters, the leader proposes the
+//! upgrade once every member has reported support for the new format; older builds ignore these reports. If a member
+//! with an older build joins after the upgrade, it halts at the first format 2 command.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 

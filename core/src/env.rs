@@ -142,7 +142,7 @@ impl WriteBatch {
         self.buf.reserve(bytes);
     }
 
-    /// Frees the unused capacity if less than a third of it is used.
+    /// Frees the unused capacity if the buffer is less than a third full.
     pub fn trim(&mut self) {
         if self.buf.len() < self.buf.capacity() / 3 {
             self.buf.shrink_to_fit();

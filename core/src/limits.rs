@@ -55,9 +55,9 @@ pub const TAIL_BYTES_FOR_SNAPSHOT: usize = 256 << 20;
 pub const STATE_HASHES_KEPT: usize = 16_384;
 /// Bytes of entries in one append message to a follower; a larger entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 512 * 1024;
-/// Largest number of unacknowledged append messages in flight to one follower. This many maximum-size messages must fit
-/// into the transport's 64 MiB queue for that follower. Otherwise the entries that follow a snapshot would be sent and
-/// dropped repeatedly.
+/// Largest number of unacknowledged append messages in flight to one follower. Even at their maximum size, all of them
+/// must fit into the transport's 64 MiB queue for that follower. Otherwise the entries that follow a snapshot would be
+/// sent and dropped repeatedly.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 40;
 /// Size of a write-ahead log segment in bytes.
 pub const WAL_SEGMENT_BYTES: usize = 64 << 20;

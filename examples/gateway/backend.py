@@ -1,7 +1,7 @@
 """A backend of the gateway, in Python: ``backend.py ENDPOINTS ID``.
 
-It registers itself as an instance of the service ``greeter``. On ``SIGTERM`` it drains: it marks itself in
-the registry, so that it receives no new requests, and exits when the open ones are answered.
+It registers itself as an instance of the service ``greeter``. On ``SIGTERM`` it drains: it marks itself as
+draining in the registry so that it gets no new requests, finishes the requests in flight, and exits.
 """
 
 import signal

@@ -40,7 +40,7 @@ async function serve(request, response) {
       answer = await forward(request, pick.instance)
     } catch (error) {
       pick.fail()
-      // Only a GET can be repeated: it has no side effects, and no body that was already consumed.
+      // Only a GET can be repeated: it has no side effects, and no body that would have to be sent again.
       if (request.method === 'GET' && attempt <= Number(retries)) continue
       return response.writeHead(502).end(`${pick.addr}: ${error.message}\n`)
     }
@@ -64,7 +64,7 @@ server.listen(0, '127.0.0.1')
 await once(server, 'listening')
 console.log(`listening on http://127.0.0.1:${server.address().port}`)
 
-// The gateway drains as well: it accepts no new connections, and exits when the open requests are answered.
+// The gateway drains as well: it accepts no new connections, and exits after the requests in flight.
 await once(process, 'SIGTERM')
 server.close()
 server.closeIdleConnections()

@@ -78,7 +78,7 @@ def play(stage: Stage) -> None:
 
 
 def written(stage: Stage, first_revision: int) -> list[tuple[int, str, int]]:
-    """Return all writes from the history of the store, in order, as number, replica and token."""
+    """Return all reports in the store's history, in order, as ``(number, replica, token)`` tuples."""
     found: list[tuple[int, str, int]] = []
     last = stage.client.get_range(LAST).header.revision
     with stage.client.watch(LAST, from_revision=first_revision) as watch:

@@ -35,7 +35,7 @@ for (;;) {
     })
   } catch (error) {
     if (!(error instanceof SessionLostError || error instanceof NotLeaderError)) throw error
-    // Another replica may lead by now. This one becomes a candidate again, with a new session.
+    // Another replica may be the leader by now. Campaign again with a new session.
     console.log(`rejected token=${token} ${error.message} code=${error.code}`)
   } finally {
     await session.close()

@@ -36,7 +36,7 @@ async def main(endpoints: str, name: str) -> None:
                         print(f"leading token={token}", flush=True)
                         await job(client, name, leadership)
             except (folkmoot.SessionLost, folkmoot.NotLeader) as error:
-                # Another replica may lead by now. This one becomes a candidate again, with a new session.
+                # Another replica may be the leader by now. Campaign again with a new session.
                 print(f"rejected token={token} {error}", flush=True)
 
 

@@ -30,7 +30,7 @@ Folkmoot::Client.open(endpoints) do |client|
       end
     end
   rescue Folkmoot::SessionLost, Folkmoot::NotLeader => e
-    # Another replica may lead by now. This one becomes a candidate again, with a new session.
+    # Another replica may be the leader by now. Campaign again with a new session.
     puts "rejected token=#{token} #{e.message}"
   end
 end

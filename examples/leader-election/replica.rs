@@ -39,7 +39,7 @@ async fn main() -> Result<()> {
         println!("leading token={}", leadership.token().revision);
         let Err(error) = job(&client, &name, &leadership).await else { return Ok(()) };
         match error.kind() {
-            // Another replica may lead by now. The session is over, so this one campaigns again with a new session.
+            // Another replica may be the leader by now. Campaign again with a new session.
             ErrorKind::SessionLost | ErrorKind::NotLeader => {
                 println!("rejected token={} {error}", leadership.token().revision);
             }

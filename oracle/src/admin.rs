@@ -6,7 +6,7 @@ use crate::transport::{Failure, Transport, rpc, service};
 
 macro_rules! calls {
     ($($name:ident($request:ident) -> $response:ident, $service:ident $path:literal;)*) => {
-        /// A request of the services Auth, Cluster and Maintenance.
+        /// A request to the Auth, Cluster or Maintenance service.
         #[derive(Clone, Debug, PartialEq)]
         pub enum AdminRequest {
             $(#[doc = concat!("`", stringify!($name), "`.")] $name(pb::$request),)*
@@ -94,8 +94,8 @@ calls! {
 }
 
 impl AdminAnswer {
-    /// Replaces values that may differ between two correct servers with placeholders, which still show whether a field
-    /// was set.
+    /// Puts placeholders in the fields that may differ between two correct servers. A placeholder still shows whether
+    /// the field was set.
     pub fn anonymise(&mut self) {
         match self {
             AdminAnswer::Authenticate(response) => blank(&mut response.token),

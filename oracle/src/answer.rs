@@ -79,7 +79,7 @@ pub struct WatcherLog {
     pub stream: StreamIndex,
     /// Id of the watcher; -1 for rejected creations and for progress of the whole stream.
     pub watch_id: i64,
-    /// Received items, oldest first. Their division into responses is not recorded.
+    /// Received items, oldest first. How they were grouped into responses is not recorded.
     pub items: Vec<WatchItem>,
 }
 

@@ -19,8 +19,8 @@ use crate::watching::WatchStream;
 
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// Timeout of `Lock` and `Campaign`. They can block forever, but only when a failing test script has been shrunk by
-/// removing requests.
+/// Timeout of `Lock` and `Campaign`. Generated scripts never block in these calls, but a script from which the shrinker
+/// has removed requests may block forever.
 const PATIENCE_BLOCKING: Duration = Duration::from_secs(1);
 /// Token that no server has issued.
 const FORGED_TOKEN: &str = "forged";

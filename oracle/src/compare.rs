@@ -1,10 +1,9 @@
 //! Decides whether two answers are equivalent.
 //!
-//! Both answers are converted to a canonical form, which omits only what may differ between two correct servers:
-//! the values of cluster id, member id and term (but not whether they are set), the remaining time of leases, the
-//! order of unordered lists, and the order of keys with equal sort values. Everything else is compared exactly. If the
-//! answers still differ, the table of known differences is consulted. A difference that it does not list is reported as
-//! a finding.
+//! Both answers are converted to a canonical form, which omits only what may differ between two correct servers: the
+//! values of cluster id, member id and term (but not whether they are set), the remaining time of leases, the order of
+//! unordered lists, and the order of keys with equal sort values. Everything else is compared exactly. If the answers
+//! still differ, the table of known differences is consulted. Any difference not listed there is reported.
 
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::mvccpb::KeyValue;

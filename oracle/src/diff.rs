@@ -1,10 +1,10 @@
 //! The differential test: generates a script of random requests from each seed, runs it against two servers, and
 //! reports the differences.
 //!
-//! Several seeds share a pair of servers, because starting a server takes longer than a script. Both servers
-//! receive the same requests, so their revisions stay equal as long as they behave the same. After a difference, their
-//! states are no longer comparable: both servers are restarted with empty data, the script is replayed alone and,
-//! if the difference recurs, shortened.
+//! Several seeds share a pair of servers, because starting a server takes longer than a script. Both servers receive
+//! the same requests, so their revisions stay equal as long as they behave the same. After a difference, their states
+//! are no longer comparable: both servers are restarted with empty data, and the script is replayed on its own. If the
+//! difference recurs, the script is shortened.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -142,7 +142,7 @@ impl Report {
     }
 }
 
-/// A pair of servers, with everything that is needed to restart them.
+/// One thread's pair of servers, with everything that is needed to restart them.
 struct Lane<'a> {
     config: &'a DiffConfig,
     pair: Pair,
@@ -239,7 +239,8 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
                 let mut server = Member::alone(program.clone(), "default", directory.path().join(name))?;
                 server.settings.flags = config.profile.flags();
                 if program.kind == Kind::Folkmoot {
-                    // etcd has no such limit, and the wrong passwords of one script would count for the next.
+                    // etcd does not limit failed logins. With a low limit, the wrong passwords of one script would also
+                    // count against the next script.
                     server.settings.flags.push("--max-login-failures=1000000".into());
                 }
                 servers::start(&mut server).await?;

@@ -4,9 +4,9 @@
 //! requests are compared like any other.
 //!
 //! The watch API does not define whether a response arrives before or after the events of earlier requests. Some
-//! requests depend on this order, such as cancelling a watcher or compacting history that it still needs. Before
-//! these, the driver lets the watchers *settle*: it writes to the first key of every watcher and waits until each
-//! one has received the event. The received events can then be compared exactly.
+//! requests depend on this order, such as cancelling a watcher or compacting history that it still needs. Before such a
+//! request, the driver lets the watchers *settle*: it writes to the first key in every watcher's range and waits until
+//! each watcher has received the event. The received events can then be compared exactly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,7 +90,8 @@ struct Driver<'a> {
     mutation: Option<Mutation>,
     context: Context,
     watchers: BTreeMap<(StreamIndex, i64), Watcher>,
-    /// Ids for which the server answers a cancel request. They include watchers that a compaction has cancelled.
+    /// Watch ids that are still in use on the server, so a cancel request for them gets a response. A watcher that was
+    /// cancelled by a compaction keeps its id.
     taken: BTreeSet<(StreamIndex, i64)>,
     /// Whether a compaction, possibly from an earlier script, may still be deleting revisions.
     sweeping: bool,

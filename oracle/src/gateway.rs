@@ -45,13 +45,13 @@ impl Gateway {
         A: Message + Default,
     {
         let [input, output] = descriptors(rpc)?;
-        // Put the connection back only once the response has arrived. Otherwise, if this call is cancelled, the next
-        // call could receive its response.
+        // Put the connection back only once the response has arrived. Otherwise, the next call could receive the
+        // response meant for a cancelled call.
         let mut connection = match self.idle.take() {
             Some(idle) => idle,
             None => self.dial().await?,
         };
-        // The server may have closed it meanwhile.
+        // The server may have closed the connection while it was idle.
         if connection.ready().await.is_err() {
             connection = self.dial().await?;
         }
@@ -112,7 +112,7 @@ impl Gateway {
     }
 }
 
-/// The messages of a response, one in each line.
+/// The body of a streaming response, with one message per line.
 struct Lines {
     body: Incoming,
     buffer: Vec<u8>,

@@ -1,5 +1,5 @@
-//! Known differences between older versions of etcd, which distributions package, and the newest one. Where they
-//! differ, Folkmoot follows the newest one.
+//! Known differences between etcd and Folkmoot that the comparison tolerates. Some apply to every etcd version. Others
+//! apply only to the older versions that distributions package, because Folkmoot follows the newest etcd.
 //!
 //! Each entry is as narrow as possible. It applies only to the affected etcd versions and requests, and only if the two
 //! answers differ. It then changes only the affected fields. The report counts every use.
@@ -15,7 +15,7 @@ use crate::request::{Context, Request};
 pub struct Known {
     /// Short name for the report.
     pub name: &'static str,
-    /// Reason why the difference is not a finding.
+    /// Reason why the difference is tolerated.
     pub reason: &'static str,
     /// First version of etcd without the difference, as major, minor and patch.
     pub until: [u64; 3],

@@ -37,8 +37,8 @@ impl FromStr for Target {
     }
 }
 
-/// Returns the parent of the data directories: in memory if possible, because most comparisons do not test the
-/// disk.
+/// Returns the parent of the data directories. An in-memory file system is preferred, because most comparisons do not
+/// test the disk.
 pub fn fast_root() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }

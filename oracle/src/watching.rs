@@ -14,8 +14,8 @@ use pb::watch_request::RequestUnion;
 use crate::answer::WatchItem;
 use crate::transport::{Exchange, Failure, Transport, rpc, service};
 
-/// How long to wait for an expected watch response. etcd serves lagging watchers every 100 ms, so a response that has
-/// not arrived by then never will.
+/// How long to wait for an expected watch response. etcd serves lagging watchers every 100 ms, so a response that
+/// misses this much longer timeout will never arrive.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Everything that the watchers of one stream received.

@@ -1,6 +1,6 @@
 //! Tests the oracle (the differential and crash test tool) against real etcd. Two etcd servers must compare equal.
-//! Corrupted answers must be detected, and the failing script shrunk. The crash test must pass unless a revision is
-//! missing.
+//! Corrupted answers must be detected, and the failing script shrunk. The crash test must pass, and must fail when a
+//! revision is deliberately hidden from it.
 //!
 //! Needs an etcd program (`ETCD`, by default `/usr/bin/etcd`, where `scripts/setup test` installs it).
 

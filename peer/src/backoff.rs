@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Exponential backoff between a minimum and a maximum. Each delay is shortened at random by up to a half, so that
-/// members that lost each other at the same time do not reconnect at the same time.
+/// members that were disconnected together do not all reconnect at once.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min: Duration,

@@ -114,7 +114,7 @@ pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     out.put_u32_le(u32::try_from(count).expect("bounded far below 4 G"));
 }
 
-/// Returns the longest prefix of `text` that has at most `bytes_max` bytes and ends between characters.
+/// Returns the longest prefix of `text` that has at most `bytes_max` bytes and ends on a character boundary.
 pub(crate) fn cut(text: &str, bytes_max: usize) -> &str {
     let end = (0..=bytes_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]

@@ -157,7 +157,8 @@ impl FrameReader {
         }
     }
 
-    /// Reads until the peer closes the connection: closing it first could reset it and lose the last frame sent.
+    /// Reads until the peer closes the connection. If this side closed first, a TCP reset could discard the last frame
+    /// before the peer reads it.
     async fn linger(&mut self) {
         let drain = async {
             loop {
@@ -223,7 +224,7 @@ impl FrameWriter {
                     self.send(Kind::Ping, &content).await
                 }
                 Err(_) => self.ping().await,
-                // The reading side is gone, and the connection with it.
+                // The reader has been dropped, so the connection is ending.
                 Ok(Err(_)) => return std::future::pending().await,
             };
             if sent.is_err() {

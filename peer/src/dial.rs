@@ -32,7 +32,7 @@ pub enum DialError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The TLS handshake failed: one side refused the certificate of the other one.
+    /// The TLS handshake failed: one side rejected the other side's certificate.
     #[error("TLS handshake failed: {reason}: url={url}")]
     Tls {
         /// The URL.

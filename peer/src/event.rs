@@ -15,7 +15,7 @@ pub struct PeerMember {
     pub id: MemberId,
     /// Peer URLs, tried in turn.
     pub urls: Vec<String>,
-    /// Id of its disk, once known; a member with another disk is refused.
+    /// Random id of the member's data directory, once known. The member is refused if it presents a different id.
     pub disk_id: Option<u64>,
 }
 
@@ -24,7 +24,7 @@ pub struct PeerMember {
 pub struct SnapshotToSend {
     /// The caller's number for the snapshot, repeated in [`Event::SnapshotSent`].
     pub id: u64,
-    /// Opaque message that the files belong to; it is delivered together with them.
+    /// Opaque message that is delivered together with the files.
     pub message: Bytes,
     /// Directory whose files are sent. It must not change before [`Event::SnapshotSent`].
     pub dir: PathBuf,
@@ -67,8 +67,8 @@ pub enum Event {
         /// The refusing member.
         by: MemberId,
     },
-    /// A peer refused the connection, or this member refused the peer that answered. Reported when the reason differs
-    /// from the last one.
+    /// A peer refused the connection, or this member refused the peer that answered. Not reported again while the
+    /// reason stays the same.
     Refused {
         /// The peer.
         by: MemberId,
@@ -89,7 +89,7 @@ pub enum Event {
         from: MemberId,
         /// The sender's number for the snapshot.
         id: u64,
-        /// The message that the files belong to.
+        /// The opaque message that was sent with the files.
         message: Bytes,
         /// Directory that contains the files.
         dir: PathBuf,

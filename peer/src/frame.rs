@@ -71,8 +71,8 @@ impl Kind {
 pub struct Salt(u32);
 
 impl Salt {
-    /// Derives the salts of a connection from the checksums of its two handshake messages, each of which covers a
-    /// random number. Returns the dialler's direction first, then the acceptor's.
+    /// Derives the salts of a connection from the checksums of its two handshake messages, each of which contains a
+    /// random nonce. Returns the salt for the dialler's frames, then the salt for the acceptor's frames.
     pub fn of_handshake(dialler_crc: u32, acceptor_crc: u32) -> (Self, Self) {
         let both =
             crc32c::crc32c_append(crc32c::crc32c(&dialler_crc.to_le_bytes()), &acceptor_crc.to_le_bytes());

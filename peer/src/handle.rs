@@ -30,8 +30,8 @@ impl fmt::Debug for PeerHandle {
 }
 
 impl PeerHandle {
-    /// Starts the transport without any other member; [`Self::set_members`] adds them. Removes unfinished snapshots
-    /// from the staging directory.
+    /// Starts the transport with no peers; [`Self::set_members`] adds them. Removes unfinished snapshots from the
+    /// staging directory.
     ///
     /// Tasks run on `runtime`, which should have a single thread. `on_event` and `cluster_info` are called on that
     /// runtime and must not block or panic; only [`Event::SnapshotArrived`] is reported on a thread that may block.
@@ -150,7 +150,7 @@ impl PeerHandle {
     pub async fn shutdown(&self) {
         let shared = Arc::clone(&self.shared);
         let stopped = self.shared.tasks.runtime().spawn(async move { shared.tasks.stop().await });
-        // Fails only if the runtime is gone, and all tasks with it.
+        // This fails only if the runtime has shut down, in which case all tasks have already ended.
         let _ = stopped.await;
     }
 }

@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, acceptor: Ac
 fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAddr) {
     let Some(abandoned) = shared.handshakes.admit(from, shared.config.handshakes_max) else {
         warn_refused(shared, from, None, &Refusal::Busy);
-        // The refusal is sent in plain text, which a dialler that uses TLS could not read.
+        // Send the refusal only on a port without TLS: it is plain text, which a TLS dialler could not read.
         if !acceptor.accepts_tls() {
             let refusal = Refusal::Busy.encode();
             stream::turn_away(&tcp, &Block::encode(Versions::OURS, BlockKind::Refused, &refusal).0);

@@ -173,8 +173,8 @@ async fn write(shared: &Shared, peer: &Peer, writer: &mut FrameWriter, start: In
     }
 }
 
-/// Returns once the membership lists a disk id for `peer` that differs from `disk_id`, the one from this connection's
-/// handshake.
+/// Returns a refusal as soon as the membership records a different disk id for `peer`. `disk_id` is the id that the
+/// peer sent in this connection's handshake.
 async fn wrong_disk(peer: &Peer, disk_id: u64) -> Refusal {
     loop {
         let expected = peer.target.lock().disk_id;

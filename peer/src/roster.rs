@@ -16,7 +16,8 @@ pub(crate) struct Roster {
     /// The other members, each with the id of its disk if known.
     members: BTreeMap<MemberId, Option<u64>>,
     removed: BTreeSet<MemberId>,
-    /// For each member, the disk id and generation (higher at each start) of its newest process to have connected.
+    /// The disk id and generation from each member's most recent accepted connection. A member's generation increases
+    /// each time it starts.
     newest: BTreeMap<MemberId, (u64, u64)>,
 }
 
@@ -59,7 +60,7 @@ impl Roster {
         }
     }
 
-    /// Records the process of a member that passed [`Self::check`] and is connected.
+    /// Records the disk id and generation of a member that passed [`Self::check`] and is connected.
     pub fn saw(&mut self, hello: &Hello) {
         self.newest.insert(hello.from, (hello.disk_id, hello.boot));
     }

@@ -157,7 +157,7 @@ pub(crate) struct State {
     inbound: HashMap<(MemberId, Purpose), Inbound>,
     /// The snapshot that is being sent to each member.
     pub outgoing: HashMap<MemberId, Outgoing>,
-    /// Received parts of each member's snapshot.
+    /// The state of the snapshot being received from each member.
     pub slots: HashMap<MemberId, Arc<tokio::sync::Mutex<Slot>>>,
     serial: u64,
 }
@@ -168,7 +168,7 @@ impl State {
         self.serial
     }
 
-    /// Ends the connections that the roster no longer allows.
+    /// Ends the connections that the roster (the current membership) no longer allows.
     pub fn end_refused(&mut self) {
         let roster = &self.roster;
         for (_, inbound) in self.inbound.extract_if(|_, inbound| roster.check(&inbound.hello).is_err()) {
@@ -277,12 +277,13 @@ impl Shared {
         self.config.tls.check_member(certificate, &member)
     }
 
-    /// Registers a connection from another member, which replaces its previous one for the same purpose.
+    /// Registers a connection from another member, replacing that member's previous connection for the same purpose.
     pub fn register(self: &Arc<Self>, hello: &Hello, purpose: Purpose) -> Result<Registered, Refusal> {
         let mut state = self.state.lock();
         state.roster.check(hello)?;
         state.roster.saw(hello);
-        // Messages still in flight from an older process of the member must not mix with those of this one.
+        // If the member has restarted, close the connections of its old process, so that messages still in flight on
+        // them do not mix with new ones.
         state.end_refused();
         let (serial, key) = (state.next_serial(), (hello.from, purpose));
         let (close, closed) = oneshot::channel();
@@ -312,8 +313,8 @@ impl Shared {
     pub async fn tell_unreachable(self: Arc<Self>) {
         loop {
             self.unreachable_changed.notified().await;
-            // Release the lock before running the callbacks: they may send messages, which can call
-            // `report_unreachable` and take it again.
+            // Release the lock before running the callbacks. A callback may send a message, and a failed send takes the
+            // same lock in `report_unreachable`.
             let lost = std::mem::take(&mut *self.unreachable.lock());
             for peer in lost {
                 self.emit(Event::Unreachable { peer });

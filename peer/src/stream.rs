@@ -52,7 +52,7 @@ impl PeerTls {
     pub(crate) fn check_name(&self, certificate: Option<&Certificate>) -> Result<(), Refusal> {
         match certificate {
             Some(certificate) => self.options.check_name(certificate).map_err(Refusal::Certificate),
-            // The acceptor requires no certificate, or its port also accepts connections without TLS.
+            // A certificate can be missing only if the acceptor does not require one, or also accepts plaintext.
             None => Ok(()),
         }
     }

@@ -43,7 +43,7 @@ impl Tasks {
 
     fn add(&self, start: impl FnOnce(&mut JoinSet<()>)) {
         let mut running = self.running.lock();
-        // After `stop` there is no set: the new task is dropped on return, after the lock is released.
+        // After `stop`, `running` is `None`: the new task is dropped on return, after the lock is released.
         if let Some(running) = running.as_mut() {
             while let Some(ended) = running.try_join_next() {
                 report(ended);
@@ -57,7 +57,7 @@ impl Tasks {
         self.running.lock().is_none()
     }
 
-    /// Aborts all tasks and waits up to `STOP_TIMEOUT` for their end. Must run on the runtime.
+    /// Aborts all tasks and waits up to `STOP_TIMEOUT` for them to finish. Must run on the runtime.
     pub async fn stop(&self) {
         let Some(mut running) = self.running.lock().take() else { return };
         running.abort_all();

@@ -131,7 +131,7 @@ impl Client {
         ffi_future(async { Ok(client.alarm_disarm(alarm).await?) }).await
     }
 
-    /// Defragments the database of the member at this endpoint, which returns unused space to the file system.
+    /// Defragments the database of the member at `endpoint`, to return unused space to the file system.
     pub async fn defragment(&self, endpoint: String) -> Result<(), BridgeError> {
         let client = self.sdk()?;
         ffi_future(async { Ok(client.defragment(&endpoint).await?) }).await

@@ -16,7 +16,7 @@ use crate::ffi_guard::{Result, ffi_call, ffi_future};
 // error that names the argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// File with the trusted authorities. Without this and `ca_pem`, those of the system are trusted.
+    /// File with the trusted CA certificates. If neither this nor `ca_pem` is set, the system's roots are trusted.
     pub ca_file: Option<String>,
     /// The trusted authorities as PEM text.
     pub ca_pem: Option<Bytes>,
@@ -37,7 +37,7 @@ pub struct TlsOptions {
 
 /// Endpoints, credentials and timeouts. `None` means the default of `folkmoot-client`.
 // Unlike `folkmoot_client::ClientBuilder`, this type can hold a user without a password, so that the bridge can reject
-// that with an error that names the argument.
+// this combination with an error that names the argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectOptions {
     /// `host:port`, `http://…`, `https://…` or `dns:///host:port`. One string may hold several endpoints, separated
@@ -53,7 +53,7 @@ pub struct ConnectOptions {
     pub namespace: Bytes,
     /// Timeout of one connection attempt.
     pub connect_timeout: Option<Duration>,
-    /// Timeout of a request, retries included, except for calls that wait by design.
+    /// Timeout of a request, retries included, except for calls that are meant to block, such as waiting for a lock.
     pub request_timeout: Option<Duration>,
     /// Interval at which the member list is updated from the cluster; `None` turns that off.
     pub auto_sync: Option<Duration>,

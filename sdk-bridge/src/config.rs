@@ -22,14 +22,15 @@ use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::stream::{Cell, Source, stream};
 
 /// How long a thread blocks waiting for a check. `folkmoot-client` rejects the configuration after 5 s anyway, so this
-/// only frees the thread.
+/// timeout serves only to free the thread.
 const CHECK_MAX: Duration = Duration::from_secs(6);
 
 /// The object that a language binding has created from a configuration. All later events about that configuration carry
-/// it.
+/// this object.
 pub type Attachment = Arc<dyn Any + Send + Sync>;
 
-/// A configuration as `folkmoot-client` stores it: the JSON text, and the attachment once it was accepted.
+/// A configuration as `folkmoot-client` stores it: the JSON text, plus the attachment once the configuration has been
+/// accepted.
 #[derive(Debug)]
 struct Document {
     id: u64,
@@ -75,7 +76,7 @@ impl From<&Document> for ConfigDocument {
 
 type Verdict = Result<Option<Attachment>, recipe::Refusal>;
 
-/// A configuration to be checked. Dropping it without an answer rejects it.
+/// A configuration awaiting validation. Dropping the candidate without accepting it counts as a rejection.
 pub struct Candidate {
     document: ConfigDocument,
     old: Option<ConfigDocument>,
@@ -125,8 +126,8 @@ impl Candidate {
 
 /// Decides whether a configuration is accepted.
 pub trait ConfigCheck: Send + Sync + fmt::Debug {
-    /// Answers through `candidate`, at once or within 5 s; without an answer, the configuration is rejected. Called
-    /// on a thread that may block.
+    /// Accepts or rejects `candidate`, either during this call or later. If neither happens within 5 s, the
+    /// configuration is rejected. This method is allowed to block.
     fn check(&self, candidate: Candidate);
 }
 
@@ -159,12 +160,12 @@ pub struct ConfigState {
     pub revision: i64,
     /// Origin of the configuration.
     pub source: recipe::Source,
-    /// Whether the connection to the store is lost, so that the configuration may be outdated.
+    /// Whether the connection to the store is lost, in which case the configuration may be outdated.
     pub stale: bool,
 }
 
 /// Event of a [`ConfigStream`].
-// Separate from the event of `folkmoot-client`, which is generic and does not expose the attachment.
+// `ConfigEvent` from `folkmoot-client` is not reused, because it is generic and does not expose the attachment.
 #[derive(Clone, Debug)]
 pub enum ConfigEventRecord {
     /// There is a new configuration.
@@ -316,7 +317,8 @@ impl Config {
     }
 }
 
-/// A configuration that follows the store, until it is stopped or the last clone and the last stream are dropped.
+/// A configuration that is kept in sync with the store. Syncing ends once the reader and all its streams have been
+/// stopped or dropped.
 #[derive(Clone, Debug)]
 pub struct ConfigReader(Arc<OwnedByProcess<Lock<Option<recipe::ConfigWatch<Document>>>>>);
 
@@ -352,7 +354,7 @@ impl ConfigReader {
         })
     }
 
-    /// Follows the configuration; the first event is the current one.
+    /// Watches for changes. The first event carries the current configuration.
     pub fn watch(&self) -> Result<ConfigStream, BridgeError> {
         Ok(ConfigStream(Cell::new(Configs(self.copy()?))))
     }

@@ -100,7 +100,7 @@ impl Election {
 
 #[derive(Debug)]
 struct LeadershipState {
-    /// Proclamations hold the read lock. [`Leadership::resign`] takes the write lock, so it waits for them.
+    /// Calls to `proclaim` hold the read lock. [`Leadership::resign`] takes the write lock, so it waits for them.
     leadership: RwLock<Option<sdk::Leadership>>,
     token: sdk::FencingToken,
     over: watch::Sender<bool>,
@@ -185,7 +185,8 @@ impl Leadership {
         .await
     }
 
-    /// Like [`Leadership::lost`], for background listeners: the returned value does not keep the leadership held.
+    /// Like [`Leadership::lost`], but the returned value does not keep this handle alive. Use it for background
+    /// listeners, so that dropping the handle still resigns.
     pub fn watch_lost(&self) -> Result<LostWatch, BridgeError> {
         let state = self.0.get()?;
         // Only a resignation takes the write lock.
@@ -205,7 +206,7 @@ impl Leadership {
         self.0.get()?.over.send_replace(true);
         let state = self.0.clone();
         let resigning = async move {
-            // Waits for a running proclamation.
+            // Taking the write lock waits for any `proclaim` call in progress.
             let leadership = state.get()?.leadership.write().await.take();
             match leadership {
                 Some(leadership) => Ok(leadership.resign().await?),

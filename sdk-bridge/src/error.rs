@@ -1,4 +1,4 @@
-//! The error of all calls.
+//! The error type that is passed to language bindings.
 
 use std::any::Any;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use folkmoot_client::{Error, ErrorKind};
 use serde_json::json;
 
-/// Error of all calls in this crate.
+/// The error type for every call in this crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeError {
     /// Stable name of the reason, such as `UNAVAILABLE`.

@@ -13,14 +13,14 @@ use crate::error::BridgeError;
 
 pub(crate) type Result<T, E = BridgeError> = std::result::Result<T, E>;
 
-/// Returns the runtime of this process. Its two threads also run keepalives and watches, so they must neither block
-/// nor run code of another language; `spawn_blocking` has threads of its own. A forked child gets a new runtime.
-/// Takes no lock.
+/// Returns this process's tokio runtime, without taking a lock. A forked child gets a new runtime. The two worker
+/// threads also run keepalives and watches, so tasks must not block or call into the host language. Use
+/// `spawn_blocking` for such work.
 pub fn runtime() -> Result<Handle, BridgeError> {
     Ok(folkmoot_client::runtime()?)
 }
 
-/// A future that any executor may poll and that does not panic. The call itself is boxed, so that moving it is cheap.
+/// A future that any executor may poll and that does not panic. The inner future is boxed to make moves cheap.
 pub(crate) struct FfiFuture<F> {
     handle: Result<Handle>,
     future: Pin<Box<F>>,
@@ -57,8 +57,8 @@ pub(crate) fn ffi_call<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 
 /// A value that belongs to the process that created it.
 ///
-/// A forked child has a copy of the memory, but not the threads that serve the value, and a lock in it may have been
-/// held at the moment of the fork. The child therefore neither uses nor drops it.
+/// A forked child has a copy of the memory, but not the threads that serve the value, and a mutex inside the value may
+/// have been locked during the fork. The child therefore neither uses nor drops the value.
 #[derive(Debug)]
 pub(crate) struct OwnedByProcess<T> {
     pid: u32,
@@ -88,7 +88,7 @@ impl<T> Drop for OwnedByProcess<T> {
         if self.is_foreign() {
             return;
         }
-        // The value may spawn a task on the runtime when it is dropped, such as the release of a lock.
+        // Enter the runtime, because dropping the value may spawn a task, for example to release a lock.
         let entered = runtime().ok();
         let _entered = entered.as_ref().map(Handle::enter);
         // SAFETY: the value is dropped only here, and not used afterwards.

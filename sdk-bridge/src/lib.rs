@@ -1,8 +1,8 @@
 //! The shared base of the language bindings. It wraps `folkmoot-client` in types that can cross a language boundary.
 //!
 //! `folkmoot-client` uses generics, borrowing futures and methods that consume `self`, none of which other languages
-//! can call. This crate offers the same functions in other types and adds nothing: recipes, retries and default values
-//! belong to `folkmoot-client`.
+//! can call. This crate exposes the same functionality through simpler types and adds no logic: retries, default values
+//! and recipes such as locks belong to `folkmoot-client`.
 //!
 //! # Types
 //!
@@ -15,8 +15,8 @@
 //!
 //! **Calls** are `async fn`s. Any executor may poll them, they may be dropped at any time, and they never block.
 //! Their timers and sockets belong to the per-process [`runtime`]. A binding that has no executor can run calls on that
-//! runtime with [`spawn`], or with [`spawn_short`] for put requests. Code of other languages never runs on these
-//! threads: a callback that blocks would stop the keepalives.
+//! runtime with [`spawn`], or with [`spawn_short`] for put requests. Host-language code never runs on the runtime's
+//! worker threads, because a callback that blocked there would stop the keepalives.
 //!
 //! **Streams**: [`WatchStream`], [`StateStream`], [`LeaderStream`], [`RegistrationStream`], [`ServiceStream`],
 //! [`ConfigStream`], [`SnapshotStream`]. They have four methods, and no `next`:
@@ -29,9 +29,9 @@
 //! A consumer calls `take` in a loop. On `None`, it exits if `done` is true, and otherwise awaits `ready`. If `take`
 //! returns an error, the stream has ended.
 //!
-//! **Guards**: [`Guard`], [`Leadership`], [`Registration`], [`Pick`]. They represent something that is held. When the
-//! last clone is dropped, it is released in the background. A guard therefore does not leak if its caller is cancelled
-//! just before receiving it, and a forgotten guard is released when it is garbage-collected.
+//! **Guards**: [`Guard`], [`Leadership`], [`Registration`], [`Pick`]. Each represents a held resource. When the last
+//! clone is dropped, the resource is released in the background. A guard therefore does not leak if its caller is
+//! cancelled just before receiving it, and a forgotten guard is released when it is garbage-collected.
 //!
 //! **Callbacks**: [`ConfigCheck`] and [`HealthCheck`] are traits that bindings implement. They are called on a thread
 //! that may block, for example to wait for an interpreter lock. They report their result through their argument,

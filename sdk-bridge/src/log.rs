@@ -11,7 +11,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::ffi_guard::runtime;
 
-/// Largest number of records that wait for the logger. Further ones are dropped.
+/// Maximum number of records queued for the logger. Further records are dropped.
 const WAITING_MAX: usize = 64;
 
 /// Level of a log record.
@@ -71,7 +71,7 @@ impl Subscriber for Listener {
         let mut text = Text::default();
         event.record(&mut text);
         let record = LogRecord { level, message: text.message + &text.fields };
-        // Run the logger on another thread. This one must not block: it may be renewing leases or holding an
+        // Run the logger on another thread. The current thread must not block: it may be renewing leases or holding an
         // interpreter lock.
         let Ok(runtime) = runtime() else { return };
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {

@@ -74,7 +74,7 @@ impl Mutex {
 
 type Lost = Pin<Box<dyn Future<Output = sdk::Error> + Send>>;
 
-/// Waits for the loss of a lock or leadership, without keeping it held.
+/// Waits for the loss of a lock or leadership, without keeping its guard alive.
 pub struct LostWatch(OwnedByProcess<(watch::Receiver<bool>, Option<Lost>)>);
 
 impl std::fmt::Debug for LostWatch {
@@ -98,7 +98,7 @@ impl LostWatch {
         ffi_future(async {
             tokio::select! {
                 biased;
-                // An error means that the guard was dropped, and so released.
+                // An error means that the guard was dropped, which also counts as a release.
                 _ = over.wait_for(|over| *over) => Ok(None),
                 why = lost => Ok(Some(why.into())),
             }
@@ -111,7 +111,7 @@ impl LostWatch {
 struct GuardState {
     guard: Lock<Option<sdk::Guard>>,
     token: sdk::FencingToken,
-    /// Set when the holder releases or detaches the lock, which ends all waits for a loss.
+    /// Set when the holder releases or detaches the lock, so that pending `lost` calls and `LostWatch`es return `None`.
     over: watch::Sender<bool>,
 }
 

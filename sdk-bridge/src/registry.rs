@@ -36,7 +36,7 @@ impl Probe {
 /// A health check, which runs every 5 s. The health changes after three consecutive results other than [`Health::Up`],
 /// or after two consecutive `Up` results. A check that takes longer than 3 s counts as [`Health::Down`].
 pub trait HealthCheck: Send + Sync + fmt::Debug {
-    /// Answers through `probe`, at once or later. Called on a thread that may block.
+    /// Reports the result through `probe`, either during this call or later. This method is allowed to block.
     fn check(&self, probe: Probe);
 }
 
@@ -96,7 +96,7 @@ impl Registry {
         Ok(self.client.sdk()?.registry(&self.namespace).zone(&self.zone))
     }
 
-    /// Registers an instance, and keeps it registered. `check` determines its health, if given.
+    /// Registers an instance, and keeps it registered. If `check` is given, it determines the instance's health.
     ///
     /// # Cancel safety
     /// If the future is dropped, the instance is deregistered in the background.
@@ -154,7 +154,7 @@ impl Registry {
 }
 
 /// Runs one health check. `asked` is true while the previous check is still running. No new check starts in that case,
-/// or a hanging check would tie up more and more threads.
+/// because a hanging check would otherwise tie up more and more threads.
 async fn ask(check: Arc<dyn HealthCheck>, asked: Arc<AtomicBool>) -> Health {
     if asked.swap(true, Ordering::AcqRel) {
         return Health::Down;
@@ -222,7 +222,8 @@ impl Registration {
         })
     }
 
-    /// Returns the events of the registration. All streams share them: each event is received by one stream.
+    /// Returns the events of the registration. If this is called more than once, each event goes to only one of the
+    /// returned streams.
     pub fn events(&self) -> Result<RegistrationStream, BridgeError> {
         Ok(self.0.get()?.events.clone())
     }
@@ -281,13 +282,13 @@ impl Registration {
     }
 }
 
-/// Picks instances of a service for calls. While the store is unavailable, it uses the instances received last.
+/// Picks instances of a service for calls. While the store is unavailable, it uses the last known instances.
 #[derive(Clone, Debug)]
 pub struct Balancer(Arc<OwnedByProcess<recipe::Balancer>>);
 
 impl Balancer {
-    /// Picks an instance for one call; `key` is for [`Policy::RingHash`]. Fails with `NO_INSTANCES` if there
-    /// is none.
+    /// Picks an instance for one call; `key` is used only by [`Policy::RingHash`]. Fails with `NO_INSTANCES` if no
+    /// instance is available.
     pub fn pick(&self, key: Option<Bytes>) -> Result<Pick, BridgeError> {
         let balancer = self.0.get()?;
         ffi_call(|| {
@@ -303,7 +304,7 @@ impl Balancer {
         })
     }
 
-    /// Returns the instances received last.
+    /// Returns the last known instances.
     pub fn instances(&self) -> Result<Vec<Instance>, BridgeError> {
         let balancer = self.0.get()?;
         ffi_call(|| Ok(balancer.instances()))

@@ -58,7 +58,7 @@ impl Session {
         Ok(self.sdk()?.lease())
     }
 
-    /// Returns how long the session survives without contact to the store.
+    /// Returns how long the session survives after losing contact with the store.
     pub fn ttl(&self) -> Result<Duration, BridgeError> {
         Ok(self.sdk()?.ttl())
     }
@@ -74,7 +74,7 @@ impl Session {
         ffi_call(|| Ok(session.check()?))
     }
 
-    /// Returns how long the session is still certain to last if no further keepalive is acknowledged.
+    /// Returns how much longer the session stays valid if no further keepalive is acknowledged.
     pub fn remaining(&self) -> Result<Duration, BridgeError> {
         Ok(self.sdk()?.remaining())
     }
@@ -102,7 +102,7 @@ impl Session {
         })
     }
 
-    /// Ends the session and revokes its lease, which releases everything that is held through it. Waits for the store
+    /// Ends the session and revokes its lease, which releases all its locks and leaderships. Waits for the store
     /// for up to 5 s; after that, the lease expires by itself.
     ///
     /// # Cancel safety

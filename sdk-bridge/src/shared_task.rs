@@ -90,8 +90,8 @@ pub fn spawn(call: impl Future<Output = ()> + Send + 'static) -> Result<Running,
     Ok(Running(Kind::OwnTask(runtime()?.spawn(call).abort_handle())))
 }
 
-/// Runs a call on the [`runtime`], in the shared task. It must not panic, and must be short: a put, not a range
-/// read.
+/// Runs a call on the [`runtime`], in the shared task. The call must not panic and must do little work: a put is fine,
+/// but a range read is not.
 pub fn spawn_short(call: impl Future<Output = ()> + Send + 'static) -> Result<Running, BridgeError> {
     let (handle, registration) = AbortHandle::new_pair();
     let call: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(call);

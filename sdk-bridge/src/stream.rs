@@ -1,7 +1,7 @@
 //! Streams in which waiting for an item and taking it are separate calls, so that a cancelled call loses no item.
 //!
-//! A single call that does both loses an item if its caller is cancelled after the item was moved into the result. In
-//! Python, with random timeouts, that happened to every third item.
+//! A single call that does both loses an item if its caller is cancelled after the item was moved into the result. In a
+//! Python test with random timeouts, a third of the items were lost that way.
 
 use std::fmt;
 use std::future::Future;
@@ -18,8 +18,8 @@ use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 pub(crate) trait Source: fmt::Debug + Send + 'static {
     type Item: fmt::Debug + Send + 'static;
 
-    /// Whether a future of [`Source::pull`] may be dropped after one poll at no cost. If so, [`Cell::take`] polls the
-    /// source itself, and returns an available item without a prior call to `ready`.
+    /// Whether [`Source::pull`] can be polled once and then dropped without wasting work, such as a request in flight.
+    /// If so, [`Cell::take`] polls the source itself, and returns an available item without a prior call to `ready`.
     const QUICK: bool;
 
     /// Returns the next item, or `None` at the end. An error is the last item. The future may be dropped and the

@@ -77,7 +77,7 @@
         <configuration>
           <jvmTarget>17</jvmTarget>
           <javaParameters>true</javaParameters>
-          <!-- Spring Boot selects the version of Kotlin's library, also in Java projects. -->
+          <!-- Spring Boot pins the version of Kotlin's standard library, even in Java projects. -->
           <apiVersion>2.2</apiVersion>
           <languageVersion>2.2</languageVersion>
           <compilerPlugins><plugin>kotlinx-serialization</plugin></compilerPlugins>

@@ -10,7 +10,8 @@ use crate::config::NativeConfig;
 use crate::error::Result;
 use crate::registry::NativeRegistry;
 
-// Deriving these two in the bridge would add a third set of generated files. The compiler checks the fields.
+// These two records mirror types of `folkmoot-bridge`, and the compiler checks that the fields match. Deriving
+// `uniffi::Record` in that crate instead would add a third set of generated files.
 #[uniffi::remote(Record)]
 struct TlsOptions {
     ca_file: Option<String>,

@@ -1,4 +1,4 @@
-//! The queue through which results of calls, callbacks and log records reach the SDK. Each process has one.
+//! The per-process queue that carries call results, callback invocations and log records to the SDK.
 
 use std::collections::HashMap;
 use std::io::{PipeReader, PipeWriter, Read as _, Write as _};
@@ -13,7 +13,7 @@ use crate::reply::Reply;
 
 /// Id of completions that carry a log record. SDKs count their ids from 1.
 const LOG_ID: i64 = 0;
-/// Most completions returned at once. UniFFI copies them into one buffer of at most 2 GiB.
+/// Maximum number of completions returned at once. UniFFI copies them into one buffer of at most 2 GiB.
 const BATCH_MAX: usize = 64;
 
 /// The result of a call, or one invocation of a callback.
@@ -32,7 +32,7 @@ struct Queue {
     writer: PipeWriter,
 }
 
-// Not behind a mutex, which could be locked at the moment of a fork.
+// Not behind a mutex: if another thread held it during a fork, it would stay locked forever in the child.
 static CURRENT: AtomicPtr<Queue> = AtomicPtr::new(std::ptr::null_mut());
 
 impl Queue {
@@ -108,7 +108,8 @@ pub(crate) enum Task {
     Own,
     /// The task that all short calls share; see `folkmoot_bridge::spawn_short`.
     Shared,
-    /// A task that `cancel_call` does not stop. A release that was cancelled before its first poll would release nothing.
+    /// A task that `cancel_call` does not stop. Used for calls that release something: if such a call were cancelled
+    /// before its first poll, it would release nothing.
     Detached,
 }
 
@@ -124,7 +125,7 @@ pub(crate) fn start(call: i64, task: Task, work: Work) {
             queue.push(call, reply);
         }
     };
-    // Locked before the spawn, so that a call cannot end before it is listed.
+    // Lock before spawning, so that the call cannot complete before it has been inserted into `running`.
     let mut running = queue.running.lock();
     let spawned = match task {
         Task::Own | Task::Detached => bridge::spawn(work),
@@ -150,7 +151,7 @@ macro_rules! start_call {
 }
 pub(crate) use start_call;
 
-/// A callback of the SDK, by its id. Dropping it sends `Reply::Done`, after which the SDK forgets the id.
+/// The id of a callback in the SDK. Dropping it sends `Reply::Done`, after which the SDK forgets the id.
 #[derive(Debug)]
 pub(crate) struct Callback(pub i64);
 

@@ -1,4 +1,4 @@
-//! Configuration. It crosses the boundary as JSON text, which each SDK decodes into the caller's type.
+//! Configuration. It crosses the FFI boundary as JSON text, which each SDK decodes into the caller's type.
 
 use std::collections::HashMap;
 use std::sync::Arc;

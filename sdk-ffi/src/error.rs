@@ -1,4 +1,4 @@
-//! Errors, as a record for completions and as an exception for calls that do not wait.
+//! Errors. Asynchronous calls deliver a `Failure` in their completion; synchronous calls throw a `CallError`.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! The native library of the SDKs for Kotlin, Java, Ruby and Swift: `folkmoot-bridge`, exported through UniFFI.
 //!
 //! A method that waits takes a call id as its first argument, and returns at once. The SDK chooses the id, and later
-//! receives one `Completion` with it from `next_completions`. `cancel_call` cancels the call. Health checks,
+//! receives one `Completion` with that id from `next_completions`. `cancel_call` cancels the call. Health checks,
 //! configuration checks and log records arrive as completions too, so this library never calls into another language.
 //! `docs/decisions/0016-completion-queue.md` explains why UniFFI's futures and callbacks are not used.
 //!

@@ -33,7 +33,8 @@ impl bridge::HealthCheck for Callback {
     fn check(&self, probe: bridge::Probe) {
         let (sender, receiver) = mpsc::channel();
         self.invoke(Reply::CheckHealth { value: Arc::new(Probe(sender)) });
-        // The bridge starts no check while this one blocks, so a check that hangs occupies only one thread of the SDK.
+        // Block until the SDK answers. `folkmoot-bridge` starts no further check meanwhile, so a check that hangs ties
+        // up only one SDK thread.
         probe.answer(receiver.recv().unwrap_or(Health::Down));
     }
 }

@@ -101,7 +101,7 @@ impl<T: Into<Reply>> From<Option<T>> for Reply {
     }
 }
 
-/// An error that is the result of a call is the reason of a loss.
+/// Converts an error that a call returns as its success value: the reason why a session, lock or leadership was lost.
 impl From<BridgeError> for Reply {
     fn from(reason: BridgeError) -> Self {
         Self::Lost { value: reason.into() }

@@ -1,4 +1,4 @@
-//! One object for all streams of the bridge.
+//! A single exported type that wraps every kind of stream in `folkmoot-bridge`.
 
 use folkmoot_bridge as bridge;
 

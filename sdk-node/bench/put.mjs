@@ -1,4 +1,4 @@
-// Compares the puts per second of this client and of npm's etcd3, alternately with the same servers.
+// Compares the put throughput of this client and npm's etcd3, taking turns against the same servers.
 //   node bench/put.mjs [rounds]
 // Needs `npm install --no-save etcd3` and the built client.
 

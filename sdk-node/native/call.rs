@@ -151,8 +151,7 @@ pub fn buffer(bytes: &folkmoot_bridge::Bytes) -> Buffer {
     Buffer::from(bytes.to_vec())
 }
 
-/// Functions that receive warnings, one for each thread that has loaded this module. Each warning is passed to only one
-/// of them.
+/// Warning listeners, one for each thread that has loaded this module. Each warning goes to only one listener.
 static LISTENERS: Mutex<Vec<Weak<String>>> = Mutex::new(Vec::new());
 
 struct Warnings;

@@ -1,4 +1,4 @@
-//! Keys and values: converts records of the bridge to JavaScript objects and back.
+//! Keys and values: converts `folkmoot-bridge` records to JavaScript objects and back.
 
 use folkmoot_bridge as bridge;
 use napi::bindgen_prelude::*;

@@ -3,19 +3,16 @@
 //!
 //! - A call is a function that returns a promise. It accepts a number that identifies a cancellation token
 //!   ([`cancel_new`]). When [`cancel_fire`] is called with that number, the call is dropped and the promise rejects.
-//! - The message of an error is the text of a JSON object ([`call::fail`]), because napi passes only the message of an
-//!   error from an async function.
+//! - The message of an error is the text of a JSON object ([`call::fail`]), because napi keeps only the message when an
+//!   async function fails.
 //! - Background listeners (`ready_weak`, `on_lost`, checks) use weak threadsafe functions, which do not keep the
 //!   process alive.
-//! - Bytes of arguments are copied on the caller's thread, so no other thread refers to JavaScript objects.
+//! - Byte arguments are copied on the caller's thread, so no other thread refers to JavaScript objects.
 
 // This crate has no Rust tests, but `cargo test --lib` would compile it again.
 #![cfg(not(test))]
-
-// The public TypeScript classes, which are the only callers, document the functions.
+// The functions are documented in the public TypeScript classes, their only callers.
 #![allow(missing_docs)]
-// In a test build, napi registers no functions, so they are unused.
-#![cfg_attr(test, allow(dead_code))]
 
 mod admin;
 mod call;

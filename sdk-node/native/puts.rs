@@ -1,8 +1,8 @@
 //! Puts whose responses are passed to JavaScript in batches.
 //!
 //! A promise that is settled from another thread requires its own threadsafe function, which costs more than the put.
-//! So each plain put gets a number instead. JavaScript stores the promises by number, and is woken once per batch of
-//! completed puts.
+//! So each put without options gets a request number instead. JavaScript stores the promises by number, and is woken
+//! once per batch of completed puts.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Streams with the methods `ready` and `take`.
 
-/// Defines a class for a stream of the bridge.
+/// Defines a JavaScript class that wraps a `folkmoot-bridge` stream.
 macro_rules! stream {
     ($name:ident($stream:ident) -> $item:ty, $into:expr) => {
         #[napi_derive::napi]
@@ -25,7 +25,7 @@ macro_rules! stream {
                 let stream = self.0.clone();
                 let runtime = folkmoot_bridge::runtime().map_err($crate::call::fail)?;
                 runtime.spawn(async move {
-                    // The next `take` returns the error.
+                    // An error can be ignored here, because the next `take` returns it.
                     let _ = stream.ready().await;
                     callback.call((), napi::threadsafe_function::ThreadsafeFunctionCallMode::NonBlocking);
                 });

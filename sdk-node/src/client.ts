@@ -50,7 +50,7 @@ export interface ClientOptions {
   namespace?: Bytes | undefined
   /** Timeout of one connection attempt, in milliseconds; 2000 by default. */
   connectTimeoutMs?: number | undefined
-  /** Timeout of a call in milliseconds, 5000 by default. Calls that wait by design have none. */
+  /** Timeout of a call in milliseconds, 5000 by default. Does not limit waits, such as for a lock. */
   requestTimeoutMs?: number | undefined
   /**
    * Interval in milliseconds, at least 1000, at which the client reads the member list and adds new members
@@ -73,7 +73,7 @@ export interface WatchOptions extends StreamOptions {
   progress?: boolean | undefined
   /** Ends the watch with `OVERFLOW` if the consumer is too slow, instead of pausing it. */
   failWhenFull?: boolean | undefined
-  /** Maximum number of batches and of bytes that wait for the consumer; 1024 and 64 MiB by default. */
+  /** Maximum number of batches and bytes buffered for the consumer; 1024 and 64 MiB by default. */
   buffer?: { batches: number; bytes: number } | undefined
 }
 
@@ -193,8 +193,8 @@ export class Client implements AsyncDisposable {
     return this.#native.watchStreamCount()
   }
   /**
-   * Closes the client and its namespaces: calls fail, and streams end. Close sessions first: otherwise their leases
-   * remain until the TTL expires.
+   * Closes the client and all clients derived from it with `namespace`: calls fail, and streams end. Close sessions
+   * first: otherwise their leases remain until the TTL expires.
    */
   async close(): Promise<void> {
     this.#native.stop()

@@ -37,7 +37,7 @@ export type ConfigEvent<T> =
       type: 'changed'
       /** The new configuration. */
       value: T
-      /** The previous configuration of this stream; `undefined` in the first event. */
+      /** The configuration that this stream delivered before; `undefined` in the first event. */
       old: T | undefined
       /** Paths of the changed values. */
       changedPaths: string[]
@@ -206,7 +206,7 @@ export class ConfigReader<T> implements AsyncDisposable {
   }
   /**
    * Watches the configuration. The stream starts with the current one, and then reports changes, rejected
-   * configurations, and whether the store is reachable. It may skip configurations, but never the last one.
+   * configurations, and whether the store is reachable. It may skip configurations, but never the latest.
    */
   watch(options?: StreamOptions): Stream<ConfigEvent<T>> {
     const event = (out: native.ConfigEvent): ConfigEvent<T> => {

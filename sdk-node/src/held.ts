@@ -42,7 +42,7 @@ const abandoned = new FinalizationRegistry<Forgettable>(({ name, lostCode, lost 
   lost?.abort(errorWith(lostCode, text))
 })
 
-/** @internal Aborts at once if the session is already lost, without waiting for the event loop. */
+/** @internal Aborts `lost` at once if the session is already lost, without waiting for the event loop. */
 export function abortIfLost(lost: AbortController, held: { check(): void }): void {
   try {
     held.check()
@@ -51,7 +51,7 @@ export function abortIfLost(lost: AbortController, held: { check(): void }): voi
   }
 }
 
-/** Defined outside the class, because a closure created there would keep the guard alive. */
+/** Defined outside `Held`, because a closure created in a method would keep the guard alive. */
 const aborting = (lost: AbortController) => (text: string) => {
   lost.abort(errorOf(text))
 }

@@ -32,7 +32,7 @@ export interface Instance {
   zone: string
   /** Further attributes. */
   attrs: Record<string, string>
-  /** Distinguishes two starts of an instance with the same id. */
+  /** Changes when an instance restarts with the same id. */
   incarnation: string
   /** TTL of the session of the instance, in seconds. */
   ttl: number
@@ -224,7 +224,7 @@ async function answer(question: number, asked: Asked): Promise<void> {
 /** An event of a registration: it was registered again, or another client has taken over its id. */
 export type RegistrationEvent = { type: 'reregistered'; epoch: number } | { type: 'conflict' }
 
-/** Keeps active registrations from being garbage-collected, which would deregister them. */
+/** Holds a reference to each active registration, because garbage collection would deregister it. */
 const registered = new Set<Registration>()
 
 /**

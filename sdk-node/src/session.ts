@@ -54,7 +54,7 @@ export class Session extends EventEmitter<SessionEvents> implements AsyncDisposa
   constructor(session: native.Session) {
     super()
     this.#native = session
-    // Node emits this event whichever method is used to add a listener.
+    // Start emitting once there is a listener. `newListener` fires for every way of adding one.
     super.on('newListener' as never, (() => this.#follow()) as never)
     keep(
       this,

@@ -10,7 +10,8 @@ use crate::config::Candidate;
 use crate::exit::Visit;
 use crate::registry::Probe;
 
-/// A Python callable that receives a request, and answers it at once or later.
+/// A Python callable that serves as a health check, a configuration check or a log handler. A check may report its
+/// result after the callable has returned.
 pub(crate) struct Callback(pub Py<PyAny>);
 
 impl fmt::Debug for Callback {

@@ -24,7 +24,7 @@ type TlsTuple = (
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Client(bridge::Client);
 
-/// Defines methods that pass their arguments to the bridge and start a call.
+/// Defines methods that pass their arguments to `folkmoot-bridge` and start a call.
 macro_rules! calls {
     ($class:ident {
         $($name:ident($($arg:ident: $type:ty $(=> $pass:expr)?),*);)*

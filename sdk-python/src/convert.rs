@@ -1,4 +1,4 @@
-//! Converts records of the bridge to tuples, and tuples to records. Python code creates the dataclasses.
+//! Converts `folkmoot-bridge` records to tuples, and tuples to records. Python code creates the dataclasses.
 
 use std::time::Duration;
 
@@ -136,7 +136,7 @@ fn frozen<const N: usize>(
 ) -> PyResult<Py<PyAny>> {
     let py = class.py();
     // SAFETY: the class is written in Python, so `object.__new__` allocates its objects with this same call, and
-    // leaving slots unset is allowed. The interpreter's lock is held.
+    // leaving slots unset is allowed. The GIL is held.
     let made = unsafe { Bound::from_owned_ptr_or_err(py, ffi::PyType_GenericAlloc(class.as_type_ptr(), 0))? };
     for (name, value) in fields {
         // SAFETY: all three objects are alive. `object.__setattr__` does the same.
@@ -239,7 +239,7 @@ impl ToPy for bridge::Health {
     }
 }
 
-/// Returns the value with this name. The error lists all names.
+/// Looks up `text` in `names`. If it is not found, the error lists the valid names.
 pub(crate) fn named<T: Copy>(what: &str, text: &str, names: &[(&str, T)]) -> PyResult<T> {
     let known = names.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
     known.ok_or_else(|| {

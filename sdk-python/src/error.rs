@@ -1,4 +1,4 @@
-//! Converts errors of the bridge to the exceptions of the package.
+//! Converts `folkmoot-bridge` errors to the Python package's exceptions.
 
 use folkmoot_bridge::BridgeError;
 use pyo3::prelude::*;

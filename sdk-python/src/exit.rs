@@ -1,6 +1,6 @@
 //! Keeps native threads out of the interpreter while it exits, and after a fork.
 //!
-//! If a thread requests the interpreter's lock while the interpreter exits, Python terminates the thread at once. The
+//! If a thread requests the GIL while the interpreter exits, Python terminates the thread at once. The
 //! effect on its Rust frames is undefined. This module therefore parks such threads forever instead; the process is
 //! about to end anyway.
 
@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 static ENDING: AtomicBool = AtomicBool::new(false);
 /// The thread that shuts down the interpreter. It may still make calls.
 static ENDER: Mutex<Option<ThreadId>> = Mutex::new(None);
-/// Number of native threads that hold the interpreter's lock or are about to take it.
+/// Number of native threads that hold the GIL or are about to take it.
 static INSIDE: AtomicUsize = AtomicUsize::new(0);
 
 const PATIENCE: Duration = Duration::from_secs(2);

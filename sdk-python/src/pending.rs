@@ -63,7 +63,7 @@ pub(crate) struct Pending {
     task: Running,
 }
 
-/// Starts a call on the bridge's runtime.
+/// Starts a call on the Tokio runtime of `folkmoot-bridge`.
 pub(crate) fn start<T, F>(py: Python<'_>, future: F) -> PyResult<Pending>
 where
     T: ToPy + Send + 'static,
@@ -74,7 +74,7 @@ where
     Ok(Pending { pid: std::process::id(), shared, task })
 }
 
-/// Starts a short call, see [`spawn_short`].
+/// Starts a call on the task that all short calls share; see [`spawn_short`].
 pub(crate) fn start_short<T, F>(py: Python<'_>, future: F) -> PyResult<Pending>
 where
     T: ToPy + Send + 'static,
@@ -95,7 +95,7 @@ where
     let completed = shared.clone();
     let call = async move {
         let outcome = future.await;
-        // The value is converted in `fetch`, because this thread must not take the interpreter's lock.
+        // The value is converted in `fetch`, because this thread must not take the GIL.
         completed.complete(outcome.map(|value| Box::new(move |py: Python<'_>| value.to_py(py)) as Convert));
     };
     (shared, call)
@@ -166,7 +166,7 @@ impl Pending {
         }
     }
 
-    /// Waits in this thread, without the interpreter's lock, and returns the result. If a signal handler raises an
+    /// Waits in this thread, without the GIL, and returns the result. If a signal handler raises an
     /// exception, as for Ctrl-C, the call is cancelled.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.check(py)?;

@@ -1,8 +1,8 @@
 //! Wakes an asyncio event loop when calls complete. Each loop has a *port*: a socket that the loop polls, plus a list
 //! of futures that are ready to be completed.
 //!
-//! Tokio threads only write one byte to the socket, and never take the interpreter's lock. A busy event loop, or a call
-//! that holds the lock for seconds, therefore does not block them. The event loop owns its port through `add_reader`,
+//! Tokio threads only write one byte to the socket, and never take the GIL. A busy event loop, or a call
+//! that holds the GIL for seconds, therefore does not block them. The event loop owns its port through `add_reader`,
 //! and drops the port when the loop is closed.
 
 use std::collections::HashMap;
@@ -80,7 +80,7 @@ impl Drop for Port {
     }
 }
 
-/// Ports by the address of their event loop. Locked only while the interpreter's lock is held, so no other thread can
+/// Ports, keyed by the memory address of their event loop. Locked only while the GIL is held, so no other thread can
 /// hold this mutex at the moment of a fork.
 static PORTS: Mutex<Option<HashMap<usize, Weak<Inner>>>> = Mutex::new(None);
 

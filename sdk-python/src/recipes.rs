@@ -9,7 +9,7 @@ use crate::error::Raise as _;
 use crate::pending::{Pending, start};
 use crate::stream::Stream;
 
-/// Defines Python classes for handles of the bridge.
+/// Defines Python classes that wrap `folkmoot-bridge` handles.
 macro_rules! class {
     ($($name:ident)*) => {$(
         #[pyclass(frozen, module = "folkmoot._native")]

@@ -1,4 +1,4 @@
-//! The streams of the bridge, as one Python class.
+//! A single Python class that wraps every kind of stream in `folkmoot-bridge`.
 
 use std::sync::Arc;
 

@@ -110,7 +110,7 @@ async def test_stall_keeps_lease(store: Store, name: str, stall: Callable[[], No
             await asyncio.sleep(0)
             for _ in range(2):
                 stall()
-                # Without keepalives, the first stall would leave a third of the TTL, and the second nothing.
+                # Without keepalives, a third of the TTL would be left after one stall, and none after two.
                 assert session.remaining > TTL / 2 - 0.2
             guard.check()
             await guard.txn().put("y", "1").commit()
@@ -454,7 +454,7 @@ def test_no_loop_needed_to_close(store: Store, name: str) -> None:
 
 @pytest.fixture
 def interruptible() -> Iterator[None]:
-    """Handle SIGINT as in a terminal. Processes in the background of a script ignore it by default."""
+    """Handle SIGINT as in a terminal. A script's background processes ignore it by default."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)

@@ -32,7 +32,7 @@ def endpoint(secure_store: Store) -> str:
 
 @pytest.fixture
 def ours(secure_store: Store) -> Tls:
-    """The authority of the store, and a client certificate that it accepts."""
+    """The store's CA, and a client certificate that the store accepts."""
     files = secure_store.tls
     return Tls(ca=files["ca"], cert=files["cert"], key=files["key"])
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-/// Exponential backoff with full jitter. The upper bound of a wait doubles from `first` to `most`.
+/// Exponential backoff with full jitter. The maximum wait starts at `first` and doubles with each attempt, up to
+/// `most`.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     first: Duration,

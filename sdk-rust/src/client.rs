@@ -13,10 +13,10 @@ use crate::transport::options::Options;
 use crate::transport::tls::Tls;
 use crate::transport::{Call, Connections};
 
-/// Shortest interval between requests for the member list, which changes only when an operator changes it.
+/// Shortest allowed `auto_sync` interval. Membership changes are rare, so polling more often would gain nothing.
 const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
 
-/// Environment variable with the endpoints, read if the builder has none. The command line reads it too.
+/// Environment variable that supplies the endpoints if none were passed to the builder. The CLI reads it too.
 const ENDPOINTS_VARIABLE: &str = "FOLKMOOT_ENDPOINTS";
 
 #[derive(Debug)]
@@ -93,7 +93,8 @@ impl Client {
         &self.namespace
     }
 
-    /// Returns the connections of this process. In a forked child, the first call replaces those of the parent.
+    /// Returns this process's connections. In a forked child, the first call replaces the inherited connections with
+    /// new ones.
     pub(crate) fn connections(&self) -> Result<Arc<Connections>> {
         let connections = self.shared.connections.load_full();
         if connections.is_foreign() {
@@ -164,14 +165,14 @@ impl ClientBuilder {
     /// - `dns:///host:port`: each address of the host is a member.
     /// - `dns+srv://domain`: the members are the targets of the SRV records `_etcd-client._tcp.domain`, or
     ///   `_etcd-client-ssl._tcp.domain` with [`tls`](Self::tls). Only the records with the best priority are used, and
-    ///   weights are ignored. `dns+srv:///_name._tcp.domain` looks up these records as written. Requires the feature
-    ///   `srv`.
+    ///   weights are ignored. `dns+srv:///_name._tcp.domain` specifies the full record name instead. Requires the
+    ///   feature `srv`.
     ///
-    /// The client looks these names up every 30 s and when a member fails. If a lookup finds nothing, the members
-    /// found last stay in use.
+    /// The client looks these names up every 30 s and when a member fails. If a lookup finds nothing, the client keeps
+    /// using the previous result.
     ///
-    /// With TLS, the certificate of a member must be valid for the host or domain in the endpoint, because the
-    /// answers of DNS are not authenticated. [`Tls::server_name`] overrides the expected name.
+    /// With TLS, the certificate of a member must be valid for the host or domain in the endpoint, because DNS
+    /// responses are not authenticated. [`Tls::server_name`] overrides the expected name.
     pub fn endpoints<I>(mut self, endpoints: I) -> Self
     where
         I: IntoIterator,
@@ -230,7 +231,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Runs the client on the caller's tokio runtime, not on the two threads of this crate.
+    /// Runs the client's background tasks on the caller's tokio runtime instead of this crate's two dedicated threads.
     ///
     /// Sessions are lost if the caller blocks that runtime for longer than their TTL.
     ///

@@ -68,7 +68,7 @@ fn not_begun(error: Error) -> Error {
 }
 
 impl Client {
-    /// Returns all members, by a linearizable read.
+    /// Returns all members, using a linearizable read.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -77,7 +77,8 @@ impl Client {
         Ok(all(self.messages().member_list(message).await?.members))
     }
 
-    /// Adds a member, and returns it and the list of all members. Start the new member afterwards.
+    /// Adds a member to the cluster. Returns the new member and the updated member list. Start the new member
+    /// afterwards.
     ///
     /// # Errors
     /// [`AlreadyExists`](crate::ErrorKind::AlreadyExists) if a member has one of these peer URLs;

@@ -45,7 +45,7 @@ pub enum ErrorKind {
     },
     /// The store was replaced or restored from a backup. Earlier data and leases may be gone.
     ClusterReset,
-    /// A serializable read reached only members that are behind a revision this client has already seen.
+    /// A serializable read reached only lagging members: this client has already seen a newer revision than theirs.
     StaleRead,
     /// The configuration cannot be parsed or does not fit its type.
     InvalidConfig,

@@ -1,4 +1,4 @@
-//! Maps the field types of records that UniFFI does not support to types that it does.
+//! Some exported structs have field types that UniFFI does not support. This module maps them to supported types.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use crate::watch::BufferLimits;
 type Ports = BTreeMap<String, u16>;
 type Attributes = BTreeMap<String, String>;
 
-/// Largest number of unread batches of a watch, and of bytes in them.
+/// Buffer limits for a watch: the maximum number of unread batches, and their maximum total size in bytes.
 #[derive(uniffi::Record)]
 pub struct WatchBuffer {
     batches: u64,

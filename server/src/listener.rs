@@ -104,8 +104,8 @@ impl Listener {
                 let listener = std::net::TcpListener::bind((ip, urls[0].port))?;
                 enable_keepalive(&listener)?;
                 limit_unsent_bytes(&listener);
-                // Use the largest backlog that the system allows, because a client that finds it full waits a second to
-                // retry.
+                // Use the largest backlog that the system allows, because a full backlog makes clients wait a second
+                // before they retry.
                 rustix::net::listen(&listener, i32::MAX)?;
                 let port = listener.local_addr()?.port();
                 urls.iter_mut().for_each(|url| url.port = port);

@@ -10,15 +10,16 @@ use folkmoot_storage::{DataDir, EngineKind, EngineOptions, OpenOptions, StorageE
 /// Fails if there is no data directory, or if a member uses it.
 pub fn defragment(data_dir: &Path) -> Result<(), StorageError> {
     let dir = DataDir::open(data_dir, OpenOptions::default())?;
-    // A member that has never run has no database yet, and this must not create it.
+    // A member that has never run has no database yet, and defragmenting must not create one.
     if dir.is_new() {
         return Ok(());
     }
     engine::open(&dir.db_dir(), None, EngineOptions::for_machine(0))?.compact_all()
 }
 
-/// Copies the database in a data directory to the engine `kind`, and removes the old one. Returns the former engine.
-/// After an error or a crash, the directory has one of the two databases, with all rows.
+/// Converts the database in a data directory to the engine `kind`, by copying it and then removing the original.
+/// Returns the previous engine kind. After an error or a crash, the member still has a complete database: either the
+/// old or the new one.
 ///
 /// # Errors
 /// Fails if there is no database, if a member uses it, or if the disk has no space for the copy.
@@ -32,7 +33,7 @@ pub fn convert(data_dir: &Path, kind: EngineKind) -> Result<EngineKind, StorageE
             &*engine::open(&old, None, options)?.view(),
             &*engine::open(&new, Some(kind), options)?,
         );
-        // If the removal fails, the next start removes the directory.
+        // If copying failed, delete the partial copy. Anything left behind is removed at the next startup.
         copied.inspect_err(|_| drop(std::fs::remove_dir_all(&new)))?;
         dir.prepare_for(kind)?;
         dir.install_engine(&new)?;

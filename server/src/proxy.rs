@@ -1,7 +1,8 @@
-//! Forwards client connections to members, for the start lines `etcd gateway` and `etcd grpc-proxy`.
+//! Forwards client connections to members. This stands in for the `etcd gateway` and `etcd grpc-proxy` commands.
 //!
-//! Each connection goes to one member, and its bytes are not interpreted. TLS may end and begin again here. To take
-//! reads and watches off the voters, list observers as the members.
+//! Each connection goes to one member, and its bytes are not interpreted. The proxy can terminate the client's TLS and
+//! open its own TLS connection to the member. To offload reads and watches from the voters, point the proxy at
+//! observers (non-voting members that serve all requests).
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::config::ServiceUrl;
 use crate::listener::enable_keepalive;
 use crate::observe::LogThrottle;
 
-/// Timeout of a connection to a member, including TLS.
+/// Timeout for connecting to a member, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a failed `accept`, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -29,13 +30,13 @@ static WARNINGS: LogThrottle = LogThrottle::new(10, Duration::from_secs(10));
 pub struct ProxyConfig {
     /// Client URLs of the members. With `https`, the proxy encrypts the connection.
     pub members: Vec<ServiceUrl>,
-    /// Time for which an unreachable member is tried last.
+    /// After a failed connection attempt, a member is used only as a last resort for this long.
     pub retry_delay: Duration,
-    /// TLS towards clients.
+    /// TLS settings for connections from clients.
     pub client_tls: TlsOptions,
-    /// TLS towards members.
+    /// TLS settings for connections to members.
     pub member_tls: TlsOptions,
-    /// TLS versions and cipher suites towards clients.
+    /// TLS versions and cipher suites for connections from clients.
     pub protocol: TlsProtocol,
 }
 
@@ -52,8 +53,8 @@ pub struct Proxy {
 impl Proxy {
     /// Loads the certificates.
     ///
-    /// # Errors
-    /// A file is unusable, or the certificate towards members names a user.
+    /// # Errors Fails if a file is unusable, or if the certificate that the proxy presents to members names a user.
+    /// Such a certificate would authenticate every client of the proxy as that user.
     pub fn new(config: ProxyConfig) -> Result<Self, TlsError> {
         let connector = Connector::new(&config.member_tls, &TlsProtocol::default())?;
         config.member_tls.check_anonymous()?;

@@ -67,7 +67,7 @@ pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Resto
             batch.append(&copy);
             found.write(&copy).map_err(|error| error.to_string())
         }
-        // Rows about the original cluster are replaced at the end.
+        // Skip the rows that describe the original cluster. Their replacements are written at `RestoreRow::End`.
         RestoreRow::Row { .. } => Ok(()),
         RestoreRow::End => {
             let before =

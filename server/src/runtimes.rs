@@ -27,7 +27,8 @@ use crate::work::{Admitted, Client, Usage};
 const GRACE: Duration = Duration::from_millis(500);
 /// Pause after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Interval at which a new connection checks whether the connections that it replaces have been closed.
+/// At the connection limit, a new connection waits for idle ones to be closed. It checks for a free slot at this
+/// interval.
 const CLOSE_PAUSE: Duration = Duration::from_millis(20);
 /// Number of these checks after which the new connection is rejected.
 const CLOSE_CHECKS_MAX: usize = 100;
@@ -131,7 +132,8 @@ async fn serve(
                 ));
                 tokio::spawn(async move {
                     tokio::select! {
-                        // One more turn would let the connection take more memory.
+                        // Check for a close request first: polling the connection once more could let it allocate more
+                        // memory.
                         biased;
                         () = admitted.usage.must_close() => {}
                         () = served => {}

@@ -60,7 +60,7 @@ pub struct Outcome {
     pub faults: u64,
     /// Process crashes.
     pub crashes: u64,
-    /// Seeds in which faults of three classes overlapped.
+    /// Seeds in which faults of three classes (such as network, disk and clock) overlapped.
     pub overlapped: u64,
     /// Numbers of checked calls, watches, leases and locks.
     pub judged: Judged,

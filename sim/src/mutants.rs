@@ -76,18 +76,18 @@ mutants! {
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
 }
 
-/// A mutant that shows only if the power is cut during one particular sync of a rare membership change. A test in the
-/// core crate covers it, so the simulator runs it only if it is named on the command line.
+/// A mutant that is detectable only if the power is cut during one particular sync of a rare membership change. A test
+/// in the core crate covers it, so the simulator runs it only if it is named on the command line.
 const LEFT_TO_THE_CORE: &str = "the_last_but_one_hears_of_its_end_first";
 
-/// Mutants that show only while authentication is enabled.
+/// Mutants that are detectable only while authentication is enabled.
 const ABOUT_USERS: [&str; 3] = [
     "a_revoked_permission_stays_in_the_merged_ranges",
     "nested_transactions_need_no_permission",
     "auth_changes_do_not_move_the_applied_index",
 ];
 
-/// Profiles tried in rotation for all other mutants: some show only under heavy load, others only under light load.
+/// Profiles tried in rotation for all other mutants: some show up only under heavy load, others only under light load.
 const PROFILES: [Profile; 5] =
     [Profile::Default, Profile::Hostile, Profile::Leases, Profile::Small, Profile::Operators];
 
@@ -133,7 +133,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
                 let outcome = batch::run(&batch, &|_| {});
                 seeds += outcome.seeds;
                 for (seed, verdict) in outcome.failed {
-                    // A seed that also fails without the mutant proves nothing about it.
+                    // A seed that also fails without the mutant does not count as detecting the mutant.
                     mutant::choose(None);
                     let sound = run_seed(seed, profile, &Overrides::default(), false).finding.is_none();
                     mutant::choose(Some(known.name));
@@ -170,7 +170,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
     survivors == 0
 }
 
-/// Runs the seed saved for a mutant. Seeds are saved because some bugs show in only one seed out of thousands.
+/// Runs the seed saved for a mutant. Seeds are saved because some bugs show up in only one seed out of thousands.
 fn killed_by_a_kept_seed(name: &str) -> Option<(Finding, u64, Profile)> {
     let dir = std::env::var_os("CARGO_MANIFEST_DIR").map_or("sim".into(), PathBuf::from).join("seeds");
     let text = std::fs::read_to_string(dir.join(format!("{name}.toml"))).ok()?;

@@ -1,7 +1,7 @@
 //! Checks permissions with a model that is as simple as possible: it replays the log that the cluster has committed,
 //! and looks at single keys instead of merged ranges.
 //!
-//! - A request succeeds if and only if the state at its log entry permits it.
+//! - A request succeeds if and only if the permissions in effect at its log index allow it.
 //! - At the end of a run, every member has the same users, roles and permissions as the model, and makes the same
 //!   access decisions.
 
@@ -107,7 +107,7 @@ impl Model {
         Ok(())
     }
 
-    /// Applies a change. Returns whether the auth revision rises.
+    /// Applies a change. Returns whether it increments the auth revision.
     fn change(&mut self, change: Change) -> bool {
         let next = self.revision + 1;
         match change {

@@ -90,8 +90,8 @@ pub struct Plan {
     pub seed: u64,
     /// Number of members at the start.
     pub members: usize,
-    /// Whether to check that every voter removal leaves a majority of the remaining voters up. Set only for seeds in
-    /// which the leader can reliably detect which members are up.
+    /// Whether to check that, whenever a voter is removed, a majority of the remaining voters is running. Set only for
+    /// seeds in which the leader can reliably detect which members are running.
     pub removals_are_judged: bool,
     /// Whether half of the learners are never promoted. Also enables faults that matter only with one or two voters.
     pub learners_stay: bool,
@@ -132,7 +132,7 @@ pub struct Plan {
     pub flush_one_in: u64,
     /// Number of clients that read and write keys.
     pub kv_clients: usize,
-    /// Average pause of such a client between two calls.
+    /// Average time that a key-value client pauses between two calls.
     pub think_time: Nanos,
     /// Number of clients that watch.
     pub watch_clients: usize,

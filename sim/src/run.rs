@@ -33,7 +33,7 @@ pub struct Verdict {
     pub operations: usize,
     /// Numbers of checked calls, watches, leases and locks.
     pub judged: Judged,
-    /// Whether faults of three classes overlapped.
+    /// Whether faults of three classes (such as network, disk and clock) overlapped.
     pub overlapped: bool,
     /// Time from the end of the faults until the cluster had converged.
     pub healed_in: Option<Nanos>,
@@ -41,7 +41,7 @@ pub struct Verdict {
     pub lines: Lines,
 }
 
-/// Runs a seed. A panic counts as a finding.
+/// Runs a seed. A panic is reported as a violation.
 pub fn run_seed(seed: u64, profile: Profile, overrides: &Overrides, with_lines: bool) -> Verdict {
     let lines: Lines = Arc::new(Mutex::default());
     let trace = if with_lines { Trace::with_lines(Arc::clone(&lines)) } else { Trace::default() };
@@ -126,7 +126,7 @@ fn judge(world: &mut World) {
         _ => world.now,
     };
     let clock_error_ppm = match world.plan.enabled.contains(&FaultKind::Jump) {
-        // To a short lease, a clock jump looks like a clock running up to 50% fast.
+        // Over the lifetime of a short lease, a clock jump has the same effect as a clock that runs up to 50% fast.
         true => 500_000,
         false => 41_000,
     };

@@ -132,14 +132,14 @@ situations! {
     LoginOutdated = "a login from before a change of its user was rejected";
 }
 
-/// This many [`Profile::Default`] seeds are enough to hit all but the rare situations many times.
+/// Number of [`Profile::Default`] seeds that is enough to hit every situation many times, except the rare ones.
 const SEEDS_THAT_MEET_ALL: u64 = 200;
 /// Situations that occur only under [`Profile::Users`].
 const ABOUT_USERS: [Situation; 3] =
     [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
-/// This many [`Profile::Users`] seeds are enough to hit each situation in `ABOUT_USERS` many times.
+/// Number of [`Profile::Users`] seeds that is enough to hit each situation in `ABOUT_USERS` many times.
 const SEEDS_THAT_DENY: u64 = 10;
-/// This many [`Profile::Operators`] seeds are enough to produce many member removals.
+/// Number of [`Profile::Operators`] seeds that is enough to produce many member removals.
 const OPERATORS_THAT_REMOVE: u64 = 10;
 
 impl Situation {

@@ -2,8 +2,8 @@
 //!
 //! When disk space runs low, a member rejects requests that consume space, so that its log and engine can keep working.
 //! Other programs may still fill the disk, so the member also sets space aside in a ballast file, the [`RoomFile`].
-//! When the disk is full, it shrinks the file to a quarter of its size. At startup the member deletes the file, freeing
-//! that last quarter so that it can start even on a full disk.
+//! When the disk is full, the member shrinks the file to a quarter of its size. At startup the member deletes the file,
+//! freeing that last quarter so that it can start even on a full disk.
 
 use std::fs::File;
 use std::io;
@@ -77,13 +77,14 @@ pub struct RoomFile {
 enum Held {
     Nothing,
     Whole,
-    /// Three quarters of the file have been released; the rest is kept for the next startup. RocksDB gets the larger
-    /// share because, after a failed flush, it rejects writes until there is room for its largest write buffer.
+    /// Three quarters of the file have been released; the rest is kept for the next startup. Most of the space is
+    /// released right away because, after a failed flush, RocksDB rejects writes until there is room for its largest
+    /// write buffer.
     Quarter,
 }
 
 impl RoomFile {
-    /// Creates no file yet: [`Self::follow`] creates it at `path` when it is needed.
+    /// Returns a handle without creating the file. [`Self::follow`] creates the file at `path` when space runs low.
     pub fn new(path: PathBuf) -> Self {
         Self { path, held: Held::Nothing }
     }

@@ -198,7 +198,8 @@ pub enum StorageError {
          engine={0}"
     )]
     EngineMissing(EngineKind),
-    /// A snapshot consists of RocksDB's files, and its receiver has another engine. Senders recognize this text.
+    /// The snapshot is a RocksDB checkpoint, but the receiver uses a different engine. The sender matches on this
+    /// error's text, so the text must not change.
     #[error("snapshot has the format of another storage engine, send an archive")]
     ArchiveNeeded,
     /// The engine reported an error.

@@ -2,8 +2,8 @@
 
 use rustix::process::setpriority_process;
 
-/// Raises the calling thread's priority. This is meant for the log sync thread: it mostly sleeps, but any time it
-/// spends waiting for a CPU delays every response.
+/// Raises the calling thread's priority. This is meant for the log sync thread: it mostly sleeps, but whenever it has
+/// to wait for a CPU, responses are delayed too.
 ///
 /// Needs `CAP_SYS_NICE` or a resource limit that allows it. Returns `false` if it was not permitted and nothing
 /// changed.

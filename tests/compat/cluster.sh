@@ -42,8 +42,8 @@ wait_for() {
   return 1
 }
 
-# free_ports COUNT: prints free ports below the range from which the system assigns ports to connections, so that a
-# restarted member finds its own still free.
+# free_ports COUNT: prints free ports below the ephemeral range, so that no outgoing connection can take a member's port
+# while the member restarts.
 free_ports() {
   python3 - "$1" <<'PYTHON'
 import random, socket, sys

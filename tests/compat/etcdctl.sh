@@ -41,7 +41,7 @@ revision() {
 
 expect_match "endpoint health" "is healthy" "$(etcdctl endpoint health 2>&1)"
 # With a URL as endpoint, etcdctl 3.4 sends the whole URL as :authority in the calls of the Maintenance
-# service, which not every HTTP/2 library accepts; with HOST:PORT it does not.
+# service. Some HTTP/2 libraries reject that value, so test both a URL and a plain HOST:PORT.
 expect_match "endpoint status" "^$1, [0-9a-f]+, [0-9.]+.*, true," "$(etcdctl endpoint status 2>&1)"
 expect_match "endpoint status of a URL" "^http://$1, [0-9a-f]+, [0-9.]+.*, true," "$(ETCDCTL_ENDPOINTS="http://$1" etcdctl endpoint status 2>&1)"
 expect "get with a URL" "" "$(ETCDCTL_ENDPOINTS="http://$1" etcdctl get "${p}none" 2>&1)"

@@ -102,7 +102,7 @@ impl Acceptor {
     /// Performs the handshake of an accepted connection. Call it in the connection's own task, not in the accept loop.
     ///
     /// # Errors
-    /// The client did not complete the handshake in time, or one side refused the other one.
+    /// The client did not complete the handshake in time, or one side rejected the other.
     pub async fn accept(&self, socket: impl Into<Socket>) -> Result<Stream, AcceptError> {
         let socket = socket.into();
         let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)?) };

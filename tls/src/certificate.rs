@@ -22,7 +22,7 @@ impl Certificate {
     /// Reads a certificate; `None` if it is malformed.
     pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        // As in etcd, the last common name counts if there are several.
+        // As in etcd, the last common name is used if there are several.
         let common_name = parsed.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
         let alternatives = parsed.subject_alternative_name().ok()?;
         let names = alternatives.iter().flat_map(|names| &names.value.general_names);

@@ -37,7 +37,8 @@ struct Settings {
     revoked: Option<Revoked>,
 }
 
-/// Returns whether verification of server certificates is skipped, because self-signed ones cannot be verified.
+/// Returns whether verification of server certificates is skipped. It is skipped with auto-TLS, whose self-signed
+/// certificates cannot be verified.
 fn trusts_any(options: &TlsOptions) -> bool {
     options.auto_tls && !options.has_certificate()
 }
@@ -82,7 +83,7 @@ impl Connector {
     /// address without brackets. The caller sets the timeout. [`explain`](crate::explain) describes the errors.
     ///
     /// # Errors
-    /// The connection ended, or one side refused the other one. The server may also reject the client certificate after
+    /// The connection ended, or one side rejected the other. The server may also reject the client certificate after
     /// this call has returned, in which case the first read fails.
     pub async fn connect(&self, socket: impl Into<Socket>, host: &str) -> io::Result<Stream> {
         let Some(tls) = &self.tls else {

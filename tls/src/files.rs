@@ -31,7 +31,7 @@ impl Named {
     /// Returns the content.
     pub fn read(&self) -> Result<Vec<u8>, TlsError> {
         let read = || {
-            // Opening a pipe would block.
+            // Check the file type first, because opening a named pipe would block.
             if !fs::metadata(&self.path)?.is_file() {
                 return Err(io::Error::other("not a regular file"));
             }
@@ -79,8 +79,8 @@ pub(crate) struct Identity {
 }
 
 impl TlsOptions {
-    /// Checks that the certificate for outgoing connections has no Common Name. A member would take that name as the
-    /// user of every client behind a proxy.
+    /// Checks that the certificate for outgoing connections has no Common Name. A proxy needs this check: members treat
+    /// the Common Name as a user name, so every client behind the proxy would act as that user.
     ///
     /// # Errors
     /// The certificate has a Common Name, or cannot be read.

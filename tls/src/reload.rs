@@ -19,11 +19,11 @@ const LOOK_EVERY: Duration = if cfg!(test) { Duration::from_millis(10) } else { 
 /// A value that is reloaded when its files change.
 pub(crate) struct Reloaded<T> {
     current: Arc<RwLock<Arc<T>>>,
-    /// Ends the thread when it is dropped.
+    /// Dropping this sender stops the polling thread.
     _alive: Option<mpsc::Sender<()>>,
 }
 
-/// Device, inode, size and time of the last change of each file; `None` if it cannot be found.
+/// Each file's device, inode, size and modification time; `None` for a file that cannot be found.
 type Stamps = Vec<Option<[i64; 5]>>;
 
 fn stamps(files: &[PathBuf]) -> Stamps {

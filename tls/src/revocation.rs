@@ -1,4 +1,4 @@
-//! Certificate revocation lists, and closing open connections whose certificates get revoked.
+//! Loads certificate revocation lists, and closes open connections whose certificates get revoked.
 //!
 //! Invariant: a connection is registered before its certificates are checked against the current revocation list, and a
 //! new list is published before it is applied to the registered connections. So a connection that opens during a reload
@@ -75,7 +75,7 @@ impl Revoked {
     }
 }
 
-/// Registered connections.
+/// The open connections and their certificates, tracked so that a revocation can close them.
 #[derive(Default)]
 pub(crate) struct OpenConnections {
     entries: Mutex<Entries>,

@@ -46,13 +46,14 @@ impl ClientCertVerifier for ClientRules {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = Certificate::parse(end_entity).ok_or(CertificateError::BadEncoding)?;
-        // Fails outside of `with_sent_certificate`, where the certificate is not needed.
+        // This fails if the handshake is not running inside `with_sent_certificate`, but then no caller needs the
+        // certificate.
         let _ = SENT.try_with(|sent| sent.replace(Some(certificate.clone())));
         let verified = self.authorities.verify_client_cert(end_entity, intermediates, now)?;
         if self.revoked.contains_any(&ids([end_entity].into_iter().chain(intermediates))) {
             return Err(CertificateError::Revoked.into());
         }
-        // The client receives the same alert as from etcd.
+        // `NotValidForName` makes rustls send the same TLS alert that etcd would send.
         self.options.check_name(&certificate).map_err(|_| CertificateError::NotValidForName)?;
         Ok(verified)
     }

@@ -36,7 +36,7 @@ pub struct ServerError(pub String);
 /// Program and flags of all members of a cluster.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// The side of the comparison that it belongs to.
+    /// Whether the program is etcd or Folkmoot.
     pub side: Side,
     /// Path of the executable.
     pub path: PathBuf,

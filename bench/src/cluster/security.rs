@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     /// Adds these users without roles, and enables authentication. Also creates the user `WRITER`, which can read and
-    /// write the single-key workloads' keys, and returns its credentials.
+    /// write the keys under `KEY_PREFIX`, and returns its credentials.
     pub async fn enable_auth(&mut self, users: &[String]) -> Result<Access, ServerError> {
         let member = &self.members[self.leader().await?.index];
         for name in users.iter().map(String::as_str).chain(["root", WRITER]) {

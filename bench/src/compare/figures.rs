@@ -193,7 +193,7 @@ impl Figure {
     }
 }
 
-/// Measured values by figure and side, one for each round.
+/// Measured values by figure and side (etcd or Folkmoot), one for each round.
 #[derive(Debug, Default)]
 pub struct Values(BTreeMap<(&'static str, Side), Vec<f64>>);
 

@@ -1,6 +1,6 @@
 //! Imitates how a Kubernetes API server writes: put an object if its mod revision is unchanged, otherwise read it.
 //!
-//! Each writer has objects of its own, so a compare fails only for an object from an earlier run.
+//! Each writer has objects of its own, so a compare fails only if the object is left over from an earlier run.
 
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;

@@ -29,7 +29,7 @@ enum Expect {
 impl Expect {
     fn check(self, answer: Bytes) -> Result<(), CallError> {
         match self {
-            // The status suffices; decoding would only take CPU time from the server.
+            // The status suffices; decoding would only take CPU time away from the server on this machine.
             Expect::Put => Ok(()),
             Expect::Keys(wanted) => {
                 let found = pb::RangeResponse::decode(answer)?.kvs.len() as u64;

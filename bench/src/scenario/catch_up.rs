@@ -65,7 +65,7 @@ struct Results {
     /// Time from the start of the new member's process to its first linearizable read, in seconds.
     serves_after_s: f64,
     newcomer_cpu_s: f64,
-    /// Size of the new member's data directory after that read.
+    /// Size of the new member's data directory after its first linearizable read.
     newcomer_disk_bytes: u64,
     newcomer_keys: u64,
     p99_slowdown: f64,

@@ -1,9 +1,9 @@
 //! Measures put latency and the leader's memory, first undisturbed and then during a flood of idle connections and
 //! stalled readers.
 //!
-//! Half of the readers list 100 MB, and the others watch the same keys from the first revision. All undisturbed
-//! measurements run before the flood instead of alternating with it, because memory usage can take a minute to recover
-//! after the connections close.
+//! A stalled reader starts a call and never reads the response. Half of them list 100 MB, and the others watch the same
+//! keys from the first revision. All undisturbed measurements run before the flood instead of alternating with it,
+//! because memory usage can take a minute to recover after the connections close.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +48,7 @@ struct Results {
     /// Stalled readers to which the server has begun to send values.
     stalled_served: usize,
     rss_before_mib: f64,
-    /// Resident memory at the end of each window.
+    /// Resident memory at the end of each measured window during the flood.
     rss_during_mib: Vec<f64>,
     /// Resident memory, sampled every second from when the connections are closed until it has recovered.
     rss_after_mib: Vec<f64>,

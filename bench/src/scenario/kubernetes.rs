@@ -1,4 +1,4 @@
-//! Sends the requests of Kubernetes API servers: one API server per member, each with one connection per resource.
+//! Simulates the load from Kubernetes API servers: one API server per member, each with one connection per resource.
 //!
 //! | request | rate | size |
 //! |---|---|---|
@@ -6,10 +6,10 @@
 //! | status of a node | every 60 s | 8 KB |
 //! | replacement of a pod: a deletion, four versions, four events with a TTL | in the first 10 s of every 30 s, on 2 % of the nodes per second | 3 KB, events 700 bytes |
 //! | list of one namespace, 1 % of the pods, in pages of 500 | every second | |
-//! | all watch caches list and watch again | at half time | |
-//! | compaction to the revision at a quarter of the time | at three quarters | |
+//! | all watch caches list and watch again | halfway through the run | |
+//! | compaction of the history up to the end of the run's first quarter | after three quarters of the run | |
 //!
-//! The loop is open: the latency of a write counts from the time at which it was due.
+//! Writes start on a fixed schedule (open loop): the latency of a write counts from the time at which it was due.
 
 mod caches;
 
@@ -34,9 +34,10 @@ use crate::stats::{Latency, Loop, Window};
 use crate::wire::{Access, CallError, UnaryChannel, frame};
 
 const NAMESPACES: u64 = 100;
-/// Time after the end within which all writes and watches must have caught up.
+/// How long writes and watches may take to catch up after the measured window ends.
 const GRACE: Duration = Duration::from_secs(5);
-/// Events expire during the run. Kubernetes keeps them for an hour, and shares a lease among at most 1,000 of them.
+/// TTL of Kubernetes Events, short enough that they expire during the run. Real Kubernetes keeps them for an hour, and
+/// shares a lease among at most 1,000 of them.
 const EVENT_TTL_SECONDS: i64 = 20;
 
 /// Runs the scenario on each server binary in `args`.
@@ -51,7 +52,7 @@ struct Results {
     /// Writes that failed or were not finished in time.
     failures: u64,
     first_error: Option<String>,
-    /// Time until all watch caches had listed again, in seconds.
+    /// Seconds that the slowest watch cache took to relist its resource, or the reason why a reader failed.
     relist_s: Result<f64, String>,
     cpu_percent: f64,
     client_cpu_percent: f64,
@@ -198,7 +199,7 @@ impl Writers {
         }
     }
 
-    /// Starts a task for each of `offsets` within the window, and waits for them all.
+    /// Starts a task at each of `offsets` from the start of the window, until the window ends. Waits for all tasks.
     async fn schedule<F: Future<Output: Send> + Send + 'static>(
         &self,
         offsets: impl Iterator<Item = Duration>,

@@ -1,4 +1,4 @@
-//! Measures how the cost of gets, the memory and the start time grow with the size of the store.
+//! Measures how the cost of a get, memory usage and startup time grow with the size of the store.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::payload::key;
 use crate::report::Report;
 use crate::wire::{Access, CallError, Channel, Method, UnaryChannel, frame};
 
-/// Makes keys of 32 bytes.
+/// Key prefix, sized so that each key is 32 bytes long.
 const PREFIX: &str = "bench/large/objects/";
 /// Number of keys in the small store that the large one is compared with.
 const SMALL_KEYS: u64 = 100_000;
@@ -146,7 +146,8 @@ async fn fill(
     Ok(member.rest().await?)
 }
 
-/// Gets random keys on 8 connections with 32 calls each. Reading all files and a first window warm the caches.
+/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first reads
+/// all data files and runs one round of gets whose result is discarded.
 async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
     read_files(&member.process.settings.data_dir);
     window_of_gets(member, keys).await?;
@@ -203,7 +204,8 @@ async fn window_of_gets(member: &Member, keys: u64) -> Result<Gets, Error> {
     })
 }
 
-/// Overwrites every fourth key, then sends 1,000 puts per second until the old revisions are removed.
+/// Overwrites every fourth key, then compacts the history. Measures 1,000 puts per second until the compaction has
+/// removed the old revisions.
 async fn compact(args: &LargeArgs, member: &Member) -> Result<Report, Error> {
     fill(member, (0..args.keys).step_by(4), args.value_bytes).await?;
     let revision = member.status().await?.header.map_or(0, |header| header.revision);

@@ -21,7 +21,8 @@ use crate::cluster::{Cluster, PASSWORD};
 use crate::load::{Spec, run};
 use crate::wire::{Access, CallError, UnaryChannel, frame};
 
-/// Timeout of a login; long, because the next window must not begin while the server still hashes passwords.
+/// Timeout of a login. It is long so that every login finishes: the next measurement must not begin while the server is
+/// still hashing passwords.
 const LOGIN_MAX: Duration = Duration::from_secs(120);
 
 const OK: &str = "ok";

@@ -1,4 +1,5 @@
-//! Measures gets that are spread over all members, before and after two observers are added.
+//! Measures gets that are spread over all members, before and after two observers (non-voting members that serve all
+//! requests) are added.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -47,7 +48,7 @@ async fn measure(mut cluster: Cluster) -> Result<Results, Error> {
     let gets = |cluster: &Cluster| Spec {
         workload: Workload::Range,
         endpoints: cluster.members().iter().map(Member::endpoint).collect(),
-        // Divisible by three and by five members.
+        // 15 connections spread evenly over both three and five members.
         connections: 15,
         pids: cluster.beginning_with(leader).filter_map(Member::pid).collect(),
         ..Spec::default()

@@ -9,9 +9,9 @@
 //! - One write carries all queued requests, and one read returns all answers that have arrived.
 //! - An answer is used in place, in the read buffer.
 //!
-//! [`UnaryChannel::call`] appends a request to the output and wakes the [`Pump`], a task. The pump writes the
-//! output, reads frames (RFC 9113), assigns them to their calls and wakes the completed ones. Streaming calls
-//! and server push are not supported.
+//! [`UnaryChannel::call`] appends a request to the output and wakes the [`Pump`], the connection's I/O task. The pump
+//! writes the output, reads frames (RFC 9113), assigns them to their calls and wakes the completed ones. Streaming
+//! calls and server push are not supported.
 
 mod format;
 mod pump;

@@ -1,8 +1,8 @@
 //! Replaces a member: removes it from the cluster, deletes its data, and adds a new member in its place.
 //!
 //! Every step is retried until it is known to have taken effect. A removal or addition can succeed even though its
-//! response is lost, so each retry checks for that. Data is deleted only after the removal is certain, as operators are
-//! told to do, because Raft does not tolerate a member that forgets its vote or its log.
+//! response is lost, so each retry checks for that. Data is deleted only once the removal is confirmed, because Raft
+//! does not tolerate a member that forgets its vote or its log. Operators must follow the same rule.
 
 use std::time::Duration;
 
@@ -95,8 +95,8 @@ impl Cluster {
         format!("http://{}", self.peer_address(node))
     }
 
-    /// Sends a request to the other running members in turn, until one succeeds or `settled` turns its error into a
-    /// result.
+    /// Sends a request to the other running members in turn, until one succeeds or returns an error that `settled`
+    /// accepts as success.
     async fn ask_others<T>(
         &self,
         node: NodeIndex,

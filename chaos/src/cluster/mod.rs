@@ -173,7 +173,7 @@ impl Cluster {
         self.member(node).state()
     }
 
-    /// Whether a member's process runs and is not paused.
+    /// Whether a member's process is running and not paused.
     pub fn is_running(&self, node: NodeIndex) -> bool {
         self.state(node) == State::Running
     }
@@ -245,7 +245,7 @@ impl Cluster {
         self.member(node).process.log_tail()
     }
 
-    /// Waits until a member answers a linearizable read. Fails at once if its process does not run.
+    /// Waits until a member answers a linearizable read. Fails at once if its process is not running.
     pub async fn ready(&self, node: NodeIndex, patience: Duration) -> Result<(), String> {
         let deadline = Instant::now() + patience;
         let address = self.client_address(node);
@@ -304,7 +304,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all members run, follow the same leader, are voters, and have applied the same entries.
+    /// Waits until all members are running, follow the same leader, are voters, and have applied the same entries.
     pub async fn await_agreement(&self, patience: Duration) -> Result<(), String> {
         let deadline = Instant::now() + patience;
         for node in self.nodes() {

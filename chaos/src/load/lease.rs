@@ -28,7 +28,7 @@ pub async fn run(mut session: Session, context: Context) -> Recorded {
     Recorded { operations: session.operations, ..Recorded::default() }
 }
 
-/// Grants one short lease after the other, and neither renews nor revokes any, until the work phase ends.
+/// Keeps granting short leases until the work phase ends, without ever renewing or revoking them.
 pub async fn abandon(mut session: Session, context: Context) -> Recorded {
     let mut count = 0;
     while !context.sleep(ABANDON_PAUSE).await {

@@ -196,8 +196,8 @@ impl Contender {
                 break;
             }
         }
-        // Simulate a client that is suspended, possibly past its lease, and then uses the resource without checking its
-        // clock. Only the fencing token protects the resource in this case.
+        // Simulate a client that is suspended, possibly until after its lease has expired, and then uses the resource
+        // without checking its clock. Only the fencing token protects the resource in this case.
         if self.session.rng.random_bool(0.1) && !context.is_over() {
             let asleep = Duration::from_millis(self.session.rng.random_range(500..4000));
             context.sleep(asleep).await;

@@ -40,7 +40,7 @@ pub fn key(index: usize) -> Bytes {
     format!("{KEY_PREFIX}{index:02}").into()
 }
 
-/// Returns the shared key that comes `places` after `of`.
+/// Returns the shared key that is `places` positions after the key `of`.
 fn key_after(of: &Bytes, places: usize) -> Bytes {
     (0..KEY_COUNT).find(|index| key(*index) == *of).map_or_else(Bytes::new, |index| key(index + places))
 }
@@ -58,9 +58,9 @@ pub struct LoadConfig {
     pub lock_clients: usize,
     /// Clients that watch.
     pub watch_clients: usize,
-    /// Provokes known bugs of etcd 3.4: progress that is announced before its events (issue 15220), lost deletes in a
-    /// watch from exactly the compacted revision (18089), missing previous values in the first events of a new watch,
-    /// and leases that an old leader revokes when it resumes after a pause (15247).
+    /// Whether to provoke four known bugs in etcd 3.4. A progress notification can overtake events (issue 15220). A
+    /// watch that starts exactly at the compacted revision can miss deletes (18089). The first events of a new watch
+    /// can lack their previous values. An old leader can revoke leases when it resumes after a pause (15247).
     pub etcd_bugs: bool,
 }
 
@@ -84,7 +84,8 @@ pub enum Phase {
     Work,
     /// Clients start no new work, and watches continue until they have received an event newer than this revision.
     Drain(h::Revision),
-    /// Clients stop. If a revision is given, any event up to it that a watch has not received counts as lost.
+    /// Clients stop. If a revision is given, watches must have received all events up to that revision; any missing
+    /// event counts as lost.
     Over(Option<h::Revision>),
 }
 

@@ -103,9 +103,9 @@ impl Session {
         self.node = (self.node + step) % self.channels.len();
     }
 
-    /// Sends one call and records it. Returns `None` if the call was refused or its outcome is unknown. The client then
-    /// switches to another member, unless it is sticky or the refusal is about the stored data, such as a compacted
-    /// revision.
+    /// Sends one call and records it. Returns `None` if the call was refused or its outcome is unknown. After such a
+    /// failure the client normally switches members (see [`Self::after_failure`]), unless the refusal is about the
+    /// stored data, such as a compacted revision.
     pub async fn call(&mut self, request: h::Request) -> Option<h::Reply> {
         let (_, known, channel) = self.target();
         let invoked = self.clock.now();
@@ -139,7 +139,7 @@ impl Session {
         reply
     }
 
-    /// Pauses after a failure and switches to another member, which a sticky client does only rarely.
+    /// Pauses after a failure and switches to another member. A sticky client usually stays with its member instead.
     pub async fn after_failure(&mut self) {
         tokio::time::sleep(FAILURE_PAUSE).await;
         if !self.sticky || self.rng.random_bool(0.1) {

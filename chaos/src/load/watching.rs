@@ -197,7 +197,7 @@ impl Watching<'_> {
                 // No message arrived, but another action may be due.
                 None if leaves.is_some_and(|leaves| Instant::now() >= leaves) => return self.ended(),
                 None if self.plan.progress => {
-                    // A full queue still has an earlier progress request, so this one is not needed.
+                    // If the queue is full, it already holds a progress request, so this request can be dropped.
                     let _ =
                         requests.try_send(send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})));
                 }

@@ -29,7 +29,7 @@ use crate::wire;
 const REPLACE_PATIENCE: Duration = Duration::from_secs(60);
 /// Timeout of a leadership transfer.
 const MOVE_PATIENCE: Duration = Duration::from_secs(5);
-/// How long to wait for a member to exit after its disk has been full.
+/// How long a member may still exit because of a full disk after the space has been freed.
 const END_PATIENCE: Duration = Duration::from_millis(500);
 /// Polling interval while waiting for a member with a full disk to exit.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -323,8 +323,8 @@ impl Nemesis {
         if oldest > newest {
             return;
         }
-        // Half the time, compact as far as possible, to race with watches that have only just received that revision or
-        // still need it.
+        // Half the time, compact as far as possible, to race with watches that are at, or just behind, the newest
+        // revision.
         let revision = match rng.random_bool(0.5) {
             true => newest,
             false => rng.random_range(oldest..=newest),

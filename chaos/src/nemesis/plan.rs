@@ -1,7 +1,7 @@
 //! The faults of a round, drawn from a seed.
 //!
-//! Each round disables a random subset of the fault kinds. Over many rounds this covers every combination, including
-//! those that expose a bug which other faults would mask.
+//! Each round disables a random subset of the fault kinds. One fault can mask a bug that another would expose, so
+//! different rounds try different combinations.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub enum Selector {
 pub enum Fault {
     /// SIGKILL, and a restart at the end.
     Kill(Selector),
-    /// SIGTERM, and a restart at the end.
+    /// SIGTERM, and a restart shortly after the process has exited.
     Restart(Selector),
     /// SIGSTOP, and SIGCONT at the end.
     Pause(Selector),

@@ -1,11 +1,11 @@
 //! Network and mount namespaces for this program and its members.
 //!
-//! The program moves into a new network namespace, and each member gets a namespace of its own. None of them is
-//! connected to the machine's own network, which is neither changed nor reachable. The kernel removes the namespaces
-//! with their devices and mounts when the last process has ended, however that happens.
+//! The program moves into a new network namespace, and each member gets a namespace of its own. None of these
+//! namespaces is connected to the machine's own network, which is left unchanged. The kernel removes the namespaces
+//! with their devices and mounts once their last process is gone, even if it was killed.
 //!
-//! The program must enter its namespaces while it has a single thread: without root this needs a user namespace,
-//! which a process with several threads cannot enter.
+//! The program must enter its namespaces while it has a single thread: without root privileges it needs a user
+//! namespace, and a multithreaded process cannot enter one.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub struct Isolated(());
 pub enum EnterError {
     /// The machine does not permit this. The program is still in its original namespaces.
     NotPermitted(String),
-    /// The program is in the new namespaces, but their setup failed. It has no network there and must end.
+    /// The program is in the new namespaces, but their setup failed. The program has no network there and must exit.
     Incomplete(String),
 }
 

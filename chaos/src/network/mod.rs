@@ -1,4 +1,4 @@
-//! The network of a cluster, with faults for any directed pair of nodes.
+//! The network of a cluster, in which faults can be injected on any link, separately for each direction.
 //!
 //! One of two mechanisms, called carriers, applies the faults in [`Links`]. The preferred one puts each member in a
 //! network namespace and routes all traffic through a software switch (`switch`). Where namespaces are not permitted,

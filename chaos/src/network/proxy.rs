@@ -144,7 +144,7 @@ async fn carry(dialler: TcpStream, target: SocketAddr, direction: Direction) {
     let (member_reads, member_writes) = member.into_split();
     let there = Direction { from, to, links: links.clone(), seed };
     let back = Direction { from: to, to: from, links, seed: seed ^ 1 };
-    // The connection ends when one direction does.
+    // The connection ends as soon as either direction ends.
     tokio::select! {
         () = pump(dialler_reads, member_writes, there) => {}
         () = pump(member_reads, dialler_writes, back) => {}

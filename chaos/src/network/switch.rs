@@ -283,7 +283,7 @@ mod tests {
         }
         assert_eq!(received(&nodes[1]), 0);
         assert!(began.elapsed() >= base);
-        // A packet without a delay must not overtake those that wait.
+        // A packet sent after the delay is lifted must not overtake the packets that are still queued.
         drop(slow);
         nodes[0].send(&packet(0, 1, 20)).expect("the switch accepts it");
         assert_eq!((1..=20).map(|_| received(&nodes[1])).collect::<Vec<_>>(), (1..=20).collect::<Vec<_>>());

@@ -19,7 +19,8 @@ use crate::timeline::Timeline;
 
 /// How long a lease is allowed to outlive its TTL: one election timeout, plus a second for the leader to notice.
 pub const LEASE_SLACK: Duration = Duration::from_secs(2);
-/// A lease granted up to this long after the start of the calm period must still expire within the period.
+/// Extra time in the calm period, so that a short lease granted this long after the period starts is still due to
+/// expire before it ends.
 const GRANTED: Duration = Duration::from_millis(500);
 /// Length of the calm period.
 const LENGTH: Duration =
@@ -115,7 +116,7 @@ mod tests {
             grant(4, 9.0),
             operation(9.5, h::Request::LeaseRevoke { id: 4 }, h::ReplyBody::LeaseRevoke),
             grant(5, 10.4),
-            // It may outlive the calm period.
+            // Granted so late that it may outlive the calm period.
             grant(6, 10.6),
             // Revoked only after the calm period, so lease 5 still counts as abandoned.
             operation(15.0, h::Request::LeaseRevoke { id: 5 }, h::ReplyBody::LeaseRevoke),

@@ -1,5 +1,5 @@
-//! One round: starts a new cluster, injects faults under load, heals the cluster, waits until it is at rest,
-//! and judges the histories.
+//! One round: starts a new cluster, injects faults under load, heals the cluster, waits until it is idle, and checks
+//! the clients' histories.
 
 mod calm;
 mod mutation;
@@ -29,11 +29,12 @@ use crate::timeline::Timeline;
 const RUN_UP: Duration = Duration::from_millis(500);
 /// Time within which watches must deliver the remaining events.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(20);
-/// Bytes of a small disk: enough for some preallocated log segments and some data.
+/// Size in bytes of the small disk that the full-disk fault fills: enough for some preallocated log segments and some
+/// data.
 const SMALL_DISK_BYTES: u64 = 400 << 20;
 /// How long a request may still take effect after its client has timed out.
 const LINGER: Duration = Duration::from_secs(10);
-/// Violations shown for each rule, because one bug often breaks a rule many times.
+/// Maximum number of violations shown per rule. There is a limit because one bug often breaks a rule many times.
 const SHOWN_OF_A_RULE: u64 = 4;
 /// Longest tolerated write stall while members are paused one at a time. It allows for an election, a second election
 /// after a split vote, and a busy machine.
@@ -340,8 +341,8 @@ fn longest_silence(operations: &[h::Operation], from: h::Nanos, to: h::Nanos) ->
 }
 
 /// Combines all records. The ground truth is the history that the first member delivers once the cluster is idle;
-/// compacted revisions are taken from the observer's events. The histories of the other members are checked against the
-/// ground truth like any other watch.
+/// compacted revisions are taken from the observer, a client that watched all keys throughout the round. The histories
+/// of the other members are checked against the ground truth like any other watch.
 fn evidence(operations: Vec<h::Operation>, recorded: Recorded, found: Option<Found>) -> Evidence {
     let mut history = h::History {
         operations,

@@ -1,7 +1,7 @@
-//! Mutations of histories, which show that the checkers detect each kind of bug.
+//! Tests the checkers by planting errors (mutations) in a recorded history.
 //!
-//! A mutation changes a finished history as if the store had behaved that way. It returns a description of the change,
-//! or `None` if the history contains nothing that it can be applied to.
+//! A mutation changes a finished history to look as if the store had a particular bug. It returns a description of the
+//! change, or `None` if the history contains nothing that it can be applied to.
 
 use bytes::Bytes;
 use folkmoot_check::history as h;
@@ -116,8 +116,8 @@ fn operations(history: &h::History, which: impl Fn(&h::Operation) -> bool) -> Ve
     (0..history.operations.len()).filter(|index| which(&history.operations[*index])).collect()
 }
 
-/// Changes the value of an acknowledged put. The store then has another value at that revision, as if it had lost the
-/// write and assigned the revision again.
+/// Changes the value of an acknowledged put. The committed value at that revision then no longer matches, as if the
+/// store had lost the write and reused its revision.
 fn lost_write(history: &mut h::History, rng: &mut ChaCha8Rng) -> Option<String> {
     let put = |operation: &h::Operation| {
         matches!(operation.request, h::Request::Put(h::PutRequest { lease: 0, .. }))

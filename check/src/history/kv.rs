@@ -55,8 +55,8 @@ pub struct Change {
     pub revision: Revision,
     /// The changes. In the ground truth (`History::truth`), the checkers ignore their `prev_kv`.
     pub events: Vec<Event>,
-    /// Time at which the change was committed or first applied by a member, if the recorder has that time, as the
-    /// simulator does. With `None`, checkers derive bounds from the observations of clients.
+    /// Time at which the change was committed or first applied by a member, if known. The simulator records this time.
+    /// With `None`, checkers derive bounds from the observations of clients.
     pub at: Option<Nanos>,
 }
 

@@ -16,8 +16,8 @@ pub struct LockHold {
     pub key: Bytes,
     /// Fencing token: the create revision of `key`.
     pub token: Revision,
-    /// `header.revision` of the reply that showed the client that it holds the lock. A client that waited for another
-    /// key to be deleted reads once more before it takes the lock.
+    /// `header.revision` of the reply from which the client learned that it holds the lock. A client that waited for
+    /// another key to be deleted reads once more before it takes the lock.
     pub acquired_revision: Revision,
     /// Time at which the client received that reply.
     pub acquired: Nanos,

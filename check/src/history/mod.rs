@@ -4,9 +4,9 @@
 //! types follow the etcd v3 API, but contain only fields that can be checked.
 //!
 //! Rules for recorders:
-//! - Times are nanoseconds of one monotonic clock for the whole history. The client reads it *before* it sends the
-//!   request ([`Operation::invoked`]) and *after* it has the reply ([`Operation::completed`]). Operations with equal
-//!   times count as concurrent.
+//! - Times are nanoseconds of one monotonic clock for the whole history. The client reads that clock *before* it sends
+//!   the request ([`Operation::invoked`]) and *after* it has the reply ([`Operation::completed`]). Operations with
+//!   equal times count as concurrent.
 //! - The outcome is [`Outcome::Refused`] only if the operation certainly had no effect and never will. In all other
 //!   cases without a reply it is [`Outcome::Unknown`].
 //! - A client that retries a request records every attempt as its own operation.
@@ -51,7 +51,7 @@ pub struct History {
     /// Uses of resources protected by fencing tokens, in the order in which the resource handled them.
     pub fence_uses: Vec<FenceUse>,
     /// Ground truth: all committed changes in order, from revision 2 on, if known. The simulator reads them from a
-    /// store, a fault test collects them with a watch on all keys. With `None`, the checkers derive them from the
+    /// store; a fault test collects them with a watch on all keys. With `None`, the checkers derive them from the
     /// observations of clients. If calls with unknown outcomes make the result ambiguous, no violation is reported.
     pub truth: Option<Vec<Change>>,
 }

@@ -98,8 +98,7 @@ pub enum Request {
 pub struct PutRequest {
     /// The key.
     pub key: Bytes,
-    /// The value. If the store's committed changes are not recorded, unique values let the checkers find more
-    /// violations.
+    /// The value. Unique values help the checkers find violations when the history lacks the store's committed changes.
     pub value: Bytes,
     /// Lease to attach the key to; 0 for none.
     pub lease: LeaseId,
@@ -316,8 +315,8 @@ impl Operation {
 impl Request {
     /// Whether the store guarantees a linearizable reply. This holds for all requests that pass through the log, and
     /// for all reads that are not serializable. It does not hold for keepalives and remaining-time queries, whose
-    /// header comes from the receiving member. As in etcd, it does not hold either for transactions that contain only
-    /// conditions or serializable reads.
+    /// header comes from the receiving member. As in etcd, a transaction that contains only conditions and serializable
+    /// reads is not linearizable either.
     pub fn is_linearizable(&self) -> bool {
         match self {
             Self::Put(_)

@@ -16,8 +16,8 @@ pub struct Watch {
     /// All messages in order, and the points at which the client resumed the watch.
     pub messages: Vec<WatchMessage>,
     /// Revision up to which all events must have been delivered. Set once the watch is known to have caught up after
-    /// the faults, because it received a progress message or an event for a marker key. With `None`, only events before
-    /// the last message are checked.
+    /// the faults, because it received a progress message or an event for a marker key. With `None`, the watch is
+    /// checked for missing events only up to its last message.
     pub drained_to: Option<Revision>,
 }
 
@@ -72,7 +72,8 @@ pub enum WatchMessage {
         revision: Revision,
         /// The events.
         events: Vec<Event>,
-        /// Whether more events of the last revision follow in the next message. Only if fragments were requested.
+        /// Whether more events of the last revision follow in the next message. May be set only if fragments were
+        /// requested.
         fragment: bool,
     },
     /// Message without events: all events up to its revision are delivered.

@@ -3,8 +3,8 @@
 //!
 //! Each observation of such a revision is evidence: a key with this mod revision, or an event of a watch. If exactly
 //! one write of unknown outcome, or the end of exactly one lease, could have caused the observed changes, it is taken
-//! as the cause. If there are several, the keys that they may have changed become uncertain. If there is none, the
-//! revision is a violation.
+//! as the cause. If there are several candidates, the keys that they may have changed are marked uncertain, which
+//! exempts replies about those keys from checking. If there is no candidate, the revision is a violation.
 
 use std::collections::HashMap;
 

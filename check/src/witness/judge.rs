@@ -229,7 +229,7 @@ pub fn kvs_of(body: &ReplyBody) -> Vec<&KeyValue> {
 
 impl Replay<'_> {
     /// Uses a reply to learn the state of uncertain keys, which are keys that an unobserved write may have changed.
-    /// Returns whether the reply still depends on uncertain keys, so that it cannot be checked.
+    /// Returns true if the reply still depends on uncertain keys and therefore cannot be checked.
     pub(super) fn dispel_doubts(&mut self, operation: &Operation, reply: &Reply) -> bool {
         match (&operation.request, &reply.body) {
             (Request::Range(range), ReplyBody::Range(answer)) => {

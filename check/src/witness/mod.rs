@@ -2,8 +2,8 @@
 //!
 //! Every reply contains a revision, so there is no need to search for a valid order of writes: each reply must match
 //! what the model returns at that revision. Only writes of unknown outcome and lease expiries have no known revision.
-//! If the store's committed changes (the ground truth) were recorded, [`candidates`] matches them against those
-//! changes. Otherwise [`holes`] infers them from what clients observed.
+//! If the store's committed changes (the ground truth) were recorded, [`candidates`] finds their revisions by matching
+//! against those changes. Otherwise [`holes`] infers the missing changes from what clients observed.
 
 mod candidates;
 mod holes;
@@ -28,7 +28,7 @@ use matching::Matching;
 #[derive(Debug, Default)]
 pub struct Timeline {
     changes: Vec<Resolved>,
-    /// For each key, the revisions that changed it and the index of the event there.
+    /// For each key, the revisions that changed it and the index of its event within each revision.
     by_key: HashMap<Bytes, Vec<(Revision, u32)>>,
     /// Whether the changes of some revisions are not fully known.
     has_unknown: bool,
@@ -139,7 +139,7 @@ struct Replay<'a> {
     report: &'a mut Report,
     model: Model,
     timeline: Timeline,
-    /// Committed changes at index `revision - 2`, if there is ground truth.
+    /// `truth[revision - 2]` is the change committed at `revision`, if the ground truth was recorded.
     truth: Vec<Option<&'a Change>>,
     /// `claims[revision - 2]` is the index of the operation that was acknowledged as writing `revision`.
     claims: Vec<Option<u32>>,
@@ -148,7 +148,7 @@ struct Replay<'a> {
     refused: Option<Candidates<'a>>,
     matching: Matching,
     evidence: Evidence,
-    /// Per operation, whether its unknown outcome was resolved by identifying the change that it made.
+    /// Indexed by operation. Set once an operation of unknown outcome has been identified as the cause of a change.
     placed: Vec<bool>,
 }
 
@@ -262,7 +262,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Resolves a revision with an acknowledged write.
+    /// Resolves a revision that an acknowledged write accounts for.
     fn step_claimed(&mut self, number: usize, truth: Option<&Change>, revision: Revision) -> Resolved {
         let operation = &self.context.history.operations[number];
         let Some(reply) = operation.reply() else { return unknown_change() };
@@ -301,7 +301,7 @@ impl<'a> Replay<'a> {
         self.model.plan(&operation.request, revision)
     }
 
-    /// Resolves a committed change without an acknowledged write.
+    /// Resolves a committed change that no acknowledged write accounts for.
     fn step_found(&mut self, change: &'a Change, revision: Revision) -> Resolved {
         let found = self.candidates.explain(&change.events, |operation, number| {
             self.context.observed.floor(operation.invoked) < revision

@@ -113,7 +113,8 @@ impl PerfArgs {
         };
         let deleted = store.delete(Delete::prefix(&self.prefix)).await?;
         let measured = outcome?;
-        // If nothing was deleted, there is no new revision, and the current one may already be compacted.
+        // Skip the compaction if nothing was deleted: there is no new revision, and the current one may already be
+        // compacted.
         if self.auto_compact && deleted.deleted > 0 {
             store.compact(deleted.header.revision, true).await?;
         }
@@ -126,7 +127,7 @@ impl PerfArgs {
         if measured.passes() { Ok(()) } else { Err(Failure::silent(1)) }
     }
 
-    /// Schedules writes at a fixed rate; the next idle client sends the next one.
+    /// Schedules writes at a fixed rate; each write is sent by whichever client is idle first.
     async fn write(&self, store: &Client, rate: u32, clients: usize) -> Measured {
         let value = [b'v'; VALUE_BYTES];
         let begun = Instant::now();

@@ -125,7 +125,7 @@ Examples:
     },
 }
 
-/// Namespaces that the given one extends.
+/// Namespaces that supply default values for the selected namespace.
 #[derive(Args)]
 struct LayerArgs {
     /// Use the items of this namespace as defaults; if repeated, earlier ones take precedence
@@ -376,8 +376,8 @@ async fn compare(context: &Context, config: &Config, path: &str, file: &Path) ->
     Ok(is_same)
 }
 
-/// Returns the lines of a diff of `old` and `new`, each prefixed with its marker. A trailing line feed in both texts
-/// does not add an empty line.
+/// Returns the lines of a diff of `old` and `new`, each prefixed with its marker. If both texts end with a line feed,
+/// the empty line after it is left out.
 fn marked(old: &str, new: &str) -> impl Iterator<Item = String> {
     let lines = diff::lines(old, new).into_iter().map(|line| match line {
         Line::Same(text) => format!(" {text}"),

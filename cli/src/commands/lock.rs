@@ -16,8 +16,9 @@ use crate::signals::StopRequests;
 
 /// Environment variables that pass the lock's key to the child command. The second is the name that etcdctl uses.
 const KEY_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_KEY", "ETCD_LOCK_KEY"];
-/// Environment variables that pass the fencing token (the lock key's create revision) to the child command. It grows
-/// with every holder, so the protected resource can reject a former holder that has not noticed the loss yet.
+/// Environment variables that pass the fencing token (the lock key's create revision) to the child command. The token
+/// grows with every holder, so the protected resource can reject a former holder that is unaware of having lost the
+/// lock.
 const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 
 /// Acquire a lock, and hold it until Ctrl-C or while a command runs
@@ -147,8 +148,8 @@ pub fn lost(what: &str, why: &Error) -> Failure {
     Failure::new(format!("the {what} was lost: {}", why.message()))
 }
 
-/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`. If that times out, it is
-/// released anyway when its lease ends.
+/// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`. After a timeout, the
+/// release still happens when the lease ends.
 pub async fn release_in_time(
     context: &Context,
     what: &str,

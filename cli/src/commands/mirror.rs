@@ -90,7 +90,7 @@ impl MakeMirrorArgs {
         // prompt.
         let destination = self.destination(context)?;
         let mut stop_requests = StopRequests::listen()?;
-        // The last revision that the mirror contains completely.
+        // The last source revision that has been fully copied to the destination.
         let mut reached = self.rev - 1;
         let end = tokio::select! {
             end = self.mirror(context, &destination, &mut reached) => end,
@@ -174,7 +174,7 @@ impl MakeMirrorArgs {
         Err(Failure::new("the watch ended"))
     }
 
-    /// Copies all keys as of one revision. Returns their number and the revision.
+    /// Copies all keys as of one revision. Returns the key count and that revision.
     async fn copy(&self, source: &Client, destination: &Client) -> Result<(usize, i64)> {
         let (mut from, mut copied, mut revision) = (Bound::Unbounded, 0, 0);
         loop {
@@ -221,7 +221,7 @@ impl MakeMirrorArgs {
 }
 
 /// Whether two clients are connected to the same store: grants a lease through one and looks it up through the other.
-/// Comparing cluster ids would not work, because all stores started with default settings have the same one.
+/// Comparing cluster ids would not work, because all stores started with default settings have the same cluster id.
 async fn is_same_store(one: &Client, other: &Client) -> Result<bool> {
     let lease = other.lease_grant(Duration::from_secs(10)).await?;
     let known = one.lease_ttl(lease.id, false).await;

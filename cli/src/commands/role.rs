@@ -192,7 +192,7 @@ fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the text of a role: its name, the ranges that it may read, and those that it may write.
+/// Formats a role for display: its name, the ranges that it may read, and those that it may write.
 pub fn text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     let line = |permission: &Permission| {
         let Permission { key, range_end, .. } = permission;

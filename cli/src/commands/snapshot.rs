@@ -122,7 +122,7 @@ fn status(context: &Context, path: &Path) -> Result<()> {
         },
         || {
             value!({
-                // The first four names are those of etcdctl.
+                // The first four fields are named as in etcdctl.
                 "hash": u32::from_be_bytes(summary.sha256[..4].try_into().expect("four bytes")),
                 "revision": revision,
                 "totalKey": keys,
@@ -207,7 +207,7 @@ async fn save(context: &Context, file: &Path) -> Result<()> {
     )
 }
 
-/// Writes the parts of a snapshot to a file, verifies the checksum at their end, and syncs the file.
+/// Writes the snapshot stream to a file, verifies its trailing checksum, and syncs the file.
 async fn write_parts(
     mut parts: impl Stream<Item = folkmoot_client::Result<SnapshotResponse>> + Unpin,
     path: &Path,

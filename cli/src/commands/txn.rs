@@ -61,8 +61,8 @@ impl TxnArgs {
     }
 }
 
-/// Prompts for each list and reads up to its empty line. Prompts go to standard error, so that standard output holds
-/// only the result.
+/// Prompts for each list and reads up to the empty line that ends it. Prompts go to standard error, so that standard
+/// output holds only the result.
 fn ask() -> Result<Vec<u8>> {
     let mut text = Vec::new();
     for prompt in PROMPTS {

@@ -1,8 +1,8 @@
 //! The JSON documents of `-w json`, in the shape of etcdctl's.
 //!
 //! Fields use their protobuf names, zero values are omitted, 64-bit integers are numbers, bytes are base64, enums are
-//! their numbers. Where etcdctl prints a struct of its Go client instead (leases, watches, endpoints), the names are
-//! those of the struct, and its zero values are included.
+//! their numbers. For leases, watches and endpoints, etcdctl prints its Go client's structs instead of protobuf
+//! messages. These documents therefore follow the Go structs' field names and include zero values.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -57,7 +57,7 @@ impl Object {
         self.always(name, values)
     }
 
-    /// Adds the header unless it is empty, as in responses that have none.
+    /// Adds the header unless it is empty, which is how a missing header is represented.
     fn header(self, header: impl Into<Header>) -> Self {
         let fields = header_fields(header);
         if fields.0.is_empty() { self } else { self.always("header", fields) }

@@ -122,7 +122,7 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse, with_keys: bool) -
 
 /// Columns: id, state, name, peer URLs, client URLs, whether it is a learner.
 pub fn member(member: &Member) -> Vec<String> {
-    // A member publishes its name at its first start.
+    // A member's name is empty until the member has started for the first time.
     let state = match member.name.is_empty() {
         true => "unstarted",
         false => "started",

@@ -22,7 +22,7 @@ use crate::failure::{Failure, Result};
 use crate::signals::StopRequests;
 
 const REGISTRY: &str = "/_etcd/registry";
-/// Interval at which a member looks for the others.
+/// Interval at which a member polls the discovery store for the other members.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The URL scheme and SRV service name for each kind of peer record.
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];

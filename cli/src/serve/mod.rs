@@ -90,7 +90,8 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
         Err(failure) if failure.is_usage() => return Err(failure),
         Err(failure) => return Err(refused(failure.message())),
     };
-    // As in etcd, only an invalid flag is a usage error.
+    // Validate the flags on their own first. As in etcd, an invalid flag is a usage error, but an invalid environment
+    // variable or configuration file is not.
     choose_from_flags(&flags)?;
     let environment = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -126,7 +127,8 @@ fn logged(format: LogFormat, event: &str, reason: &str) -> Failure {
     Failure::silent(1)
 }
 
-/// Logs what may surprise the operator about the settings, such as a configuration file that overrides all flags.
+/// Logs anything about the settings that may surprise the operator, such as a configuration file that overrides all
+/// flags.
 fn log_origins(chosen: &Chosen) {
     if let Some(path) = &chosen.file {
         tracing::info!(
@@ -145,7 +147,7 @@ fn log_origins(chosen: &Chosen) {
 
 fn serve(mut config: Config) -> Result<()> {
     // mimalloc reserves memory in large blocks and touches little of each; transparent huge pages would make all of it
-    // resident. A failure to disable them just costs memory, so it is ignored.
+    // resident. A failure to disable huge pages just costs memory, so it is ignored.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     if config.memory_mlock {

@@ -27,7 +27,7 @@ use crate::failure::{Failure, Result};
 
 pub mod words;
 
-/// One line of an operation list: the command of the same name, with its flags.
+/// One line of an operation list, parsed like the `get`, `put` or `del` command with its flags.
 #[derive(Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
 enum Operation {

@@ -80,7 +80,7 @@ pub fn quote(text: &[u8]) -> String {
                 '\r' => out.push_str("\\r"),
                 ' ' => out.push(' '),
                 _ if character.is_ascii_control() => out.push_str(&format!("\\x{code:02x}")),
-                // Control characters and white space need at most four digits.
+                // The code points of all control and whitespace characters fit in four hex digits.
                 _ if character.is_control() || character.is_whitespace() => {
                     out.push_str(&format!("\\u{code:04x}"));
                 }
@@ -93,7 +93,7 @@ pub fn quote(text: &[u8]) -> String {
     out
 }
 
-/// Appends the byte or character of the escape sequence after a backslash, and returns the text after it.
+/// Decodes one escape sequence into `out`, and returns the remaining text. `escape` starts just after the backslash.
 fn unescape<'a>(escape: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8]> {
     let (&kind, rest) = escape.split_first().ok_or("backslash at the end of the line")?;
     let plain = match kind {

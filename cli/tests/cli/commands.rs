@@ -202,7 +202,7 @@ fn a_lock_is_held_by_one_at_a_time() {
     assert!(held.starts_with("l/"), "{held}");
     let mut second = server.spawn(["lock", "l"]);
     let mut second_lines = second.lines();
-    // Wait for the second client's key: it queues for the lock, and must not print that it holds it.
+    // Wait until the second client's key exists, which means that it is queued for the lock.
     while server.text(["get", "l/", "--prefix", "--count-only"]) != "2\n" {}
     first.signal(Signal::TERM);
     assert!(first.wait().success());

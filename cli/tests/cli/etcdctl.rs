@@ -65,7 +65,7 @@ fn lines_of_standard_input_start_watches() {
     assert_eq!(next(), ["PUT", "b c", "2"]);
     server.text(["put", "a", "3"]);
     assert_eq!(next(), ["PUT", "a", "3"]);
-    // The end of the input ends the command.
+    // Closing standard input makes the command exit.
     drop(input);
     let output = running.wait_with_output().expect("is ours");
     assert!(output.status.success(), "{output:?}");

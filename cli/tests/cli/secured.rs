@@ -24,7 +24,7 @@ impl Secured {
         Authority::create(folder.path(), "other");
         authority.issue("server", &["127.0.0.1"]);
         authority.issue("client", &[]);
-        // Has no Common Name.
+        // Issue a certificate without a Common Name, for the gRPC proxy.
         authority.issue("", &[]);
         let file = |flag: &str, name: &str| format!("--{flag}={}", folder.path().join(name).display());
         member.settings.tls = true;

@@ -66,8 +66,8 @@ impl Adapter {
                 let answer: Value = serde_json::from_str(&line).unwrap_or_default();
                 let id = answer["id"].as_u64();
                 let call = waiting.lock().as_mut().zip(id).and_then(|(calls, id)| calls.remove(&id));
-                // There is no matching call if the call was cancelled or the line is invalid. In the latter case the
-                // scenario fails, because its call stays unanswered.
+                // Ignore a line that matches no pending call. If the line was a malformed response, its call stays
+                // unanswered, which fails the scenario.
                 call.map(|call| call.send(answer));
             }
             waiting.lock().take();
@@ -83,7 +83,7 @@ impl Adapter {
         input.write_all(line.as_bytes()).await.map_err(|error| format!("cannot write to the actor: {error}"))
     }
 
-    /// Sends a call and returns its id and the receiver of its answer.
+    /// Sends a call. Returns the call's id and a receiver for the response.
     pub async fn begin(
         &self,
         op: &str,

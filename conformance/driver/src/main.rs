@@ -1,7 +1,7 @@
 //! Runs the conformance scenarios with the SDKs as actors and reports which ones passed.
 //!
-//! Each SDK provides a small program that executes single operations ([`adapter`]). Sequencing, timeouts, fault
-//! injection and assertions are implemented here, once for all languages ([`scenario_run`]).
+//! Each SDK provides an actor: a small program that executes single operations ([`adapter`]). Sequencing, timeouts,
+//! fault injection and assertions are implemented here, once for all languages ([`scenario_run`]).
 
 mod adapter;
 mod control;
@@ -113,7 +113,7 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let wanted = |scenario: &Scenario| {
         flags.filter.is_empty() || flags.filter.iter().any(|part| scenario.id.contains(part))
     };
-    // Numbered before the filter, so that a seed selects the same language for a scenario that runs alone.
+    // Number the scenarios before filtering, so that the filter does not change which language a seed selects.
     let scenarios: Vec<_> =
         scenarios.into_iter().enumerate().filter(|(_, scenario)| wanted(scenario)).collect();
     if scenarios.is_empty() {

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-/// Replaces references such as `$name.field` by saved results, `{$text: n}` by a text of n letters, and `{$fields:
-/// n}` by an object with n fields.
+/// Expands placeholders: `$name.field` becomes a saved result, `{$text: n}` becomes a string of `n` letters, and
+/// `{$fields: n}` becomes an object with `n` fields.
 pub fn resolve(value: &Value, saved: &dyn Fn(&str) -> Option<Value>) -> Result<Value, String> {
     if let Some(value) = value.as_object().and_then(long) {
         return Ok(value);

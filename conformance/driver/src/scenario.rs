@@ -17,7 +17,7 @@ pub struct Scenario {
     /// Purpose of the scenario, in one sentence.
     #[serde(rename = "about")]
     _about: String,
-    /// Ids of the clauses of the SDK contract (`docs/recipes.md`) that the scenario tests.
+    /// Ids of the clauses that the scenario tests. They refer to the SDK contract in `docs/recipes.md`.
     #[serde(rename = "clauses")]
     _clauses: Vec<String>,
     #[serde(default = "one")]
@@ -73,7 +73,7 @@ pub enum Happening {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Step {
-    /// Executes an operation of an actor.
+    /// Runs an operation in an actor (an SDK test process).
     Op {
         actor: String,
         op: String,

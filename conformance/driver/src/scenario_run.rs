@@ -1,4 +1,5 @@
-//! Runs one scenario: starts its store and its actors, executes the steps, compares results and cleans up.
+//! Runs one scenario: starts its store and its actors (SDK test processes), executes the steps, compares results and
+//! cleans up.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -44,7 +45,7 @@ struct Actor {
     gone: Mutex<bool>,
 }
 
-/// Programs that can act in a scenario.
+/// The programs used to run a scenario's actors.
 pub struct ActorLanguages {
     /// Languages under test; the actors of a scenario are assigned to them in turn.
     pub tested: Vec<Language>,

@@ -1,5 +1,5 @@
-//! Compares the public surfaces of the SDKs with the manifest, and their conformance reports with each other.
-//! Writes the result to `docs/parity.md`.
+//! Checks each SDK's public API ("surface") against the manifest `api.toml`, and compares the SDKs' conformance reports
+//! with each other. Writes the result to `docs/parity.md`.
 
 mod manifest;
 mod page;

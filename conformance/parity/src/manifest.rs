@@ -206,9 +206,9 @@ impl Manifest {
         found
     }
 
-    /// Checks the manifest's `shared` list. Reports names that several operations use but that are not listed, and
-    /// listed names that are not actually shared. Sharing must be declared because it can hide a missing operation: the
-    /// name would still exist.
+    /// Checks the manifest's `shared` list. A name must be on the list if and only if several operations use it.
+    /// Sharing must be declared because it can hide a regression: if one of the operations is removed, the name still
+    /// exists.
     fn coarse(&self, language: Language) -> Vec<String> {
         let mut operations = BTreeMap::<String, Vec<&str>>::new();
         for operation in &self.operations {
@@ -254,7 +254,7 @@ impl Manifest {
         }
     }
 
-    /// Returns all differences between a surface and the manifest: missing names and unknown names.
+    /// Returns all differences between an SDK's public API and the manifest: missing names and unknown names.
     pub fn compare(&self, language: Language, surface: &Surface) -> Vec<String> {
         let mut wrong = Vec::new();
         let known = std::cell::RefCell::new(BTreeSet::new());
@@ -294,14 +294,14 @@ impl Manifest {
             for value in &one.values {
                 let value = match language {
                     Language::Rust => upper_camel(value),
-                    // A value with fields is a record of a sealed interface.
+                    // On the JVM, an enum variant with fields is a record that implements a sealed interface.
                     Language::Kotlin | Language::Java
                         if surface.has(&format!("{name}.{}", upper_camel(value))) =>
                     {
                         upper_camel(value)
                     }
                     Language::Python | Language::Kotlin | Language::Java => value.to_uppercase(),
-                    // Node uses string literals and Ruby symbols, so there are no member names to check.
+                    // Node uses string literals and Ruby uses symbols, so there are no member names to check.
                     Language::Node | Language::Ruby => continue,
                 };
                 // Likewise, a Python type without constants is a union of literals, not an enum.

@@ -1,4 +1,5 @@
-//! Administrative calls directly to the members. They bypass the injected network faults and the client under test.
+//! Administrative calls sent directly to the members. They bypass the injected network faults and the client under
+//! test.
 
 use std::net::SocketAddr;
 use std::time::Duration;

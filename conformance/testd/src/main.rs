@@ -3,9 +3,9 @@
 //! `folkmoot-testd --store embedded` prints `{"control":"http://127.0.0.1:…"}` and serves until its standard input
 //! is closed, so that it does not outlive the process that started it.
 //!
-//! [`store`] runs the members, [`admin`] makes administrative calls, [`world`] adds a proxy for each client and member
-//! and implements the operations, and [`control`] serves them over HTTP.
-//! `conformance/README.md` describes the operations.
+//! [`store`] runs the members, [`admin`] makes administrative calls, [`world`] puts a proxy between each client and
+//! each member and implements the operations, and [`control`] serves them over HTTP. `conformance/README.md` describes
+//! the operations.
 
 mod admin;
 mod control;

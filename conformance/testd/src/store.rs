@@ -109,7 +109,7 @@ impl Certificates {
         Self { server: authority.issue("server", &HOSTS), client }
     }
 
-    /// Returns the flags of a member. Administrative calls use `admin`, without TLS.
+    /// Returns a member's TLS flags. The member also listens on `admin` without TLS, for administrative calls.
     fn flags(&self, address: SocketAddr, admin: SocketAddr) -> [String; 5] {
         let file = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
         [
@@ -125,7 +125,8 @@ impl Certificates {
 struct Member {
     /// The member's child process. An embedded member never starts it, and uses only its settings and ports.
     process: folkmoot_harness::Member,
-    /// Port for administrative calls if clients use TLS. With http and https on one port, etcd 3.4 sometimes hangs.
+    /// Plaintext port for administrative calls when clients use TLS. It is a separate port because etcd 3.4 sometimes
+    /// hangs when it serves HTTP and HTTPS on the same one.
     admin_port: Port,
     #[cfg(feature = "embedded")]
     embedded: Option<Box<folkmoot_server::Server>>,
@@ -231,7 +232,7 @@ impl Store {
         self.members.iter().map(|member| member.process.log_tail()).collect::<Vec<_>>().join("\n")
     }
 
-    /// Returns the address of each member that accepts calls without TLS.
+    /// Returns each member's plaintext address, for administrative calls.
     pub fn admin_addresses(&self) -> Vec<SocketAddr> {
         match self.options.tls {
             true => self.members.iter().map(|member| member.admin_port.address()).collect(),

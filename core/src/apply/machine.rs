@@ -151,8 +151,8 @@ impl Machine {
         &self.store
     }
 
-    /// Returns the key store mutably, so that the caller can update its unreplicated state (stored revision, cached
-    /// values).
+    /// Returns the key store mutably, so that the caller can update the store's unreplicated state (stored revision,
+    /// cached values).
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -224,8 +224,8 @@ impl Machine {
     }
 
     /// Applies a committed entry. `asked(origin, boot, request)` returns whether a client of this member is waiting for
-    /// the command's response. If none is, values that only the response needs are not read. The state hash does not
-    /// depend on `asked`.
+    /// the command's response. If no client is waiting, the machine skips reading values that are needed only for the
+    /// response. The state hash does not depend on `asked`.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -238,7 +238,8 @@ impl Machine {
         }
         let rows_before = self.rows.size_bytes();
         if rows_before == 0 && entry.data.len() > crate::limits::ENTRY_BYTES_TARGET / 2 {
-            // More large entries usually follow, and a growing batch would be copied several times.
+            // A large entry is usually followed by more. Reserve the space now, so that the batch is not reallocated
+            // and copied several times as it grows.
             self.rows.reserve(crate::limits::APPLY_BYTES_BUDGET + 2 * crate::limits::ENTRY_BYTES_TARGET);
         }
         let mut hash = self.applied.chain_hash;
@@ -526,7 +527,7 @@ impl Machine {
         }
     }
 
-    /// Stores the name and client URLs that a member published, and leaves its other fields unchanged.
+    /// Stores the name, client URLs and zone that a member published, and leaves its other fields unchanged.
     fn publish(&mut self, announced: cluster::Member, effects: &mut Vec<Effect>) {
         let Some(known) = self.members.get(announced.id) else { return };
         let member = cluster::Member {

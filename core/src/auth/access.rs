@@ -170,8 +170,8 @@ impl Auth {
         self.check_with_leases(caller, call, &|_, _| Some(Bytes::new()))
     }
 
-    /// Checks whether a caller may make a call, like [`Self::check`]. `lease_key_from` returns the keys that are attached
-    /// to leases.
+    /// Checks whether a caller may make a call, like [`Self::check`]. The call may involve leases, whose attached keys
+    /// are looked up through `lease_key_from`.
     pub fn check_with_leases(
         &self,
         caller: &Caller,

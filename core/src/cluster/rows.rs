@@ -31,7 +31,7 @@ pub fn put_member(rows: &mut WriteBatch, member: &Member) {
     put_list(&mut value, &member.peer_urls);
     put_list(&mut value, &member.client_urls);
     value.put_u64_le(member.disk_id);
-    // Without a zone, the row and so the state hash equal those of older builds.
+    // Omit an empty zone. The row then has the same bytes as in older builds, so the state hashes still match.
     if !member.zone.is_empty() {
         put_bytes(&mut value, member.zone.as_bytes());
     }

@@ -131,13 +131,14 @@ pub fn decode_member_id(body: Bytes) -> Result<MemberId, Fatal> {
     Ok(MemberId(u64::from_le_bytes(bytes)))
 }
 
-/// Returns whether an encoded member is an observer or has a zone, which needs entry format 3.
+/// Returns whether an encoded member is an observer or has a zone. Both require entry format 3.
 pub fn has_extensions(body: &[u8]) -> bool {
     body.first() == Some(&0)
 }
 
 fn encode_member(member: &Member) -> Vec<u8> {
-    // No protobuf message starts with a zero. So an older build halts, instead of taking an observer for a voter.
+    // Prefix a zero byte if the member is an observer or has a zone. No protobuf message starts with a zero, so an
+    // older build fails to decode the command and halts, instead of mistaking an observer for a voter.
     let mark = (member.observer || !member.zone.is_empty()).then_some(0);
     mark.into_iter().chain(member_to_wire(member).encode_to_vec()).collect()
 }
@@ -170,7 +171,7 @@ pub fn member_to_wire(member: &Member) -> pb::Member {
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
-        // etcd's clients skip learners, and operators promote them.
+        // Do not report an observer as a learner: etcd clients would skip it, and operators would try to promote it.
         is_learner: member.learner && !member.observer,
         is_observer: member.observer,
         zone: member.zone.clone(),

@@ -74,8 +74,8 @@ struct Primary {
     /// When this member became leader. Leases with no entry in `by_id` count their TTL from this time.
     promoted: Instant64,
     election_timeout: Duration,
-    /// Minimum time to live in seconds. Leases granted before the election timeout was raised may have been granted a
-    /// shorter one.
+    /// Minimum time to live in seconds. It depends on the election timeout, so a lease granted before that timeout was
+    /// raised may have a shorter TTL.
     min_ttl: i64,
     by_id: BTreeMap<LeaseId, Deadline>,
     wheel: Wheel,
@@ -106,7 +106,7 @@ struct Deadline {
 enum Place {
     /// The lease is in this slot of the wheel. Other slots may still contain the id from before a move.
     Slot(u64),
-    /// Returned as expired; its revocation is pending.
+    /// `due` has reported the lease as expired, and its revocation is pending.
     Expiring,
 }
 

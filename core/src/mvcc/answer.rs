@@ -80,8 +80,8 @@ impl Picker {
         Self { left, records: 0, light: true, past: None, current: None }
     }
 
-    /// Picks the records of a range inside a transaction. Never fails, because only this member picks records, and an
-    /// error would make it diverge from the others.
+    /// Picks the records of a range inside a transaction. Never fails: only the member serving the client picks
+    /// records, so an error here would make its state diverge from that of the other members.
     pub fn range(&mut self, view: &View<'_>, request: &RangeRequest) -> Read {
         if self.left == 0 {
             return Read::Dropped;

@@ -25,7 +25,7 @@ use crate::types::Revision;
 const KEY: &[u8] = b"gc";
 /// Format 1 had no checksum.
 const FORMAT: u8 = 2;
-/// Row with the compact revision (i64 le) and the one before it (i64 le).
+/// Key of the row that stores the current and the previous compact revision (each an i64 le).
 const COMPACTIONS: &[u8] = b"compactions";
 
 /// Progress of the scan, stored as a row of the family `meta`.

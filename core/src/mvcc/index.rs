@@ -23,8 +23,8 @@ const NODE_MIN: usize = NODE_MAX / 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Live {
     pub key: Key,
-    /// The value if it is in memory and not empty. Most values of a large store are only in the engine, so this field
-    /// is a single pointer.
+    /// The value if it is in memory and not empty. Most values of a large store are only in the engine, so the `Bytes`
+    /// sits behind an `Arc` to keep this field the size of one pointer.
     pub value: Option<Arc<Bytes>>,
     /// Main revision of the put that created the key.
     pub create_revision: i64,

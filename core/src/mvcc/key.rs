@@ -8,11 +8,12 @@ use bytes::Bytes;
 /// Longest key that is copied instead of shared, in bytes.
 const COPIED_BYTES_MAX: usize = 128;
 
-/// An owned key. A short one has 16 bytes of overhead, where a shared [`Bytes`] has 56.
+/// An owned key. Short keys are copied, because a copy has 16 bytes of overhead, whereas a shared [`Bytes`] has 56.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Copied(Box<[u8]>),
-    /// Readers clone many keys at once, so copies of long keys could exhaust the memory.
+    /// A long key, which is reference-counted. Readers clone many keys at once, so copying long keys could exhaust
+    /// memory.
     Shared(Box<Bytes>),
 }
 

@@ -19,7 +19,7 @@ use crate::env::Engine;
 use crate::error::{Error, Failure};
 use crate::types::{KeyRange, KeyValue};
 
-/// Response to a range, without the values.
+/// A range response whose values have not been read yet.
 pub struct Listing {
     epoch: u64,
     keys_only: bool,

@@ -1,7 +1,7 @@
 //! The sorted items of one B+tree node, laid out so that a search dereferences as few keys as possible.
 //!
 //! Keys are scattered in memory, so reading one costs a cache miss. A binary search in a tree of a million keys reads
-//! twenty of them. But the keys of one node usually share a prefix. A node therefore stores the *head* of each key, the
+//! twenty keys. But the keys of one node usually share a prefix. A node therefore stores the *head* of each key, the
 //! four bytes after the shared prefix, in one small array, and searches that array. It also stores the start of the
 //! prefix. The search then reads only the keys whose head equals that of the key sought: usually just one.
 
@@ -133,7 +133,8 @@ impl<T: Keyed> Sorted<T> {
         let len = self.items.len();
         if len > NODE_MAX {
             let upper = Self::from(self.items.split_off(if at + 1 == len { at } else { len / 2 }));
-            // Moves the lower part, because allocators do not shrink a block in place.
+            // Move the lower part to a new allocation to free its spare capacity, because allocators do not shrink a
+            // block in place.
             let mut lower = Vec::with_capacity(self.items.len());
             lower.append(&mut self.items);
             *self = Self::from(lower);

@@ -65,8 +65,8 @@ impl<'a> Txn<'a> {
     }
 
     /// Writes a key. For `ignore_value` and `ignore_lease`, the key's existence is checked only before the command
-    /// starts. If an earlier operation in the command has since deleted the key, they yield an empty value and no
-    /// lease.
+    /// starts. If an earlier operation in the command has since deleted the key, `ignore_value` gives an empty value
+    /// and `ignore_lease` gives no lease.
     pub fn put(&mut self, request: PutRequest) -> Result<PutResponse, Failure> {
         let prev_kv = self.put_ref(&request, request.prev_kv)?;
         Ok(PutResponse { revision: self.state.revision + 1, prev_kv })
@@ -154,7 +154,7 @@ impl<'a> Txn<'a> {
         self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, prev });
     }
 
-    /// Deletes the keys of a range, and picks their records for the answer.
+    /// Deletes the keys of a range, and collects their previous records in `picker` if the response needs them.
     fn delete_range(&mut self, request: &DeleteRangeRequest, picker: &mut Picker) -> PickedDeletion {
         self.count_delete();
         let prev = picker.deleted(&self.view(), request);

@@ -1,20 +1,22 @@
 //! Sorts records by their values without holding all values in memory.
 //!
-//! Each value is compared with a pivot value. Its sort key is the position of the first difference, and a few bytes
-//! from there on. Records with equal keys are sorted again among themselves. So equal values, and values with a long
-//! common prefix, are read only once.
+//! Each value is compared with a pivot value. The value's sort key consists of the position where it first differs from
+//! the pivot, and an *excerpt*: a few of its bytes, starting at that position. Records with equal sort keys are sorted
+//! again among themselves, with a new pivot. Because the excerpt skips the prefix shared with the pivot, one pass can
+//! sort values that are equal or have a long common prefix.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-/// Fewest bytes of a value in its sort key, however many records there are.
+/// Lower bound on the excerpt size in bytes. It applies even if the excerpts then exceed the memory budget.
 const EXCERPT_BYTES_MIN: usize = 16;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
     side: Ordering,
-    /// Length of the prefix shared with the pivot. Negative above the pivot, where a shorter one means a greater value.
+    /// Length of the prefix shared with the pivot. It is negated for values greater than the pivot, because among
+    /// those, a shorter shared prefix means a greater value.
     shared: isize,
     excerpt: Box<[u8]>,
 }
@@ -31,8 +33,8 @@ impl SortKey {
     }
 }
 
-/// Sorts records by the values that `read` returns, and keeps the order of ties. The sort keys hold about
-/// `budget_bytes` of the values.
+/// Sorts records by the values that `read` returns, and keeps the order of ties. The excerpts in all sort keys together
+/// take about `budget_bytes` of memory.
 pub(super) fn sort_by_value<T: Clone, E>(
     records: &mut [T],
     descending: bool,
@@ -53,7 +55,8 @@ pub(super) fn sort_by_value<T: Clone, E>(
             let (slots, rest) = group.split_at_mut(ties.len());
             group = rest;
             slots.iter_mut().zip(ties).for_each(|(slot, (_, record))| slot.clone_from(record));
-            // A shorter excerpt reaches the end of its value, so those values are equal.
+            // Only ties with a full-length excerpt need another pass. A shorter excerpt extends to the end of the
+            // value, so the tied values are equal.
             if ties.len() > 1 && ties[0].0.excerpt.len() == excerpt_bytes {
                 unsorted.push(slots);
             }

@@ -85,8 +85,8 @@ impl Node {
                 Effect::ClusterChanged => {
                     self.cluster_changed();
                     // Persist the commit index, so that this change is reapplied after a restart even if there is no
-                    // leader. The member needs every peer's disk id to detect a peer whose data was wiped. Accepting
-                    // such a peer could lose entries that it had acknowledged.
+                    // leader. The member needs every peer's disk id (the random id of its data directory) to detect a
+                    // peer whose data was wiped. Accepting such a peer could lose entries that it had acknowledged.
                     self.raft.log_commit_index();
                 }
                 Effect::AlarmOff(alarm) => self.alarm_cleared(alarm),

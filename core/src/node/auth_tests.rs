@@ -214,8 +214,8 @@ fn lease_calls_need_the_permissions_for_the_attached_keys() {
             result(&mut world, 0, put(key, id).by(root.clone())).unwrap();
         }
     }
-    // Each lease has one key. `ann` has read-write access to the first, write-only access to the second, and no access
-    // to the third.
+    // `ann` may read and write both keys of lease 1. Lease 2 has a key that `ann` may only write, and lease 3 has a key
+    // that `ann` may not access at all.
     let denied = |slot, world: &World| world.answer(0, slot) == Some(&Err(Error::PermissionDenied));
     for (number, is_readable, is_writable) in [(1, true, true), (2, false, true), (3, false, false)] {
         let id = LeaseId::from_wire(number).unwrap();
@@ -280,7 +280,7 @@ fn with_old_rows() -> World {
 #[test]
 fn commands_of_a_newer_format_are_refused_until_all_members_can_read_them() {
     let mut world = with_old_rows();
-    // Leave the third member down, so that it never reports its entry format, just as an older build would not.
+    // Leave the third member down, so that, like an older build, it never reports its entry format.
     (0..2).for_each(|at| world.start(at));
     let leader = world.elect();
     world.pass(5 * SECOND);

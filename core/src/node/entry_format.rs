@@ -25,7 +25,7 @@ pub struct EntryFormats {
     reported: BTreeMap<MemberId, Instant64>,
 }
 
-/// Returns the first entry format that contains this command.
+/// Returns the oldest entry format that can represent this command.
 fn format_of(command: &Command) -> u64 {
     let has_extension = matches!(command.kind, Kind::MemberAdd | Kind::MemberPublish)
         && codec::cluster::has_extensions(&command.body);

@@ -5,8 +5,8 @@
 //! at one index, this member's applied state is corrupt, although its Raft log is still trusted. If members differ and
 //! there is no such quorum, the result is undecided.
 //!
-//! A member that finds itself corrupt stops sending its hash to that quorum, and reports its corruption instead. The
-//! quorum's members then stop counting the mismatch against their own state, even after a restart.
+//! A member that finds itself corrupt stops sending its hash to the quorum that outvoted it, and reports its corruption
+//! instead. The quorum's members then stop counting the mismatch against their own state, even after a restart.
 //!
 //! Invariants:
 //! - Only hashes at the same index are compared.
@@ -44,7 +44,7 @@ pub struct Integrity {
     compared: BTreeMap<MemberId, Compared>,
     /// The hashes that this member sent most recently, kept because a reply can arrive after its index has left `own`.
     sent: VecDeque<(LogIndex, u64)>,
-    /// Replies to be sent to members with a different hash: this member's hash at the same index.
+    /// Pending replies to members that sent a mismatching hash. Each holds this member's hash at the same index.
     answers: BTreeMap<MemberId, (LogIndex, u64)>,
     /// Members with a different hash, by index and hash.
     apart: BTreeMap<(LogIndex, u64), BTreeSet<MemberId>>,
@@ -142,8 +142,8 @@ impl Integrity {
                     self.apart.pop_first();
                 }
                 // Hashes in `sent` went to all members already, so they need no reply. Only one reply per member is
-                // stored: a redundant reply would overwrite a needed one, and under steady writes the members would
-                // never all compare the same index.
+                // stored, so a redundant reply could overwrite a needed one. Under steady writes, the members might
+                // then never compare their hashes at a common index.
                 if self.sent.iter().all(|sent| sent.0 != index) {
                     self.answers.insert(from, (index, own));
                 }

@@ -25,21 +25,22 @@ pub struct Lessor {
     pub requests: LeaseRequests,
     pub list: LeaseList,
     pub deadlines: Deadlines,
-    /// Replies for the clients of other members, by member and generation.
+    /// Replies for the clients of other members, keyed by member and generation (which increases each time that member
+    /// starts).
     replies: BTreeMap<(MemberId, u64), Vec<LeaseReply>>,
     /// Keepalives for leases that have expired and are being revoked. They are answered once the revocation is applied.
     parked_renewals: BTreeMap<LeaseId, Vec<Requester>>,
     /// Keepalives that wait until the lease's checkpoint is cleared.
     clearing: BTreeMap<LeaseId, Vec<Requester>>,
     /// Set if this process was paused for longer than an election timeout. Another leader may have been elected
-    /// meanwhile, so it expires no lease until its leadership is confirmed.
+    /// meanwhile, so this member expires no lease until its leadership is confirmed.
     pub stalled: bool,
     /// Whether expiry waits until leadership is confirmed.
     pub hold_expiry: bool,
 }
 
 impl Node {
-    /// Checks the permissions of a client's request on the state of this member, and queues it.
+    /// Checks the caller's permissions against this member's local state, then queues the request.
     pub(super) fn lease_requested(
         &mut self,
         slot: Slot,
@@ -53,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Processes queued lease requests on the leader; otherwise sends them to the leader.
+    /// Processes the queued lease requests if this member is the leader; otherwise sends them to the leader.
     pub(super) fn forward_lease_requests(&mut self, out: &mut Vec<Output>) {
         if !self.lessor.requests.has_queued() {
             return;

@@ -41,8 +41,8 @@ struct Local {
     command: Command,
     /// Term in which the command was sent to the leader.
     sent_in: Option<Term>,
-    /// Whether the command was sent more than once in that term. The rejection of one copy then proves nothing about
-    /// the others.
+    /// Whether the command was sent more than once in that term. If so, a rejection is not conclusive, because another
+    /// copy may have been accepted.
     copies: bool,
     /// Whether to send the command once more in the same term.
     again: bool,
@@ -198,7 +198,7 @@ impl Node {
         let leads = self.raft.role() == Role::Leader;
         let leader = self.raft.leader();
         if !leads {
-            // The members that sent these commands send them again to the next leader.
+            // The members that these commands came from will resend them to the next leader.
             self.membership.pending.clear();
         }
         if leader.is_some() && self.now >= self.forwarding.hold_until {

@@ -384,7 +384,8 @@ impl Node {
         // paused start an election against a healthy leader.
         if !first {
             self.lessor.stalled |= self.now.since(self.next_tick) > self.config.election_timeout();
-            // `raft` would let an observer follow a lost leader for ever, and its clients would wait in vain.
+            // An observer (a permanent learner that serves clients) must not use the ordinary tick: `raft` never times
+            // out a learner's leader, so the observer's clients would keep waiting for a leader that is gone.
             let me = self.machine.members().get(self.config.member_id);
             match !me.is_some_and(|me| me.observer) && self.may_campaign() {
                 _ if self.membership.removed => {}

@@ -31,8 +31,8 @@ struct Waiting {
 struct InFlight {
     waiting: Waiting,
     term: Term,
-    /// Whether the command was sent more than once in this term. The rejection of one copy then proves nothing about
-    /// the others.
+    /// Whether the command was sent more than once in this term. If so, a rejection is not conclusive, because another
+    /// copy may have been accepted.
     copies: bool,
 }
 
@@ -161,7 +161,7 @@ impl Proposals {
         gone.into_iter().map(|request| self.release(&request.waiting)).collect()
     }
 
-    /// Requeues commands that the leader rejected.
+    /// Requeues forwarded commands that were rejected with `NotLeader`.
     pub fn refused(&mut self, requests: &[u64]) {
         for request in requests.iter().rev() {
             if let Some(request) = self.take_refused(*request) {

@@ -24,7 +24,8 @@ pub enum Waiter {
     Renew(Requester, LeaseId),
     /// Query for the remaining time of a lease.
     TimeToLive(Requester, LeaseId),
-    /// Reply from the leader about a lease. It needs only the applied index.
+    /// Reply from the leader about a lease. It needs no read-index round, and only waits until this member reaches the
+    /// leader's applied index.
     LeaseReply {
         /// Request number on this member.
         request: u64,

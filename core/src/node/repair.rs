@@ -109,8 +109,8 @@ impl Node {
         }
     }
 
-    /// Clears this member's own alarm once a quorum has the same state. An alarm raised before automatic repair was
-    /// enabled would otherwise block writes for ever.
+    /// Clears this member's own alarm once a quorum has the same state. This happens only with automatic repair.
+    /// Without this step, an alarm raised before automatic repair was enabled would block writes for ever.
     fn end_own_alarm(&mut self) {
         let alarm = self.own_alarm();
         if self.config.auto_repair

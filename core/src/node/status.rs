@@ -19,15 +19,17 @@ pub struct Status {
     pub committed: LogIndex,
     /// Applied log index.
     pub applied: LogIndex,
-    /// Whether linearizable reads may use the published state without a read-index round. This holds when the member is
-    /// the leader and the only voter, and has applied an entry from its current term, and there is no observer.
+    /// Whether linearizable reads may use the published state without a read-index round. This requires that the member
+    /// is the leader and the only voter, that it has applied an entry from its current term, and that the cluster has
+    /// no observers (permanent learners that serve clients).
     pub sole_leader: bool,
     /// Whether this member is a learner and not an observer, and so serves only a few requests.
     pub learner: bool,
     /// Whether this member's state is corrupt: it differs from the state of a quorum. The member then rejects client
     /// requests.
     pub corrupt: bool,
-    /// Number of other members whose state was compared with this one's since it started or installed a snapshot.
+    /// Number of other members that this member has compared its state with since it last started or installed a
+    /// snapshot.
     pub compared: usize,
     /// Last applied log index, and the hash over everything up to it.
     pub state_hash: (LogIndex, u64),
@@ -122,7 +124,8 @@ impl Node {
         let sole_leader = self.raft.is_sole_voter() && self.raft.has_committed_in_term()
             // Once an entry of this term is applied, so are all entries committed in earlier terms.
             && self.machine.applied().term == term
-            // An observer may acknowledge a write before this member has applied it.
+            // An observer may acknowledge a write to its client before this member has applied the write, so a local
+            // read here could be stale.
             && !self.machine.members().iter().any(|member| member.observer);
         let status = &mut self.status.current;
         let changed = std::mem::take(&mut self.status.changed)

@@ -94,8 +94,8 @@ pub struct Readiness {
 
 /// Committed entries that must not be applied yet, because they may remove a voter from a two-voter cluster.
 ///
-/// This member must first persist the commit index. Only then may the removed voter learn of its removal.
-/// Otherwise this member could forget it in a restart, and would then need the vote of a member that no longer runs.
+/// This member must first persist the commit index. Only then may the removed voter learn of its removal. Otherwise
+/// this member could forget the removal in a restart, and would then need the vote of a member that no longer runs.
 #[derive(Default)]
 struct HeldBack {
     /// Number of the log write that makes the commit index durable.
@@ -224,9 +224,9 @@ impl RaftDriver {
         self.role() != Role::Leader && self.is_sole_voter() && log.persisted < log.last_index()
     }
 
-    /// Sets the election timeout for the next tick. `raft` draws it from a thread-local random generator whenever it
-    /// resets its election timer, which would make two runs with one seed differ. It reads the value only while
-    /// ticking, so overwriting it before each tick is enough.
+    /// Sets the election timeout for the next tick. Whenever `raft` resets its election timer, it draws a new timeout
+    /// from a thread-local random generator, which would make two runs with the same seed differ. `raft` reads the
+    /// timeout only during a tick, so overwriting the value before each tick is enough.
     fn draw_election_timeout(&mut self) {
         if self.raw.raft.election_elapsed == 0 {
             self.draws += 1;
@@ -426,7 +426,7 @@ impl RaftDriver {
                 );
                 records = true;
             }
-            // A change of the commit index alone causes no log write; it is logged with the next one.
+            // A change of the commit index alone causes no log write; the new index is included in the next write.
             self.commit_unlogged &= !mutant!("the_commit_of_a_change_is_not_logged");
             self.commit_unlogged |= ready.hs().is_some();
             if self.commit_unlogged && ready.must_sync() && !mutant!("hard_state_is_not_logged") {

@@ -51,8 +51,8 @@ const TERM_MAX: u64 = 1 << 62;
 
 /// Returns whether the message has the fields that `raft` requires or assumes for its type.
 fn is_well_formed(message: &Message, kind: MessageType) -> bool {
-    // `raft` treats a message without a term as local. Of the messages between members, only read-index requests have
-    // none.
+    // `raft` treats a message without a term as local. Every message between members has a term, except for read-index
+    // requests.
     let is_question = kind == MessageType::MsgReadIndex;
     let has_its_term = (message.term == 0) == is_question && message.term < TERM_MAX;
     has_its_term
@@ -98,7 +98,8 @@ pub fn check(bytes: &[u8], from: MemberId, me: MemberId, last_index: u64) -> Res
     check_buffer(bytes, from, me, last_index)
 }
 
-/// Like [`check`]. prost copies the entries once from [`bytes::Bytes`], and twice from a slice.
+/// Like [`check`], but accepts any buffer. Passing [`bytes::Bytes`] saves a copy: prost then copies the entries only
+/// once, whereas it copies them twice when decoding from a slice.
 pub fn check_buffer(
     bytes: impl bytes::Buf,
     from: MemberId,

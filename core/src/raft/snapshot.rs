@@ -78,7 +78,8 @@ impl RaftDriver {
         self.raw.store().take_snapshot_request()
     }
 
-    /// Retains the entries after `index` while a snapshot is being made, which may take minutes. `None` ends that.
+    /// Retains the entries after `index` while a snapshot is being made, which may take minutes. Pass `None` to stop
+    /// retaining them.
     pub fn set_making_snapshot(&mut self, index: Option<LogIndex>) {
         self.making_from = index.map(|index| index.0);
     }
@@ -148,9 +149,9 @@ impl RaftDriver {
             }
         }
         let point = SnapshotPoint::of(message.get_snapshot());
-        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. So
-        // check here that it covers everything this member has acknowledged: it could be an older snapshot that was
-        // already in transit.
+        // If this member requested the snapshot to repair its rows, `raft` accepts it whatever the log contains. But
+        // this could be an older snapshot that was already in transit, so check that it covers every entry that this
+        // member has acknowledged.
         let repairs = self.raw.raft.pending_request_snapshot != 0;
         if repairs && point.index < self.last_index() {
             return Ok(Arrival::NotNeeded);
@@ -255,7 +256,8 @@ impl RaftDriver {
         if !asks || mutant!("a_snapshot_is_asked_for_that_cannot_be_made") {
             return false;
         }
-        // The sender's last entry was created by this leader, so all earlier entries match, too.
+        // The request counts as an acknowledgement only if this leader created the sender's last entry. All earlier
+        // entries then match, too.
         let holds = message.reject
             && message.reject_hint == message.request_snapshot
             && message.log_term == message.term;

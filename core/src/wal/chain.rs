@@ -105,8 +105,8 @@ impl Chain {
     }
 
     /// Returns the oldest segment that must be kept, given that the engine holds everything up to `up_to`, or `None` if
-    /// nothing can be deleted. The older segments must be deleted as a unit, because recovery may be unable to start
-    /// from one of them.
+    /// nothing can be deleted. The older segments must be deleted as a unit, because a partial deletion could leave the
+    /// log beginning with a segment that recovery cannot start from.
     ///
     /// The last entry before the returned segment is at or below `up_to` and still in the log.
     pub fn first_needed(&self, up_to: LogIndex) -> Option<u64> {

@@ -51,8 +51,8 @@ pub struct Tail {
     /// Offset of the first frame that was read but may exist only in the page cache and not on the disk. The writer
     /// must write the bytes from here to `offset` again and sync them before it uses the log.
     pub unproven_from: u64,
-    /// An interrupted write left stray bytes from `offset` up to this position. There are none unless it exceeds
-    /// `offset`. The writer must zero these bytes before it uses the log; otherwise a stale frame among them could
+    /// An interrupted write left stray bytes from `offset` up to this position. If the two are equal, there are no
+    /// stray bytes. The writer must zero these bytes before it uses the log; otherwise a stale frame among them could
     /// later be mistaken for part of the log.
     pub zero_until: u64,
 }

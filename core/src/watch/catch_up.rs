@@ -238,7 +238,8 @@ impl Hub {
     /// Reads revisions from `next` on, from the in-memory ring of recent events if it has them.
     fn read(&self, next: i64) -> Result<Read, Fatal> {
         let revisions_max = self.config.catch_up_revisions.max(1);
-        // Each stream may queue one chunk even if all outboxes together are full, so chunks are small then.
+        // Read smaller chunks once the total outbox limit is reached, because every stream with an empty outbox may
+        // still queue one chunk.
         let are_full = self.streams.bytes() >= self.config.outboxes_bytes;
         let bytes_max = self.config.outbox_bytes.div_ceil(if are_full { 16 } else { 1 });
         if next >= self.ring.first() {

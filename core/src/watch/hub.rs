@@ -274,7 +274,7 @@ impl Hub {
                         Ok(set) => unknown.insert(set).clone(),
                         Err(Trouble::Fatal(fatal)) => return Err(fatal),
                         Err(Trouble::Busy) => {
-                            // The watcher reads the event again once the snapshot is installed.
+                            // As a cursor, the watcher reads the event again once the snapshot is installed.
                             self.make_cursor(at, batch.revision);
                             position -= 1;
                             continue;

@@ -120,7 +120,7 @@ impl Intervals {
         }
     }
 
-    /// Recomputes the reach of a node whose children changed.
+    /// Recomputes a node's `reach` after its children have changed.
     fn settle(&mut self, at: u32) {
         let node = self.node(at);
         let children = [node.left, node.right].into_iter().filter(|child| *child != NIL);

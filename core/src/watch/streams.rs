@@ -23,7 +23,7 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, WatcherIndex>,
     /// The first candidate for the next automatic watch id. Never decreases.
     next_watch_id: i64,
-    /// Number of watchers that are not live.
+    /// Number of watchers that are not caught up: cursors, and watchers cancelled by compaction.
     pub(super) unsynced_count: usize,
     /// The largest start revision of all watchers created on the stream.
     pub(super) start_revision_max: i64,

@@ -111,8 +111,8 @@ impl Ledger {
                     ));
                 }
                 record
-            // Revoking a lease without keys creates no revision; its answer then shows the revision of another
-            // request.
+            // A matching revision alone is not enough here. Revoking a lease that has no keys creates no revision, so
+            // the response carries the revision of another request.
             } else if let Some((_, record)) =
                 revokes.iter().find(|(at, record)| *at == revision && fits(record))
             {

@@ -48,7 +48,7 @@ pub enum Change {
 /// Action of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// A put or a deletion, or a transaction of several on different keys.
+    /// A put or a deletion, or a transaction with several puts and deletions on distinct keys.
     Write(Vec<Change>),
     /// Grants a lease with this id.
     Grant(i64),

@@ -235,7 +235,7 @@ impl Generator {
         let range_end =
             if self.once_in(4) { self.universe.range_end(&mut self.rng, &key) } else { Bytes::new() };
         let target = self.rng.random_range(0..5);
-        // The field usually matches the target; sometimes it is another one, or missing.
+        // The `target_union` variant usually matches `target`; sometimes it is a different variant, or missing.
         let field = if self.once_in(12) { self.rng.random_range(0..6) } else { target };
         let revision = self.pick(&[WRITTEN, WRITTEN, WRITTEN - 1, 0, 0, CURRENT, CURRENT - 3, -1]);
         let target_union = match field {

@@ -32,7 +32,7 @@ pub struct Generator {
     caller: Caller,
     /// Index of this caller's first watch stream.
     first_stream: StreamIndex,
-    /// Permissions of roles that the script has granted: role, key and end of the range.
+    /// Permissions that the script has granted to roles, as `(role, key, range_end)`.
     granted: Vec<(String, Bytes, Bytes)>,
     script: Vec<Request>,
 }
@@ -68,7 +68,8 @@ pub fn script(seed: u64, steps: usize) -> Vec<Request> {
 /// Generates a script that creates several users and then sends about `steps` requests on their behalf.
 pub fn script_of_users(seed: u64, steps: usize) -> Vec<Request> {
     let mut generator = Generator::new(seed);
-    // Whether etcd permits an inverted range depends on the internal order of the user's permissions.
+    // Whether etcd permits an inverted range (one that ends before it starts) depends on the internal order of the
+    // user's permissions.
     generator.universe.inverts_ranges = false;
     generator.prepare();
     generator.prepare_users();
@@ -166,7 +167,8 @@ mod tests {
         assert_eq!(kinds.len(), 21, "{kinds:?}");
         let kinds: BTreeSet<&str> =
             (0..200).flat_map(|seed| script_of_users(seed, 40)).map(|request| request.kind()).collect();
-        // The kinds above less 3 for watches, plus 28 auth, cluster and maintenance calls, `Snapshot` and `CallAs`.
+        // The kinds above, minus 3 watch requests, plus 28 auth, cluster and maintenance calls, `Snapshot` and
+        // `CallAs`.
         assert_eq!(kinds.len(), 21 - 3 + 28 + 2, "{kinds:?}");
     }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-/// Names of locks and elections. No name starts with another name followed by a slash, because the holders of the two
-/// would wait for each other.
+/// Names of locks and elections. No name starts with another name followed by a slash, because the keys of the two
+/// locks would then share a prefix, and one lock could block the other.
 pub const NAMES: &[&str] = &["lock", "locks", "vote"];
 
 /// Lease ids, including negative ones and both ends of the range.
@@ -80,7 +80,8 @@ impl Universe {
         self.unless_inverted(key, end)
     }
 
-    /// Returns `end`, or the end of the single key if the range is inverted and must not be.
+    /// Returns `end`. If the range would be empty or inverted and `inverts_ranges` is off, returns an empty range end
+    /// instead, which selects only `key`.
     pub fn unless_inverted(&self, key: &Bytes, end: Bytes) -> Bytes {
         let is_inverted = end != b"\0"[..] && end <= *key;
         if is_inverted && !self.inverts_ranges { Bytes::new() } else { end }

@@ -12,7 +12,7 @@ use crate::request::{Caller, OWN_URL, Request, StreamIndex};
 
 /// Name of the user and of the role that may do everything.
 pub const ROOT: &str = "root";
-/// Password of root, which no script changes, so that the driver can always log in.
+/// The root password. No script changes it, so the driver can always log in.
 pub const PASSWORD: &str = "one";
 
 const USERS: &[&str] = &[ROOT, "alice", "bob", "carol", "dave", "erin"];
@@ -131,8 +131,9 @@ impl Generator {
         };
         let perm_type = if self.once_in(60) { 3 } else { self.rng.random_range(0..3) };
         let grant = (role.to_owned(), key.clone(), range_end.clone());
-        // etcd replaces a permission only if it is the first with its key. Otherwise it adds a second one, and the
-        // old access remains. Folkmoot always replaces it (docs/security.md), so such grants are not compared.
+        // When a range is granted again, etcd replaces the old permission only if it is the role's first one with that
+        // start key. Otherwise etcd adds a duplicate, and the old access remains. Folkmoot always replaces the
+        // permission (docs/security.md), so such grants are skipped.
         let shares_key =
             |(of, start, end): &(String, Bytes, Bytes)| of == role && *start == key && *end != range_end;
         if self.granted.contains(&grant) && self.granted.iter().any(shares_key) {

@@ -44,8 +44,8 @@ impl Generator {
             create.filters.push(filter);
         }
         if self.once_in(25) {
-            // With both filters a watcher receives no events, so the driver could not detect when it has read its
-            // history.
+            // With both filters a watcher receives no events, so the driver could not detect when it has caught up from
+            // a past revision. It therefore starts at the current revision.
             create.filters = vec![0, 1];
             create.start_revision = 0;
         }

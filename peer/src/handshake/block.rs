@@ -43,7 +43,7 @@ impl Versions {
 
 /// Largest body of a hello, a welcome or a refusal, in bytes.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 4 * 1024;
-/// Largest body that describes a cluster, in bytes.
+/// Largest body of a cluster info response, in bytes.
 pub(crate) const INFO_BYTES_MAX: usize = 4 << 20;
 
 const MAGIC: [u8; 4] = *b"FKMP";

@@ -13,7 +13,7 @@ pub struct Hello {
     pub to: MemberId,
     /// Generation: grows with each start of the process on the same disk.
     pub boot: u64,
-    /// Id of the disk.
+    /// Random id of the dialler's data directory. It changes if the directory is wiped.
     pub disk_id: u64,
     /// Random, so that no two connections derive the same salt for their frame checksums.
     pub nonce: u64,

@@ -23,7 +23,7 @@ pub enum Refusal {
         /// The dialler's cluster.
         dialler: ClusterId,
     },
-    /// Another member listens at the URL.
+    /// The member listening at the URL is not the one that was dialled.
     #[error("another member listens at this peer URL, check it: acceptor={acceptor} wanted={wanted}")]
     NotForMe {
         /// The member that listens.
@@ -60,7 +60,7 @@ pub enum Refusal {
     /// The dialler is a stale process: a more recently started process of the same member has already connected.
     #[error("a newer process of the same member has connected, stop this one: newest={newest} found={found}")]
     OldBoot {
-        /// Highest generation (higher at each start) seen from this member.
+        /// Highest generation seen from the dialling member. A member's generation increases each time it starts.
         newest: u64,
         /// The dialler's generation.
         found: u64,

@@ -20,7 +20,8 @@
 //! - A snapshot is passed to the callback at most once for each `send`: complete, verified and synced.
 //! - The receiver reports only synced bytes as received.
 //! - File names cannot point outside the staging directory.
-//! - Each `send` ends in exactly one report, even if the transport stops meanwhile. It reports success only if the
+//! - Each `send` emits exactly one `SnapshotSent` event, even if the transport stops meanwhile. It reports success only
+//!   if the
 //!   receiver's callback accepted the files.
 
 mod offer;

@@ -13,7 +13,7 @@ use crate::handshake::Refusal;
 const NAME_BYTES_MAX: usize = 1024;
 const PART_BYTES_MAX: usize = 255;
 const PARTS_MAX: usize = 16;
-/// Smallest encoded file: an empty name and a size.
+/// Minimum size of an encoded file entry: an empty name and a size.
 const FILE_BYTES_MIN: usize = 4 + 8;
 /// Header before a chunk's bytes: the index of the file in the offer, and the offset in the file.
 pub(super) const CHUNK_HEADER_BYTES: usize = 4 + 8;
@@ -88,7 +88,7 @@ impl Offer {
     }
 }
 
-/// Returns the checksum over an offer and the checksums of its files.
+/// Returns the hash of the whole snapshot, computed from the encoded offer and the hash of each file.
 pub(super) fn whole_hash(payload: &[u8], files: impl Iterator<Item = u128>) -> u128 {
     let mut hash = Xxh3::new();
     hash.update(payload);

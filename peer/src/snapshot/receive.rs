@@ -54,7 +54,7 @@ async fn take(
         Offer::decode(&payload, shared.config.snapshot_files_max).map_err(ConnectionError::Refusing)?;
     let identity = Offer::identity(&payload, hello.boot, hello.disk_id);
     let offered = Offered { from: hello.from, offer, payload, identity };
-    // The connection that this one replaces may still be writing its last part.
+    // Wait for the lock on this sender's partial snapshot: its previous connection may still be writing a part.
     let slot = Arc::clone(shared.state.lock().slots.entry(hello.from).or_default());
     let slot = writer.keep_alive_during(slot.lock_owned()).await;
 
@@ -115,7 +115,7 @@ fn write(
     if !staging::has_begun(&slot, offered.identity) {
         discard_idle(shared, offered.from);
     }
-    // `prepared` and `ended` are closed if the connection has ended.
+    // Ignore send errors on `prepared` and `ended`: they only mean that the connection has ended.
     let preparation = staging::prepare(&mut slot, &shared.config, offered);
     let goes_on = matches!(preparation, Ok(Prepared::Resume(_)));
     let _ = prepared.send(preparation);

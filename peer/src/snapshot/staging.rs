@@ -268,7 +268,7 @@ impl Writer<'_> {
         Ok(arrived)
     }
 
-    /// Opens an unfinished file, and returns the size it must reach.
+    /// Opens a file that has not been fully received and verified, and returns its expected final size.
     fn check_open(&mut self, index: usize) -> Result<u64, Failure> {
         let progress = self.partial.files.get(index).copied();
         let Some(progress) = progress.filter(|progress| progress.hash.is_none()) else {

@@ -146,7 +146,7 @@ async fn members_change_from_http_to_https_one_by_one() {
     b.knows(&[plain(&a)]);
     a.connected(b.id).await;
     b.connected(a.id).await;
-    // The URL of one member changes first, and applies from the next connection on.
+    // Switch one member's URL to https first. The change affects only new connections.
     a.knows(&[b.as_peer()]);
     a.handle.send(b.id, "before".into());
     assert_eq!(b.message().await.1, b"before");

@@ -333,7 +333,8 @@ async fn two_snapshots_are_sent_at_the_same_time_and_a_third_waits() {
         order.push(id);
     }
     assert_eq!(order[2], 3);
-    // Each snapshot has eight chunks, the first of which is sent at once; the third snapshot waits for its turn.
+    // Each snapshot has eight chunks. The first is sent at once, and the other seven take 1/16 s each. The third
+    // snapshot has to wait for an earlier one, which doubles the total time.
     assert!(start.elapsed() >= Duration::from_millis(2 * 7 * 1000 / 16), "{:?}", start.elapsed());
     for member in [&mut b, &mut c, &mut d] {
         arrived(member).await;

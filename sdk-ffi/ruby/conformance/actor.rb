@@ -182,7 +182,7 @@ $stdin.set_encoding(Encoding::UTF_8).each_line do |line|
   request = JSON.parse(line, symbolize_names: true)
   next threads[request[:cancel]]&.raise(Interrupt) if request[:cancel]
 
-  # The thread inherits this mask, so it responds also to a cancellation that arrives before it runs.
+  # The thread inherits this mask, so it sends a response even if it is cancelled before it starts running.
   threads[request[:id]] = Thread.handle_interrupt(Interrupt => :never) do
     Thread.new do
       response = outcome { actor.perform(request[:op], request[:args] || {}, request[:save] || request[:op]) }

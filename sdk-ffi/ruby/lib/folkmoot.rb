@@ -9,7 +9,7 @@ require "json"
 # cancel it, even inside +Thread.handle_interrupt+.
 module Folkmoot
   class << self
-    # Receives +info+ and +warn+ messages. Without one, warnings go to +Kernel#warn+.
+    # The logger for +info+ and +warn+ messages. If it is not set, warnings go to +Kernel#warn+.
     attr_accessor :logger
   end
 end

@@ -53,7 +53,7 @@ class ClientTest < Minitest::Test
     eventually { key_count.zero? }
   end
 
-  # Adapts the delay, so that kills race with completions on any machine.
+  # Kills calling threads after a random delay, which adapts so that the kill races with completion on any machine.
   def kill_at_random(&call)
     random = Random.new(1)
     seconds = 0.001
@@ -68,7 +68,7 @@ class ClientTest < Minitest::Test
 
   def test_thousand_random_kills_of_each_call_leave_nothing
     @client.session(ttl: 300) do |session|
-      # The collector would release a leaked lock.
+      # The garbage collector would release a leaked lock, and so hide the leak.
       GC.disable
       kill_at_random { session.mutex("m").synchronize { nil } }
       kill_at_random { session.mutex("m#{rand}").try_lock { nil } }
@@ -82,7 +82,7 @@ class ClientTest < Minitest::Test
   end
 
   def test_garbage_collection_releases_what_was_not_closed
-    # The collector scans stacks conservatively, so only a thread that ends may see the objects.
+    # The collector scans stacks conservatively, so create the objects in a thread whose stack then goes away.
     Thread.new do
       held = [@client.session.mutex("m").lock, register(health: -> { true })]
       assert_equal held.size, key_count

@@ -1,4 +1,4 @@
-"""Locks, elections, a service registry and typed configuration that survive failures, on Folkmoot or etcd.
+"""Fault-tolerant locks, elections, service registry and typed configuration, on Folkmoot or etcd.
 
 This package is for asyncio. ``folkmoot.sync`` provides the same for threads.
 """

@@ -1,4 +1,4 @@
-"""Common parts of sessions, locks and leaderships for asyncio and for threads."""
+"""Base classes of sessions, locks and leaderships, shared by the asyncio and blocking clients."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Fenced:
             f"{type(self).__name__} was garbage-collected while held, releasing it now; use a with block "
             f"or keep a reference key={self.key!r} token={self._token.revision}"
         )
-        # Release it now, because a stored warning may keep this object alive.
+        # Drop the native handle to release it now, because a recorded warning may keep this object alive.
         self.__dict__.clear()
         warnings.warn(text, ResourceWarning, stacklevel=2)
 

@@ -97,7 +97,8 @@ def _drained_first(
     def hold_back(_number: int, _frame: FrameType | None) -> None:
         loop.call_soon_threadsafe(begin)
 
-    # None stands for a handler that was not installed by Python, which cannot be restored.
+    # `signal.signal` returns None if the old handler was not installed from Python. Such a handler cannot be
+    # restored, so fall back to the default.
     before = signal.signal(signal.SIGTERM, hold_back) or signal.SIG_DFL
     try:
         yield

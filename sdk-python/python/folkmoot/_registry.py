@@ -76,7 +76,7 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    The end of ``async with`` drains and deregisters it. If the object is garbage-collected, the instance is
+    Leaving ``async with`` drains and deregisters it. If the object is garbage-collected, the instance is
     deregistered without draining.
     """
 
@@ -103,7 +103,7 @@ class Registration(Held):
     async def drain(self, grace: float = 5.0) -> None:
         """Report the instance as draining, and wait ``grace`` seconds for clients to notice.
 
-        Afterwards, close your listeners and call ``deregister()``. Calling it earlier cuts the wait short.
+        Afterwards, close your listeners and call ``deregister()``. Deregistering earlier ends the wait.
         """
         await run(Call(self._native.drain(enc.seconds(grace, "grace")), same))
 

@@ -1,4 +1,4 @@
-"""Common parts of the clients for asyncio and for threads: they convert arguments to calls."""
+"""Converts arguments to native calls. Shared by the asyncio and blocking clients."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class ClientBase:
         return self._native.is_stopped()
 
     def close(self) -> None:
-        """Close the client and its namespaces: calls fail, and watches end.
+        """Close the client and its namespaced clients: calls fail, and watches end.
 
         Requires no event loop. Close sessions first: otherwise their leases remain until the TTL expires.
         Further calls have no effect.

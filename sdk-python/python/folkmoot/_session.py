@@ -194,9 +194,9 @@ class LockGuard(Fenced, Held):
         return await run(Call(self._native.lost(), same))
 
     def cancel_on_lost(self) -> CancelOnLost:
-        """Cancel the block ``async with guard.cancel_on_lost():`` when the lock is lost.
+        """Return an async context manager that cancels its block when the lock is lost.
 
-        The end of the block raises the reason, for example ``SessionLost``.
+        Leaving the block then raises the reason, for example ``SessionLost``.
         """
         return CancelOnLost(self.lost)
 
@@ -289,9 +289,9 @@ class Leadership(Fenced, Held):
         return await run(Call(self._native.lost(), same))
 
     def cancel_on_lost(self) -> CancelOnLost:
-        """Cancel the block ``async with leadership.cancel_on_lost():`` when the leadership is lost.
+        """Return an async context manager that cancels its block when the leadership is lost.
 
-        The end of the block raises the reason, for example ``SessionLost``.
+        Leaving the block then raises the reason, for example ``SessionLost``.
         """
         return CancelOnLost(self.lost)
 
@@ -310,7 +310,7 @@ class Leadership(Fenced, Held):
 
 
 class LeaderWatch(Stream[LeaderEvent]):
-    """Yields the current leader (or none), then changes. It may skip some, but never the latest."""
+    """Yields the current leader (or none), then each change. It may skip some, but never the latest."""
 
 
 class Election:
@@ -408,7 +408,7 @@ class Session(SessionBase):
     async def close(self) -> None:
         """Close the session, and release its locks and leaderships.
 
-        The call waits for the store for at most five seconds. After that, the lease expires.
+        The call waits for the store for at most five seconds. After that, the lease is left to expire.
         """
         if self._session is not None:
             await run(Call(self._session.end(), same))

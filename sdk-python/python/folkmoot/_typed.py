@@ -121,7 +121,7 @@ _UNIONS: tuple[object, ...] = (Union, types.UnionType)
 
 
 def build(kind: Any, value: Any, path: str) -> Any:
-    """Convert a JSON value to a type. A ``ValueError`` contains the path of a value that does not fit."""
+    """Convert a JSON value to a type. On a mismatch, raise ``ValueError`` with the value's path."""
     if kind is Any or kind is object:
         return value
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):

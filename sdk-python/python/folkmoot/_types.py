@@ -336,7 +336,7 @@ class Instance:
     zone: str
     attrs: Mapping[str, str]
     incarnation: str
-    """Distinguishes two starts of an instance with the same id."""
+    """Changes when an instance restarts with the same id."""
     ttl: int
     """TTL of the session of the instance, in seconds."""
     addr: str
@@ -388,7 +388,7 @@ class ConfigChange(Generic[T]):
     """A new valid configuration."""
 
     old: T | None
-    """The previous configuration of this watch; ``None`` in the first event."""
+    """The configuration that this watch delivered before; ``None`` in the first event."""
     new: T
     changed_paths: Sequence[str]
     """Paths of the changed values."""
@@ -397,7 +397,7 @@ class ConfigChange(Generic[T]):
 
     @property
     def stale(self) -> bool:
-        """Whether it comes from the disk cache, and may be stale."""
+        """Whether the configuration comes from the disk cache, and so may be stale."""
         return self.source == "disk_cache"
 
 

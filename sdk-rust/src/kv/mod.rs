@@ -24,8 +24,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Compacted`](crate::ErrorKind::Compacted) if the requested revision has been compacted;
-    /// [`StaleRead`](crate::ErrorKind::StaleRead) if a serializable read reaches only members that are behind a
-    /// revision this client has already seen.
+    /// [`StaleRead`](crate::ErrorKind::StaleRead) if a serializable read reaches only members whose data is older than
+    /// what this client has already seen.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.

@@ -174,7 +174,7 @@ impl Op {
     }
 }
 
-/// A transaction: the first list of operations is applied if all conditions hold, otherwise the second.
+/// A transaction: applies the `and_then` operations if all conditions hold, and the `or_else` operations otherwise.
 ///
 /// All operations take effect at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -186,7 +186,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Creates an empty transaction. Without conditions, the first list is applied.
+    /// Creates an empty transaction. If no conditions are added, the `and_then` operations are always applied.
     pub fn new() -> Self {
         Self::default()
     }

@@ -90,7 +90,7 @@ pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>
     };
     handle.count += 1;
     // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
-    // one.
+    // command.
     let _ = handle.commands.send(Command::Add(deadline.clone()));
     Kept {
         connections: connections.clone(),
@@ -129,9 +129,9 @@ struct Entry {
     due: BootInstant,
     /// Send times of the unanswered keepalives.
     unanswered: VecDeque<BootInstant>,
-    /// When this lease started waiting for a keepalive response. A reconnect resets it only if `repeated` is set.
-    /// Otherwise, frequent reconnects caused by a short-TTL lease would keep this lease from ever becoming overdue and
-    /// being renewed through another member.
+    /// When this lease started waiting for a keepalive response. Once the response is overdue, the lease is also
+    /// renewed through another member. A reconnect resets this time only after that fallback was tried (`repeated`),
+    /// because frequent reconnects caused by a short-TTL lease could otherwise postpone the fallback forever.
     asked: Option<BootInstant>,
     /// Whether an extra keepalive has been sent to another member since the last response.
     repeated: bool,
@@ -139,8 +139,8 @@ struct Entry {
 
 impl Entry {
     /// Returns whether the connection looks dead: a keepalive for this lease has gone unanswered for a third of its
-    /// TTL, and nothing else has arrived since it was sent. One lease is enough to declare the whole stream dead,
-    /// because it could expire before leases with longer TTLs time out.
+    /// TTL, and no other response has arrived in that time. One such lease is enough to declare the whole stream dead:
+    /// if the client waited for leases with longer TTLs to time out too, this lease could expire.
     fn finds_dead(&self, heard: Option<BootInstant>, now: BootInstant) -> bool {
         self.unanswered.front().is_some_and(|sent| {
             now.since(*sent) >= self.deadline.ttl / 3 && heard.is_none_or(|heard| heard < *sent)

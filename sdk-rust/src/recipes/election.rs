@@ -135,8 +135,8 @@ impl Election {
 
     /// Campaigns, runs `work` as the leader, and resigns.
     ///
-    /// If the leadership is lost, `work` is dropped. A brief disconnection from the store does not stop `work`, which
-    /// can detect one with [`Tenure::suspended`] and decide whether to stop.
+    /// If the leadership is lost, `work` is dropped. A brief disconnection from the store does not interrupt `work`. To
+    /// react to a disconnection, `work` can wait on [`Tenure::suspended`].
     ///
     /// # Errors
     /// As for [`Election::campaign`]. Also fails with [`NotLeader`](crate::ErrorKind::NotLeader) or
@@ -156,7 +156,7 @@ impl Election {
         };
         match leadership.resign().await? {
             true => Ok(done),
-            // The leadership was lost at the last moment.
+            // The leadership was lost before the resignation, but `work` finished before the loss was noticed.
             false => Err(Error::new(ErrorKind::NotLeader, "leadership was lost before the work was done")),
         }
     }
@@ -360,7 +360,8 @@ pub struct Observer {
     ready: VecDeque<LeaderEvent>,
 }
 
-/// Returns the event for the difference between two states, if there is one.
+/// Returns the event that describes the change from `last` to `now`, if any. With `first` set, an election that has no
+/// leader is reported too.
 fn change(last: Option<&Leader>, now: Option<&Leader>, revision: i64, first: bool) -> Option<LeaderEvent> {
     match (last, now) {
         (Some(last), Some(now)) if last == now => None,

@@ -137,9 +137,9 @@ impl Mutex {
                     return Err(retry::or_lost(&session, error));
                 }
             };
-            // If this session's key already exists, an earlier request created it. An earlier attempt of this call
-            // would have found the queue empty. But a delayed request from an abandoned call may have queued the key
-            // behind other waiters, so check that it is first.
+            // This session's key may already exist. If an earlier attempt of this call created it, the queue was empty
+            // then, so the lock is ours. But if a delayed request from an abandoned call created it, other waiters may
+            // be ahead. So check that the key is first in the queue.
             let read = |n| (!answer.succeeded).then(|| answer.get(n)?.first()).flatten();
             let own = read(0).filter(|kv| kv.lease == session.lease());
             let is_first = own.is_some() && own.map(|kv| &kv.key) == read(1).map(|kv| &kv.key);
@@ -151,7 +151,7 @@ impl Mutex {
                 (answer.header.revision, session.connections().lost_answers() != lost_before);
             let Some(created) = created else {
                 if maybe_in_flight {
-                    // An earlier attempt may still arrive, and find the lock free.
+                    // A delayed attempt may still arrive after the lock is freed, and create a key that blocks it.
                     orphan_cleanup::start(&session, &name, read_revision);
                 }
                 return Ok(None);
@@ -194,7 +194,7 @@ impl Mutex {
         };
         match guard.unlock().await? {
             true => Ok(done),
-            // The lock was lost at the last moment.
+            // The lock was lost before the unlock, but `work` finished before the loss was noticed.
             false => Err(Error::new(ErrorKind::NotHeld, "lock was lost before the work was done")),
         }
     }

@@ -143,9 +143,9 @@ impl OrphanCleanup {
         if kv.lease != self.lease {
             return Ok(());
         }
-        // A task in this session holds the gate while it is in the queue. Wait for it, because it adopts the existing
-        // key and deletes it later. Do not hold a strong session reference while waiting: a lock kept with `forget`
-        // holds the gate until the session ends.
+        // The gate is a local mutex, held by whichever of this session's tasks is in the queue. That task adopts the
+        // existing key as its own, so wait for the task to leave. Do not hold a strong session reference while waiting:
+        // a lock kept with `forget` holds the gate until the session ends.
         let _alone = gate.lock_owned().await;
         let Some(session) = self.session.upgrade() else { return Ok(()) };
         let exists = Compare::create_revision(self.key.clone(), Is::Equal, kv.create_revision);

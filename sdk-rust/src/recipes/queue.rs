@@ -22,7 +22,7 @@ use crate::session::Session;
 #[derive(Debug)]
 pub(crate) struct HeldLock {
     waiter: Option<Waiter>,
-    /// Blocks other tasks of this session that want the same lock or election, until the key is deleted.
+    /// Guard of a local mutex that keeps this session's other tasks out of the same queue until the key is deleted.
     gate: Option<OwnedMutexGuard<()>>,
 }
 
@@ -82,9 +82,9 @@ impl Drop for HeldLock {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct WaiterOptions {
-    /// Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
+    /// Value of the waiter's key: the description of a lock's owner, or the value that a candidate proclaims.
     pub value: Bytes,
-    /// Delay before it takes over from a holder whose lease has ended.
+    /// Delay before the waiter takes over from a holder whose lease has ended.
     pub lock_delay: Duration,
 }
 
@@ -189,8 +189,8 @@ async fn join(
     let mut backoff = Backoff::default();
     loop {
         session.check()?;
-        // Let this request finish even if the caller has gone. If cancelled, it could still create the key after
-        // cleanup.
+        // Let this request finish even if the caller has gone. A cancelled request could still reach the store and
+        // create the key after the cleanup has run.
         let answer = match session.client().commit_idempotent(txn.clone()).await {
             Ok(answer) => answer,
             Err(error) if is_transient(&error) => {

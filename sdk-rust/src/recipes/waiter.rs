@@ -26,7 +26,7 @@ pub(crate) enum Position {
     Deleted,
 }
 
-/// Computes the position from whether the waiter's key exists and from the key just ahead of it, if any.
+/// Computes a waiter's position. `exists` is whether its key exists, and `predecessor` is the key just ahead of it.
 pub(crate) fn position(exists: bool, predecessor: Option<&KeyValue>) -> Position {
     match (exists, predecessor) {
         (false, _) => Position::Deleted,
@@ -131,8 +131,8 @@ impl Waiter {
 
     /// Waits until this waiter is first in the queue.
     ///
-    /// `predecessor_lease` identifies the lock holder at the time this waiter joined. It is needed to apply the lock
-    /// delay if that holder's key disappears before this method first reads the queue.
+    /// `predecessor_lease` identifies the lock holder at the time this waiter joined. That holder's key may disappear
+    /// before this method first reads the queue, and the lock delay must apply in that case too.
     pub async fn wait(&mut self, lock_delay: Duration, mut predecessor_lease: Option<i64>) -> Result<()> {
         let mut own: Option<Watcher> = None;
         let session = self.session.clone();

@@ -306,7 +306,7 @@ mod tests {
         let lost = deadline.lost.subscribe();
         deadline.lose(LostReason::ClusterReset);
         assert!(states.has_changed().unwrap() && lost.borrow().is_some());
-        // `lose` notifies the guards first, so that notification alone must mark the session as over.
+        // `lose` notifies the guards before it updates the state, so `is_over` must not depend on the state.
         assert!(deadline.is_over());
     }
 

@@ -311,7 +311,7 @@ impl StateWatch {
     pub async fn next(&mut self) -> Option<SessionState> {
         if self.begun {
             let over = {
-                // Call `has_changed` on the borrowed value: the receiver's version fails once the session is dropped.
+                // Call `has_changed` on the borrowed value: `Receiver::has_changed` fails once the session is dropped.
                 let state = self.states.borrow();
                 state.is_final() && !state.has_changed()
             };

@@ -27,7 +27,7 @@ struct Current {
     config: Arc<ClientConfig>,
     /// Hash of the files that the configuration was made from.
     digest: [u8; 32],
-    /// The last logged error, for as long as the files are unusable.
+    /// The last logged error, kept to avoid logging it again. Cleared once the files are usable.
     complaint: Option<String>,
 }
 
@@ -373,7 +373,7 @@ mod tests {
             looks.push(look.as_ref().expect("it hangs").id());
         }
         assert_eq!(looks[0], looks[1]);
-        // The blocked read ends, and the next connection reads the files itself.
+        // Unblock the hung read. The next connection then reads the files again.
         let pipe = path.clone();
         let writing = std::thread::spawn(move || fs::write(pipe, text).unwrap());
         let look = certificates.looking.lock().await.take().unwrap();

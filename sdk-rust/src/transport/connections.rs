@@ -48,7 +48,7 @@ pub(crate) struct Connections {
     /// for the client's lifetime.
     links: RwLock<Vec<Arc<Link>>>,
     pool: Mutex<Pool>,
-    /// Locked before `links` and `pool`.
+    /// Decides which members the client uses. Must be locked before `links` and `pool`.
     roster: Mutex<Roster>,
     /// Result of the last DNS lookup of the endpoints. It is an error only if the client has no members to use.
     looked: watch::Sender<Option<Result<()>>>,
@@ -58,7 +58,7 @@ pub(crate) struct Connections {
     pub seen: Seen,
     pub hub: Hub,
     keeper: OnceLock<Keeper>,
-    /// Number of write attempts whose answer was lost. They may still be applied, even after later requests.
+    /// Number of write attempts whose answer was lost. These writes may still be applied, even after later requests.
     lost_answers: AtomicU64,
     closed: AtomicBool,
     /// Notifies background tasks when the client is closed.
@@ -235,8 +235,8 @@ impl Connections {
         self.keeper.get_or_init(Keeper::default)
     }
 
-    /// Returns the number of write attempts whose answer was lost. If it did not change during a call, no attempt of
-    /// that call is still in flight.
+    /// Returns the number of write attempts whose answer was lost. If this number is the same before and after a call,
+    /// no attempt of that call is still in flight.
     pub fn lost_answers(&self) -> u64 {
         self.lost_answers.load(Ordering::Acquire)
     }
@@ -445,7 +445,7 @@ impl Connections {
                     }
                     (fault, status::error(status, &link.name))
                 }
-                // An attempt that started just before the deadline says nothing about the member.
+                // This attempt started just before the deadline, so do not count its timeout against the member.
                 Err(Late { was_sent })
                     if last.is_some() && left < ATTEMPT_MIN && (!was_sent || call.safety == Safety::Read) =>
                 {

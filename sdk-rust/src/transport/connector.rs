@@ -60,7 +60,8 @@ impl Connector {
     }
 }
 
-/// Ignores the URI of the request, which has the scheme `http`: tonic accepts `https` only when it handles TLS.
+/// Connects to `target` and ignores the URI that is passed in. tonic passes an `http` URI, because it accepts `https`
+/// only when it handles TLS itself.
 impl Service<Uri> for Connector {
     type Response = TokioIo<Connection>;
     type Error = BoxError;
@@ -108,7 +109,7 @@ pub(crate) struct Connection {
     /// Whether the member has sent any data. It does so only after the handshake, so later errors cannot be a rejection
     /// of the client certificate.
     is_heard: bool,
-    /// Error of a write, kept until the next read returns it.
+    /// A deferred write error, to be returned by the next read.
     write_error: Option<io::Error>,
 }
 
@@ -200,8 +201,9 @@ struct State {
 
 /// Results of the attempts to connect to one member.
 ///
-/// hyper and h2 do not always report why a connection ended, so the outcomes are recorded here. If the member rejected
-/// the handshake on every connection that a failed call could have used, it never received that call.
+/// hyper and h2 do not always report why a connection ended, so the outcomes are recorded here. A failed call could
+/// have used any of several connections. If the member rejected the handshake on all of them, it cannot have received
+/// the call.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts(Mutex<State>);
 

@@ -105,8 +105,9 @@ impl Given {
         }
     }
 
-    /// Returns the target to use until the DNS lookup completes. For a host, this is the host itself. For a service, it
-    /// is the SRV record name, which has no address, so connecting to it fails.
+    /// Returns the target to use until the DNS lookup completes. A `dns:///` endpoint uses its host name. A
+    /// `dns+srv://` endpoint uses the SRV record name, which has no address, so connections fail until the lookup
+    /// succeeds.
     pub fn placeholder(&self) -> Target {
         match self {
             Self::Member(url) | Self::Host { url, .. } => Target::at(url),
@@ -184,9 +185,9 @@ pub(crate) struct Link {
     /// For errors and logs.
     pub name: Arc<str>,
     pub target: Target,
-    /// For all calls except reads and writes of keys.
+    /// The tonic channel, used for all calls except those on `kv_channel`.
     pub channel: Channel,
-    /// For reads and writes of keys.
+    /// A lighter channel for `Range`, `Put`, `DeleteRange` and `Txn` calls.
     pub kv_channel: UnaryChannel,
     /// TLS connection attempts for each of the two channels; `None` without TLS.
     #[cfg(feature = "tls")]

@@ -2,7 +2,7 @@
 //!
 //! A member's health is derived from its recent calls. A member that timed out, or was unreachable three times in a
 //! row, becomes a suspect. Suspects are picked last until they respond again, because a call that cannot be retried
-//! would waste its whole timeout on one. Probing suspects is left to the caller.
+//! could spend its whole timeout waiting for a dead member. Probing suspects is left to the caller.
 
 const FAILURES_MAX: u32 = 3;
 
@@ -41,7 +41,7 @@ impl Pool {
         Self { slots: vec![Slot::default(); count], turn: turn % count, preferred: Vec::new() }
     }
 
-    /// Sets the members that get the first attempt of each call while they are healthy.
+    /// Sets the preferred members. The first attempt of each call goes to one of them, if any is healthy.
     pub fn prefer(&mut self, preferred: Vec<usize>) {
         self.preferred = preferred;
     }
@@ -51,7 +51,7 @@ impl Pool {
     pub fn pick(&mut self, avoid: Option<usize>) -> usize {
         let count = self.slots.len();
         let in_turn = (0..count).map(|step| (self.turn + step) % count);
-        // Retries ignore the zone, because all of its members may be cut off from the leader.
+        // Retries do not prefer the client's zone, because that whole zone may be cut off from the leader.
         let is_second =
             |index| avoid.map_or_else(|| !self.preferred.contains(&index), |avoid| avoid == index);
         let chosen = in_turn

@@ -47,7 +47,7 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
     }
 }
 
-/// Probes with a linearizable read, because even a partitioned member would answer a request that it serves locally.
+/// Probes with a linearizable read, which needs a quorum. A local read would succeed even on a partitioned member.
 async fn probe(connections: &Connections, index: usize) -> Result<()> {
     let call = Call { only: Some(index), ..Call::read() };
     let message = pb::RangeRequest { key: vec![0].into(), limit: 1, ..Default::default() };

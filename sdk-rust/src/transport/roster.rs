@@ -50,7 +50,7 @@ impl Roster {
     }
 
     /// Uses the DNS results alongside the cluster's member list, until the cluster reports a new list. Returns false if
-    /// they were already in use.
+    /// the DNS results were already in use.
     pub fn doubt_list(&mut self) -> bool {
         std::mem::take(&mut self.trusts_list)
     }

@@ -48,7 +48,7 @@ const CALLS_AT_FIRST: usize = 100;
 /// Concurrency limit to use if the member announces none.
 const CALLS_MAX: usize = 1 << 20;
 /// Number of cancelled streams that h2 tracks in case a late response arrives. h2 treats a response on an untracked
-/// stream as a protocol error, and closes the connection after too many.
+/// stream as a protocol error, and closes the connection after too many such errors.
 const GIVEN_UP_MAX: usize = 100_000;
 /// How long h2 tracks a cancelled stream.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
@@ -166,8 +166,8 @@ impl std::fmt::Debug for UnaryChannel {
 }
 
 impl UnaryChannel {
-    /// Creates a channel for requests to `origin`. The connector connects to `url` within `timeout`. Must be called
-    /// within the runtime that will drive the connections.
+    /// Creates a channel that connects to `url`, allowing `timeout` for each attempt. Requests take their scheme and
+    /// authority from `origin`. Must be called within the runtime that will drive the connections.
     pub(super) fn new<C, S>(origin: &Uri, connector: C, url: Uri, timeout: Duration) -> Self
     where
         C: Service<Uri, Response = TokioIo<S>, Error: Into<BoxError>, Future: Send>,
@@ -211,7 +211,7 @@ impl UnaryChannel {
         token: &Used,
         was_sent: &mut bool,
     ) -> Result<R, Status> {
-        // The connection may have ended unnoticed. Then nothing was sent, and the call uses a new connection.
+        // The connection may have ended unnoticed. In that case nothing is sent, so retry on a new connection.
         loop {
             let (wire, is_new) = self.wire().await.map_err(failed)?;
             let sent = async {

@@ -130,7 +130,7 @@ pub(crate) fn subscribe(connections: &Arc<Connections>, spec: Spec, next: i64, q
     };
     handle.count += 1;
     // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
-    // one.
+    // command.
     let _ = handle.commands.send(Command::Open(id, entry));
     Subscription {
         id,

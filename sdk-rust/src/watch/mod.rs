@@ -47,7 +47,7 @@ pub enum WhenFull {
     Fail,
 }
 
-/// Largest number of unread batches, and of bytes in them.
+/// The maximum number of unread batches, and their maximum total size in bytes.
 pub(crate) type BufferLimits = (usize, usize);
 
 /// Options of a watch as one record, for language bindings.

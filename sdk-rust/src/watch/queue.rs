@@ -1,4 +1,4 @@
-//! The queue between a watch and its consumer, bounded in batches and bytes.
+//! The queue between a watch and its consumer, limited by both batch count and total size.
 //!
 //! When the queue is full, the watch is cancelled at the member. Once the consumer has drained half of the queue, the
 //! watch starts again where it stopped. So memory is bounded, nothing is lost, and a slow consumer does not delay the

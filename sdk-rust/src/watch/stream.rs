@@ -40,7 +40,7 @@ struct Watch {
     /// Newest revision that this watch has received, or 0. The store has certainly reached it.
     reached: i64,
     /// The store state that the client had seen when it sent this watch's create request. The response is checked
-    /// against this, because revisions seen since then can legitimately be newer than the response.
+    /// against this state rather than the current one, because other calls may since have returned newer revisions.
     asked: Option<Mark>,
 }
 
@@ -141,8 +141,8 @@ pub(crate) async fn run(
 }
 
 impl Watch {
-    /// Returns whether the watch is paused until its consumer drains the queue. A paused watch stores its position
-    /// negated; see `on_response`.
+    /// Returns whether the watch is paused until its consumer drains the queue. A paused watch is marked by a negative
+    /// revision in its cursor; see `on_response`.
     fn waits(&self) -> bool {
         self.entry.cursor.next() < 0
     }
@@ -206,9 +206,9 @@ impl Stream {
                                 return why;
                             }
                             Next::Renew => {
-                                // Renew even if the client already has a newer token than the stream's. That token
-                                // could be outdated too. Old etcd versions report this as "permission denied", and a
-                                // second denial ends the watch.
+                                // Log in again even if the client already has a newer token than the stream's, because
+                                // the newer token could be outdated too. Old etcd versions report an outdated token as
+                                // "permission denied", and a second denial ends the watch.
                                 self.renew(&connections.current_token()).await;
                                 return "token rejected";
                             }
@@ -433,7 +433,7 @@ impl Stream {
             self.unanswered.retain(|wire| *wire != response.watch_id);
             let revision = response.header.map_or(0, |header| header.revision);
             if let Some(watch) = self.watch_of(response.watch_id) {
-                // The token was accepted, so reset the renewal count for the next time it expires.
+                // The token was accepted, so allow the full number of renewals again when it expires.
                 watch.renewals = 0;
                 watch.entry.queue.push_heard(true);
                 if let Some(asked) = watch.asked.filter(|asked| asked.is_after(revision)) {

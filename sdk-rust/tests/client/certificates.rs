@@ -174,7 +174,7 @@ impl Member {
 
 fn client(address: SocketAddr, tls: Tls) -> Client {
     let endpoint = format!("https://{address}");
-    // The timeout is longer than the test waits, so the test fails if the client keeps retrying when it should not.
+    // The request timeout exceeds the test's own timeout, so a client that wrongly keeps retrying fails the test.
     Client::builder().endpoints([endpoint]).request_timeout(2 * PATIENCE).tls(tls).connect_lazy().unwrap()
 }
 

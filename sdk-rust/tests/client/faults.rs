@@ -150,7 +150,8 @@ async fn changes(watcher: &mut folkmoot_client::Watcher, count: usize) -> Vec<bo
     seen
 }
 
-/// Locks `m` through a retry while the original request is held back, unlocks, and then lets the original arrive.
+/// Holds back a request to lock `m`, so that the client acquires the lock with a retry. Then unlocks, and lets the
+/// original request reach the store.
 async fn late_lock(server: &Server, direct: &Client) -> ([Proxy; 2], Client, Session) {
     let (proxies, client) = two_proxies(server).await;
     let session = client.session().ttl(Duration::from_secs(60)).open().await.unwrap();
@@ -377,7 +378,8 @@ async fn s_5_s_9_a_paused_process_does_no_harm_when_it_goes_on() {
     }
 }
 
-/// Helper process for the test below. It does the fork, because it runs few threads.
+/// Helper process for the test below. Forking is safer here than in the main test process, which runs many more
+/// threads.
 #[test]
 fn forking_child() {
     let Ok(endpoint) = std::env::var("SDK_TEST_FORK") else { return };

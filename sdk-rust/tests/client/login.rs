@@ -47,7 +47,8 @@ on_each! {
             seen += soon("all puts", watcher.next()).await.unwrap().unwrap().events.len();
         }
         assert_eq!(seen, put_count);
-        // Each keepalive extends the deadline by a third of the TTL, so gaining half a TTL takes at least two.
+        // Each keepalive extends the deadline by a third of the TTL, so gaining half a TTL takes at least two
+        // keepalives.
         let deadline = || Instant::now() + session.remaining();
         let before = deadline();
         eventually("keepalives", async || (deadline() > before + ttl / 2).then_some(())).await;

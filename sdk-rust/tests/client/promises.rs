@@ -38,7 +38,7 @@ fn gc_releases_guard() {
         let client = block_on(Client::connect([server.endpoint()])).unwrap();
         let [one, two] = [(); 2].map(|()| block_on(client.session().open()).unwrap());
         let guard = block_on(one.mutex("m").lock()).unwrap();
-        // On a thread without a runtime.
+        // Drop the guard on a thread that has no async runtime.
         std::thread::spawn(move || drop(guard)).join().unwrap();
         drop(block_on(two.mutex("m").lock()).unwrap());
     }

@@ -108,8 +108,8 @@ on_each! {
             let revision = direct.put("other", "").await.unwrap().header.revision;
             direct.compact(revision, false).await.unwrap();
             proxy.set(Faults::NONE);
-            // When the registration re-reads the record, it adopts the status set by the operator. Keep calling
-            // `set_health`, because only a call made after that point is written.
+            // When the registration re-reads the record, it adopts the status set by the operator. A `set_health` call
+            // made before then may have no effect, so keep calling it.
             eventually("the health", async || {
                 registration.set_health(Health::Up);
                 let kv = direct.get(key).await.unwrap().kvs[0].clone();
@@ -282,8 +282,8 @@ on_each! {
         let balancer = client.registry("prod").balancer("gw", Policy::RoundRobin).await.unwrap();
         anonymous.auth().enable().await.unwrap();
         known.get("k").await.unwrap();
-        // Permissions are checked when a watch starts, so force it to restart. Repeated requests show that it is being
-        // rejected.
+        // Permissions are checked when a watch starts, so force it to restart. Repeated requests show that the store is
+        // rejecting the watch.
         let before = proxy.requests();
         proxy.interrupt().await;
         eventually("refusals", async || (proxy.requests() >= before + 3).then_some(())).await;

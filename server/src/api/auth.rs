@@ -1,7 +1,7 @@
 //! The `Auth` service: users, roles, permissions and logins.
 //!
 //! Changes go through the Raft log, with passwords hashed beforehand. Read-only calls read the applied auth state after
-//! a ReadIndex round. etcd sends those through the log too, but the result is the same.
+//! a ReadIndex round. etcd sends read-only calls through the log too, but the result is the same.
 
 use std::sync::Arc;
 
@@ -73,7 +73,8 @@ impl Auth {
                 Err(error) => return Err(error.into()),
             };
             let checked_at = state.revision();
-            // No user has such a long name, and counting its failures would keep it in memory.
+            // Count failed logins for an overlong name under the empty name, so that the long name is not kept in
+            // memory. No real user can have such a name.
             let name = if user.len() <= USER_NAME_BYTES_MAX { &user } else { "" };
             authenticator.passwords().check(name, &password, hash, address).await?;
             match authenticator.new_token(&user, checked_at)? {

@@ -9,8 +9,8 @@ pub fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-/// Returns why the request's token is invalid, if the router let the request through anyway. Such a request has no
-/// caller attached.
+/// Returns why the request's token is invalid, if the router let the request through anyway. The caller of such a
+/// request is anonymous.
 pub fn refusal_of<T>(request: &Request<T>) -> Option<Error> {
     request.extensions().get().copied()
 }

@@ -46,7 +46,7 @@ impl Kv {
         Ok(codec::kv::range_to_wire(answer, bare_header(&self.node)))
     }
 
-    /// Reads a range. Returns a long response in pieces.
+    /// Reads a range. A large response is returned as a stream of encoded chunks (`Pieces`) of one message.
     pub async fn range_or_pieces(
         &self,
         caller: &Caller,

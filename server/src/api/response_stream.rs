@@ -19,9 +19,9 @@ pub type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 /// Maximum number of requests processed concurrently per stream. Beyond this, the client gets backpressure.
 const UNDER_WAY_MAX: usize = 4096;
 
-/// Answers the requests of a stream in order and processes up to [`UNDER_WAY_MAX`] of them concurrently, so that many
-/// requests share one round trip between members. The stream ends when the client has closed its side, at the first
-/// error, or when the server stops.
+/// Responds to a stream's requests in order. Up to [`UNDER_WAY_MAX`] requests are processed concurrently, so that they
+/// can share one round trip between members. The stream ends when the client has closed its side, at the first error,
+/// or when the server stops.
 pub fn respond_in_order<Q, A, F, W>(node: &NodeHandle, requests: Streaming<Q>, answer: F) -> ResponseStream<A>
 where
     Q: Send + 'static,

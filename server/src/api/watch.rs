@@ -65,14 +65,14 @@ impl StreamingService<pb::WatchRequest> for Watch {
     }
 }
 
-/// One message from the watch hub, which distributes events to streams, together with its response header.
+/// A message from the watch hub, together with its response header. The hub distributes events to watch streams.
 pub struct Framed {
     frame: WatchFrame,
     header: Option<pb::ResponseHeader>,
 }
 
-/// The response side of a watch stream. Requests are read only while this is polled, so a client that stops reading
-/// responses cannot keep piling up requests.
+/// The response side of a watch stream. Requests are read only while this stream is polled, so a client that stops
+/// reading responses cannot keep piling up requests.
 pub struct Responses {
     stream: WatchStream,
     access: WatchAccess,

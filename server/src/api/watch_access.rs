@@ -80,9 +80,9 @@ impl WatchAccess {
         Some(cancel_reason(&status(error?)))
     }
 
-    /// Cancels the watches whose permission was revoked. Call this after taking a frame (a watch response) from
-    /// `stream` and before [`Self::pass`]. That order ensures that no event written after a revocation reaches the
-    /// client.
+    /// Cancels the watches whose permission was revoked. Call this between taking a frame (a watch response) from
+    /// `stream` and giving it to [`Self::pass`]. This order ensures that no event written after a revocation reaches
+    /// the client.
     ///
     /// # Errors
     /// Fails if the caller's login is no longer valid, with a status that makes clients open a new stream.

@@ -44,7 +44,7 @@ impl WatchPermits {
         self.requested.len() < UNANSWERED_MAX
     }
 
-    /// Releases the permit of a watch that this frame rejects or cancels.
+    /// Updates the permits from an outgoing watch response. A watch that is rejected or cancelled releases its permit.
     pub fn follow(&mut self, frame: &WatchFrame) {
         if frame.created {
             if let Some(permit) = self.requested.pop_front().flatten().filter(|_| !frame.canceled) {

@@ -49,7 +49,7 @@ pub struct Audit {
 
 #[derive(Default)]
 struct Counters {
-    /// Bytes of the lines that wait to be written.
+    /// Total size of the lines waiting to be written.
     waiting_bytes: AtomicUsize,
     /// Number of dropped lines that have not been reported yet.
     dropped: AtomicU64,
@@ -139,7 +139,8 @@ impl Decision {
         self.with("about-user", show(name.as_bytes()))
     }
 
-    /// Returns whether this is a denial that a client can cause at any rate. Wrong passwords are throttled already.
+    /// Returns whether this is a denial that a client can trigger at an unlimited rate. Wrong passwords do not count,
+    /// because failed logins are already throttled.
     fn is_cheap_denial(&self) -> bool {
         !self.is_uncertain && self.error.as_ref().is_some_and(|error| *error != Error::AuthFailed.to_string())
     }

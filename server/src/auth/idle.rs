@@ -1,8 +1,8 @@
 //! Runs password hashes on otherwise idle processors.
 //!
-//! A hash takes tens of milliseconds. Even at a low priority, it makes other threads wait for the end of its time slice.
-//! A thread with the policy `SCHED_IDLE` does not, but it hardly runs on a busy machine. So work that is late at idle
-//! priority is repeated at normal priority.
+//! A hash takes tens of milliseconds. Even at a low priority, a hashing thread makes other threads wait until its time
+//! slice ends. A `SCHED_IDLE` thread is preempted immediately, but gets almost no CPU time on a busy machine. So each
+//! hash is first tried at idle priority, and is run again at normal priority if it does not finish in time.
 
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The last thread that was late. While it runs, the machine counts as busy.
+/// The most recent idle-priority thread that timed out. Until it finishes, the machine is considered busy and new work
+/// runs at normal priority.
 static LATE: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
 
 /// Runs `work` at idle priority, and again on the calling thread if that takes longer than `timeout`. Blocks.
@@ -24,7 +25,7 @@ pub fn preferably_when_idle<T: Send + 'static>(
     let ((sender, result), attempt) = (mpsc::channel(), work.clone());
     // If no thread can be started, the sender is dropped, which ends the wait below.
     let thread = std::thread::Builder::new().name("password".into()).spawn(move || {
-        // SAFETY: zeroes are a valid `sched_param`, and the only one for this policy. 0 is the calling thread.
+        // SAFETY: an all-zero `sched_param` is valid, and is what this policy requires. Pid 0 means the calling thread.
         unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed()) };
         let _ = sender.send(attempt());
     });

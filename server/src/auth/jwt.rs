@@ -4,8 +4,8 @@
 //! public key as the HMAC secret. Members need no shared state to verify a token, so tokens survive restarts.
 //!
 //! A background thread reloads the key files periodically, so keys can be rotated or removed without a restart. A
-//! token's `kid` is a hash of its key, so all members derive the same `kid` regardless of file names. A token from
-//! another issuer may have an unknown or missing `kid`, and is then checked against every key.
+//! token's key id (`kid`) is derived from the key itself, so all members derive the same `kid` regardless of file
+//! names. A token from another issuer may have an unknown or missing `kid`, and is then checked against every key.
 //!
 //! The format is implemented here, because the common JWT libraries would add a second cryptography implementation.
 //! Signing and verification use rustls and ring.
@@ -69,7 +69,7 @@ impl Algorithm {
         Self::ALL.iter().find(|(_, name)| *name == text).map(|(algorithm, _)| *algorithm)
     }
 
-    /// Returns all names, for errors.
+    /// Returns the names of all algorithms, for error messages.
     pub fn names() -> String {
         Self::ALL.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
     }
@@ -128,7 +128,7 @@ pub struct Jwt {
 #[derive(Default)]
 struct Keys {
     signer: Option<Signer>,
-    /// The first one belongs to `signer`, if that is set.
+    /// Verification keys. If `signer` is set, the first key is its counterpart.
     verifiers: Vec<Verifier>,
     /// Claims of the tokens that were verified since the keys were read.
     verified: RwLock<HashMap<String, Value>>,

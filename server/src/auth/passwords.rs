@@ -25,13 +25,13 @@ use crate::observe::metrics::{Limit, limited};
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Capacity of the cache of verified passwords.
 const KNOWN_MAX: usize = 50_000;
-/// One address is allowed this many times `--max-login-failures`, summed over all user names.
+/// Failed logins from one address, across all user names, are limited to `--max-login-failures` times this factor.
 const ADDRESS_FACTOR: usize = 10;
-/// After this many times `--max-login-failures` cache misses, a client can no longer use the password cache. Otherwise
-/// an attacker who shares the real user's address could guess at the speed of SHA-256 rather than bcrypt.
+/// A client can no longer use the password cache once its cache misses reach `--max-login-failures` times this factor.
+/// Otherwise an attacker who shares the real user's address could guess at the speed of SHA-256 rather than bcrypt.
 const KNOWN_FACTOR: usize = 100;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
-/// Maximum number of sources for which failed logins are tracked.
+/// Maximum number of sources (pairs of address and user) for which failed logins are tracked.
 const SOURCES_MAX: usize = 10_000;
 
 /// A password. Its memory is overwritten when it is dropped, and it has no readable `Debug` output.
@@ -135,7 +135,7 @@ impl Passwords {
                     false
                 }
             };
-            // About three times the duration of a hash, which doubles with each step of the cost.
+            // The timeout is about three times the duration of a hash. Each increment of `cost` doubles that duration.
             let is_right = is_known || preferably_when_idle(Duration::from_micros(200u64 << cost), verify);
             // Record the result on this thread, so that the attempt counts even if the client cancels its call.
             failures.add(source, is_right);
@@ -196,7 +196,8 @@ struct Counts {
 #[derive(Default)]
 struct Failures(Mutex<HashMap<Source, (Counts, Instant)>>);
 
-/// Returns the source that counts failures of all user names. One machine can use a whole IPv6 /64 network.
+/// Returns the key under which an address's failures are summed across all user names. IPv6 addresses are grouped by
+/// /64 network, because one machine can use the whole network.
 fn all_users_of(address: Option<IpAddr>) -> Source {
     let network = address.map(|address| match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),

@@ -6,7 +6,8 @@ use folkmoot_core::limits;
 
 use super::validate::{ConfigError, refuse};
 
-/// Upper bound for `--max-pending-bytes`. It is half of the core's own limit, which leaves room for small commands.
+/// Upper bound for `--max-pending-bytes`. It is half of the limit in `folkmoot-core`, so that small commands still fit
+/// when large ones have reached this bound.
 const PENDING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX / 2;
 
 /// Client limits that have no equivalent in etcd. Each member enforces them locally, before a request enters the log.
@@ -57,7 +58,7 @@ pub struct ClientLimits {
     pub roles: usize,
     /// `--max-login-failures`: wrong passwords per minute, for one user from one address.
     pub login_failures: usize,
-    /// `--max-pending-logins`: passwords that are being hashed or wait for a thread.
+    /// `--max-pending-logins`: number of passwords being hashed or waiting for a hashing thread.
     pub pending_logins: usize,
     /// `--password-hash-threads`. 0 means one per two processors, at most four.
     pub password_threads: usize,
@@ -65,7 +66,7 @@ pub struct ClientLimits {
     pub pending_proposals: usize,
     /// `--max-pending-bytes`: total size of the writes waiting to be applied, counting only those larger than 4 KiB.
     pub pending_bytes: usize,
-    /// `--write-window-bytes`: size of the writes in flight above which further ones wait for their fair share.
+    /// `--write-window-bytes`: once this many bytes of writes are in flight, further writes wait in a fair queue.
     pub write_window_bytes: usize,
 }
 

@@ -1,6 +1,6 @@
 //! Feature gates, with etcd's names.
 //!
-//! All of etcd's gates are accepted, so that its command lines work. Only `InitialCorruptCheck` and
+//! All of etcd's gates are accepted, so that its command lines work. Only `InitialCorruptCheck`, `CompactHashCheck` and
 //! `LeaseCheckpoint` have an effect.
 
 use std::collections::BTreeMap;

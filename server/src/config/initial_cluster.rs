@@ -109,8 +109,8 @@ impl Settings {
         Ok(cluster)
     }
 
-    /// Returns the pair that this member registers with the discovery service under `token`: its id in hexadecimal, and
-    /// its `--initial-cluster` entry.
+    /// Returns the two values that this member registers with the discovery service under `token`: its id in
+    /// hexadecimal, and its `--initial-cluster` entry.
     ///
     /// # Errors
     /// Does not fail for validated settings.

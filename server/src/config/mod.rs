@@ -129,7 +129,7 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Further limits for clients.
     pub limits: ClientLimits,
-    /// `--write-prefixes`: key prefixes whose writes have a fair share and metrics of their own.
+    /// `--write-prefixes`: key prefixes that each get their own share of write throughput and their own metrics.
     pub write_prefixes: Vec<String>,
     /// Makes the program's allocator return unused memory to the system. Does nothing by default.
     pub release_memory: fn(),
@@ -205,7 +205,7 @@ pub struct Config {
     /// `--block-cache-bytes`: memory for the database's block cache. 0 derives it from the memory of
     /// the machine or cgroup.
     pub block_cache_bytes: usize,
-    /// `--storage-engine`. With `None`, a database keeps its engine, and a new one gets the default.
+    /// `--storage-engine`. With `None`, an existing database keeps its engine, and a new one gets the default.
     pub storage_engine: Option<EngineKind>,
 }
 

@@ -259,8 +259,9 @@ fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError>
         .collect()
 }
 
-/// Returns two threads per processor, so that one can work while the other's reads wait on peers. The cap is 16,
-/// because the single core (Raft) thread cannot keep more busy, and extra threads would only shrink the batches.
+/// Returns two threads per processor, so that one thread can work while the other is waiting for peers to confirm its
+/// reads. The cap is 16: the single core (Raft) thread cannot keep more threads busy, and extra threads would only
+/// shrink the batches.
 fn runtime_threads_default() -> usize {
     2 * std::thread::available_parallelism().map_or(1, usize::from).min(8)
 }

@@ -44,7 +44,7 @@ impl JsonRequest {
         Self { body, method, values, only: None, ended: false, read_bytes: 0 }
     }
 
-    /// Returns the bytes read so far, and the bytes that are kept in memory.
+    /// Returns the number of bytes read so far and the number currently buffered.
     pub fn progress(&self) -> (usize, usize) {
         let converted = self.only.iter().flatten().map(Bytes::len).sum::<usize>();
         (self.read_bytes, self.values.begun.len() + converted)

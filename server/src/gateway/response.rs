@@ -103,7 +103,7 @@ pub struct JsonResponse {
     first: Option<Bytes>,
     /// Received bytes that have not been converted.
     wire: Bytes,
-    /// Counts the buffer of `wire` for the connection.
+    /// Charges the buffer behind `wire` to the connection's memory usage.
     charge: Charge,
     /// The message that is being converted.
     message: Option<Encoder>,
@@ -128,7 +128,7 @@ impl JsonResponse {
         }
     }
 
-    /// Returns the next part; `None` at the end.
+    /// Returns the next chunk of JSON; `None` at the end.
     fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if self.ended {
@@ -137,7 +137,7 @@ impl JsonResponse {
             self.charge.raise_to(self.wire.len());
             let part = self.convert()?;
             if self.wire.is_empty() {
-                // An empty slice would keep its whole buffer.
+                // Replace `wire`, because even an empty slice keeps its whole buffer alive.
                 (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
             }
             if !part.is_empty() {
@@ -168,7 +168,7 @@ impl JsonResponse {
         }
     }
 
-    /// Converts what has arrived, up to the size of a part.
+    /// Converts the bytes received so far, stopping after about `PART_BYTES` of JSON.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         let mut out = Vec::new();
         while out.len() < PART_BYTES {

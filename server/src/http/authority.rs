@@ -94,10 +94,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
-    /// Reports no vectored write support until the first write, so that h2 batches more small responses. At startup, h2
-    /// calls this to decide which payloads to copy into its write buffer: those under 1,024 bytes without vectored
-    /// writes, but only those under 256 with them. Later calls get the real answer, so that h2 can send a large payload
-    /// and its frame header in one write.
+    /// Reports no vectored write support until the first write, so that h2 batches more small responses. When it sets
+    /// up the connection, h2 calls this method to decide which payloads to copy into its write buffer. It copies
+    /// payloads under 1,024 bytes if vectored writes are unsupported, but only those under 256 bytes otherwise. Later
+    /// calls get the real answer, so that h2 can send a large payload and its frame header in one write.
     fn is_write_vectored(&self) -> bool {
         self.written && self.stream.is_write_vectored()
     }
@@ -130,7 +130,8 @@ struct Incoming {
     position: Position,
     /// Whether the client has sent an invalid `:authority`.
     followed: bool,
-    /// The start of a frame that is held back: its header, or all of a HEADERS frame.
+    /// The buffered part of the current frame. A HEADERS frame is buffered in full; for other frames, only the header
+    /// is.
     held: Vec<u8>,
     /// Bytes to pass on. The first `given` have been passed on already.
     ready: Vec<u8>,
@@ -211,7 +212,7 @@ impl Incoming {
         }
     }
 
-    /// Holds back a frame header, and all of a HEADERS frame. Returns the remaining bytes.
+    /// Buffers the frame header, plus the payload if this is a HEADERS frame. Returns the remaining bytes.
     fn take_frame<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let wanted = match self.held.len() < FRAME_HEADER_BYTES {
             true => FRAME_HEADER_BYTES,

@@ -132,7 +132,8 @@ impl Frames {
     fn frame_begins(&mut self) -> Result<(), Limit> {
         self.payload_bytes = payload_length(&self.header);
         match self.header[3] {
-            // Count unknown frame types too: they stay in memory if they share a buffer with unread data.
+            // Count frames of unknown type too. h2 discards them, but they stay in memory as long as they share a
+            // buffer with unread data.
             DATA | UNKNOWN_TYPES.. => {
                 self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize)
             }

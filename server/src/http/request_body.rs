@@ -21,7 +21,8 @@ use crate::work::{Charge, charge_call, current_usage};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// Smaller messages are not charged to the connection's memory usage, because the fixed per-call estimate covers them.
+/// Messages below this size are not charged to the connection's memory usage, because the fixed per-call estimate
+/// covers them.
 const CHARGED_BYTES_MIN: usize = 4 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -77,7 +78,7 @@ impl RequestBody {
         Self { source, charge: current_usage().charge(0), idle_timeout, idle_until: None }
     }
 
-    /// Returns the bytes read so far, and the bytes of the current message that are in memory.
+    /// Returns the number of bytes read so far, and how many bytes of the current message are in memory.
     fn progress(&self) -> (usize, usize) {
         match &self.source {
             Source::Plain(body) => body.progress(),

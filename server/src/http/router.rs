@@ -363,8 +363,8 @@ impl Services {
         let mut leaderless = self.node.leaderless();
         let election = Duration::from_millis(self.node.settings().config.election_ms);
         async move {
-            // There was a leader when the call started, but the flag may still be set from an earlier loss. Give it
-            // time to clear first.
+            // There was a leader when the call started, but `leaderless` may still be set from an earlier leader loss.
+            // Give it time to clear first.
             let _ = tokio::time::timeout(2 * election, leaderless.wait_for(|leaderless| !leaderless)).await;
             if leaderless.wait_for(|leaderless| *leaderless).await.is_err() {
                 // The server is stopping and ends its streams itself.

@@ -23,7 +23,7 @@ pub struct SentBody {
     call: OpenCall,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
-    /// The report on this request, which is written once this body and all its bytes have been dropped.
+    /// The request's log and trace record. It is emitted once this body and all its bytes have been dropped.
     report: Option<Arc<RequestReport>>,
 }
 

@@ -22,7 +22,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that a client may send on one connection before the server reads them.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// Bytes that a new connection must send in time: the length of the HTTP/2 preface. HTTP/1 requests are longer.
+/// Number of bytes that a new connection must send before the header timeout. This is the length of the HTTP/2 preface.
+/// HTTP/1 requests are longer.
 const FIRST_BYTES: u64 = 24;
 
 /// HTTP/2 settings for all connections.

@@ -4,7 +4,8 @@
 use folkmoot_core::limits::TXN_DEPTH_MAX;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// The total number of operations, across all branches and nesting levels, is limited to this times `--max-txn-ops`.
+/// The total number of operations, across all branches and nesting levels, is limited to `--max-txn-ops` times this
+/// factor.
 const TOTAL_FACTOR: usize = 64;
 
 /// Returns whether an encoded `TxnRequest` has too many conditions and operations. `ops_max` is `--max-txn-ops`.

@@ -1,4 +1,4 @@
-//! Sends a request to the core: puts it into the core thread's inbox and waits for the reply.
+//! Requests to the core, which runs Raft and the state machine on its own thread and takes its input from an inbox.
 
 use folkmoot_core::error::Error;
 use folkmoot_core::node::{Input, Reply, Slot};

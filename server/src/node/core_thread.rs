@@ -1,7 +1,7 @@
 //! The core thread owns the [`Node`]. It feeds the node inputs and executes its outputs.
 //!
-//! The thread waits on its own inbox, and on the engine when a command needs a value that is not cached. It leaves WAL
-//! and engine writes and network I/O to other threads.
+//! The thread blocks only to wait for its inbox, or to read from the storage engine when a command needs an uncached
+//! value. It leaves WAL and engine writes and network I/O to other threads.
 //!
 //! Its channels to other threads are unbounded, because the core limits how much it sends
 //! (`limits::PENDING_BYTES_MAX`, `limits::UNSTORED_BYTES_MAX`).
@@ -66,8 +66,8 @@ pub struct CoreThread {
 impl CoreThread {
     /// Runs until the inbox is closed or the member fails.
     pub fn run(mut self) {
-        // Stay at normal priority. A higher one would preempt the client threads on every request and shrink the
-        // batches, which costs more than the scheduling delay that it saves.
+        // Stay at normal priority. At a higher priority, this thread would preempt the client threads on every request
+        // and so process smaller batches. The smaller batches would cost more than the faster scheduling saves.
         let mut inputs = Vec::new();
         let mut outputs = Vec::new();
         let mut replies: Vec<Vec<(Slot, Result<Reply, Error>)>> =
@@ -150,8 +150,8 @@ impl CoreThread {
             self.hub.publish(&mut events);
         }
         if let Some(revision) = compacted {
-            // Do this after publishing the events, because the hub must first have every revision up to the compacted
-            // one.
+            // Report the compaction after publishing the events, because the hub must already have all events up to the
+            // compacted revision.
             self.hub.compacted(revision);
             // Queue garbage collection after the row writes, so that the new compacted revision is stored first.
             self.storage.collect_garbage(revision);

@@ -61,11 +61,11 @@ pub struct Shared {
     pub storage: StorageHandle,
     /// Handle of the watch hub's thread.
     pub hub: HubHandle,
-    /// Byte budget for large commands. Each holds one permit per byte until it is applied.
+    /// Byte budget for large commands. A command holds one permit per byte until it is applied.
     pub room: Arc<Semaphore>,
     /// Limits the number of pending client commands. Each holds one permit until it is applied.
     pub proposals: Arc<Semaphore>,
-    /// Orders the writes of clients while there are too many.
+    /// Fair queue in which client writes wait when too many bytes are already in flight.
     pub writes: Arc<WriteQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
@@ -248,12 +248,14 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // Grants and revocations have no key, so they share a placeholder prefix. Other commands skip the fair queue.
+        // The fair write queue groups commands by key prefix. Lease grants and revocations have no key, so they share a
+        // placeholder prefix. Other commands skip the fair queue.
         let key = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke).then_some(&b"\0leases/"[..]);
         self.propose_for_key(caller, key, command).await
     }
 
-    /// Like [`Self::propose`]. With a key, the command counts towards the fair share of that key's prefix.
+    /// Like [`Self::propose`]. If `key` is given, the command goes through the fair write queue, where it counts
+    /// against the share of that key's prefix.
     pub async fn propose_for_key(
         &self,
         caller: &Caller,
@@ -359,8 +361,8 @@ impl NodeHandle {
     }
 
     /// Rejects a new lease, user or role if the store has too many. The check cannot run at apply time, because members
-    /// may have different limits and would diverge. As a result, concurrent requests can overshoot the limit by one
-    /// each.
+    /// may have different limits and would diverge. Concurrent requests can therefore all pass the check and together
+    /// exceed the limit.
     fn check_count(&self, kind: Kind) -> Result<(), CallError> {
         let (limit, count, max) = match kind {
             Kind::LeaseGrant => (Limit::Leases, self.status().counts().leases, self.limits().leases),

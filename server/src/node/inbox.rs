@@ -1,9 +1,9 @@
 //! The input queue of the core thread.
 //!
-//! The inbox holds two queues behind one lock: client requests, and completions, which report finished work from the
-//! server's other threads. The request queue is bounded. The completion queue needs no bound, because the core limits
-//! the work that it hands out. Completions are never refused and never wait behind requests. The core thread drains
-//! both queues at once.
+//! The inbox holds two queues behind one lock: one for client requests and one for completions. A completion reports
+//! work that another server thread has finished. The request queue is bounded. The completion queue needs no bound,
+//! because the core limits the work that it hands out. Completions are never refused and never wait behind requests.
+//! The core thread drains both queues at once.
 
 use std::time::Instant;
 

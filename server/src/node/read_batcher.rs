@@ -1,8 +1,8 @@
 //! Batches the linearizable reads of one runtime into read-index requests.
 //!
-//! Reads that arrive while a read-index request is pending share the next one: under load, one request covers hundreds
-//! of reads. A read never joins a request that was sent before it arrived, so it sees every write that was acknowledged
-//! before it.
+//! Reads that arrive while a read-index request is pending share the next request: under load, one request covers
+//! hundreds of reads. A read never joins a request that was sent before it arrived, so every write acknowledged before
+//! the read arrived is visible to the read.
 //!
 //! The core runs the read-index round with the other members; the reads themselves run elsewhere.
 
@@ -19,7 +19,7 @@ use super::reply_queue::{ReplyQueue, WaitEnd};
 use crate::observe::metrics::RuntimeMetrics;
 
 /// Maximum time to wait for the pending request before sending the next one anyway. Overlapping requests are harmless:
-/// a slow core batches them itself, and each has its own timeout.
+/// if the core falls behind, it batches them itself, and each request has its own timeout.
 const PENDING_MAX: Duration = Duration::from_millis(20);
 
 /// The read batcher of one runtime.

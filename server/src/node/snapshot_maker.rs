@@ -1,4 +1,5 @@
-//! Makes snapshots for other members: a checkpoint at once, or an archive on a thread of its own.
+//! Makes Raft snapshots for other members. A snapshot is either a checkpoint of the engine's own files, which is made
+//! immediately, or an engine-independent archive, which is written on a separate thread.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use crate::peer::stop_if_damaged;
 use crate::tasks::spawn_thread;
 use crate::work::CopyWriter;
 
-/// Pause after a failed archive, because each attempt may write the whole store.
+/// Delay before retrying after an archive could not be written. Retries are expensive: each may write out the whole
+/// store.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// A thread that writes an archive. Dropping this cancels the work, and waits until the core has the result.
+/// A thread that writes an archive. Dropping this handle cancels the work and blocks until the thread has reported its
+/// outcome to the core.
 pub struct Archiving(Option<(Arc<()>, JoinHandle<()>)>);
 
 impl Drop for Archiving {
@@ -53,7 +56,7 @@ pub fn make_snapshot(
         let made = snapshot::make_archive(&*engine.view(), &dir, writer);
         if let Err(error) = &made {
             stop_if_damaged(error, &own_context.fatal_handler);
-            // Members with RocksDB can still catch up from a checkpoint.
+            // Try a checkpoint next time, so that members that use RocksDB can still catch up.
             own_context.snapshots.use_archives(false);
             if is_wanted.strong_count() > 0 {
                 std::thread::park_timeout(RETRY_PAUSE);

@@ -1,8 +1,8 @@
 //! The storage thread writes row batches to the engine in order, once their entries are in the WAL. It also runs
 //! flushes, garbage collection of compacted revisions, snapshots, and other work that must not overlap a write.
 //!
-//! No request waits for a row batch, so small batches are collected for a moment and written together. Garbage
-//! collection runs in small steps between batches.
+//! No client write waits for its rows to reach the engine, so small batches are collected for a moment and written
+//! together. Garbage collection runs in small steps between batches.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,8 @@ use crate::watch::HubHandle;
 
 /// How long a small batch waits for more batches to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(8);
-/// The same while a B-tree is copied. It reuses no pages meanwhile, so its file grows with each write.
+/// Replaces `GATHER_TIME` while the B-tree engine is being copied. The engine cannot reuse pages during a copy, so
+/// every write grows its file; waiting longer means fewer writes.
 const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 /// Once the collected batches reach this size, they are written without further waiting.
 const GATHER_BYTES: usize = 256 * 1024;
@@ -424,7 +425,8 @@ impl StorageThread {
         index: LogIndex,
         context: &StorageContext,
     ) -> Result<(), Fatal> {
-        // The old rows may be corrupt, so their snapshot must not be reported after they were replaced.
+        // Stop any archive in progress first. It is read from the old engine, which may be corrupt, so it must not be
+        // reported to the core once that engine has been replaced.
         self.archiving = None;
         let _running = context.metrics.engine.installing.enter();
         let failed = |error: StorageError| Fatal::Engine(EngineError(error.to_string()));
@@ -514,8 +516,8 @@ impl StorageThread {
 /// Removes the files of a replaced engine once its last reader is gone. Gives up after ten minutes, leaving them for
 /// the next startup to remove.
 ///
-/// Holds only a weak reference to the data directory, so that another server can open it as soon as
-/// this one has stopped.
+/// Holds only a weak reference to the data directory, so that this background cleanup does not keep the directory
+/// locked after the server has stopped.
 fn remove_when_unused(old: Arc<dyn Database>, dir: Weak<DataDir>) {
     const LOOK_EVERY: Duration = Duration::from_millis(100);
     const LOOKS_MAX: usize = 6_000;

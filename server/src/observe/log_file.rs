@@ -47,7 +47,7 @@ impl RotatedFile {
         let (dir, rules) = (path.to_owned(), rotation.clone());
         std::thread::Builder::new().name("log-files".into()).spawn(move || {
             for () in wake {
-                // The next rotation tries again.
+                // Ignore errors: the cleanup runs again after the next rotation.
                 let _ = tidy(&dir, &rules);
             }
         })?;

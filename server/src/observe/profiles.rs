@@ -103,7 +103,8 @@ const FIRST_STRINGS: u64 = 3;
 #[derive(Default)]
 struct Profile {
     encoded: Vec<u8>,
-    /// Index of each function's name in the string table. It is also the id of the function and of its one location.
+    /// Index of each function's name in the string table. The index also serves as the function's id and location id;
+    /// each function has exactly one location.
     ids: HashMap<String, u64>,
     total: u64,
 }

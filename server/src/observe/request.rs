@@ -126,7 +126,7 @@ impl Drop for RequestReport {
         }
         let size = |bytes: usize| if bytes == 0 { describe::UNKNOWN } else { bytes as i64 };
         let answer = self.answer.as_ref();
-        // This is a macro because an event's level must be a constant. The leading fields, through the request content,
+        // This is a macro because an event's level must be a constant. The fields up to and including "request content"
         // are named as in etcd's log.
         macro_rules! log {
             ($level:expr, $suppressed:expr) => {

@@ -108,7 +108,8 @@ impl<'a> CommitTimer<'a> {
     }
 
     fn add_to(&self, stages: &mut Stages, now: Instant) {
-        // The threads work in parallel, so their times may add up to more than the wait.
+        // The threads work in parallel, so their busy times may add up to more than the wait. Cap the total at the
+        // length of the wait.
         let mut left = now - self.start;
         for (index, stage) in [&mut stages.sync, &mut stages.log, &mut stages.apply].into_iter().enumerate() {
             let busy = u64::try_from(self.clocks[index].nanos(now) - self.readings[index]).unwrap_or(0);

@@ -20,7 +20,7 @@ use tonic::Code;
 use super::stages::Stages;
 use crate::config::Tracing;
 
-/// Time for the last spans to be sent when the member stops.
+/// How long to wait for the remaining spans to be exported when the member stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Names of the gRPC statuses by number, as the gRPC specification spells them.

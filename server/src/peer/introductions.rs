@@ -14,14 +14,15 @@ use tokio::sync::watch;
 
 /// Timeout for each URL of a member.
 const WITHIN: Duration = Duration::from_secs(2);
-/// Pause between two searches.
+/// Pause between two lookups of unknown members.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The members that this member dials and accepts connections from: everything in the local member table, plus contacts
 /// (members reported by a peer).
 ///
-/// Invariants: the local member table overrides reported contacts. A removed member is never a contact. A contact stays
-/// until the local table lists it, because a member that is catching up first applies older tables that lack it.
+/// Invariants: the local member table overrides reported contacts. A removed member is never a contact. A contact is
+/// kept until it appears in the local table, because while this member catches up, it applies older versions of the
+/// table that do not list the contact yet.
 #[derive(Default)]
 pub(super) struct Contacts(Mutex<Known>);
 

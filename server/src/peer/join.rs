@@ -103,9 +103,9 @@ fn ask_all(tls: &PeerTls, urls: &[String]) -> Result<Vec<Result<ClusterInfo, Fet
     })
 }
 
-/// Returns all URLs of the initial cluster except this member's own. A URL is its own only if it is both listed under
-/// `own_name` and in `own_urls`. Neither test is enough alone: the name may be paired with another member's URL by
-/// mistake, and the default advertised URL, `http://localhost:2380`, may be another member's.
+/// Returns the initial cluster's URLs, excluding this member's. A URL is excluded only if it is listed under `own_name`
+/// and also appears in `own_urls`. Neither test is enough alone: `own_name` may be paired with another member's URL by
+/// mistake, and `own_urls` may hold the default, `http://localhost:2380`, which another member may be using.
 fn urls_of_others(cluster: &InitialCluster, own_name: &str, own_urls: &[String]) -> Vec<String> {
     let is_own = |name: &str, url: &String| name == own_name && own_urls.contains(url);
     let all =
@@ -127,8 +127,8 @@ pub fn find_cluster(
     choose(ask_all(tls, &urls_of_others(cluster, own_name, own_urls))?, cluster, own_name)
 }
 
-/// Selects the response that describes the cluster to join. One response that matches `--initial-cluster` is enough:
-/// members that lag behind may not list this one yet. The join is refused if any response shows that this member has
+/// Selects the response that describes the cluster to join. One response that matches `--initial-cluster` is enough: a
+/// lagging peer may not list the joining member yet. The join is refused if any response shows that this member has
 /// already run with another data directory.
 fn choose(
     answers: Vec<Result<ClusterInfo, FetchError>>,
@@ -155,8 +155,8 @@ fn bootstrapped(id: MemberId, cluster: &InitialCluster, own_name: &str) -> JoinE
 }
 
 /// Checks that no other member has this member's name. In `--initial-cluster`, two entries with the same name are
-/// merged into one member with both sets of URLs, so later checks would report a misleading error. The name is allowed
-/// if `--initial-cluster` lists the other member under a different one.
+/// merged into one member with both sets of URLs, so later checks would report a misleading error. A duplicate name is
+/// allowed if `--initial-cluster` lists the other member under a different name.
 fn check_name(known: &[ClusterInfo], cluster: &InitialCluster, own_name: &str) -> Result<(), JoinError> {
     let given =
         |member: &MemberInfo| cluster.members.iter().any(|one| set(&one.peer_urls) == set(&member.peer_urls));
@@ -220,8 +220,8 @@ fn own_id(info: &ClusterInfo, cluster: &InitialCluster, own_name: &str) -> Resul
 }
 
 /// Checks that a member bootstrapping a new cluster from an empty data directory has not run in that cluster before. If
-/// its peers report that it has, it has lost its data. Starting from scratch could then make it vote twice in a term or
-/// lose entries that it acknowledged.
+/// the peers report an earlier run, the member must have lost its data. Starting from scratch could then make it vote
+/// twice in a term or lose entries that it acknowledged.
 ///
 /// # Errors
 /// `Bootstrapped` or `Awaited`. No error if no other member responds: the cluster may really be new. Responses of

@@ -181,7 +181,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         {
             let published = Arc::clone(&published);
             move || {
-                // Fails while a snapshot replaces the engine's rows.
+                // Loading the token fails while a snapshot is being installed. Report an empty token in that case.
                 let token = load_cluster_token(engine.as_ref()).ok();
                 let token = token.filter(|token| token.len() <= MemberInfo::TEXT_BYTES_MAX);
                 describe(identity.cluster, &published, token.unwrap_or_default())

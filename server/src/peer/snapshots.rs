@@ -34,7 +34,8 @@ pub struct SnapshotTable {
     last_staged: AtomicU64,
     /// Limit for sending, in bytes per second; 0 for no limit.
     rate: AtomicU64,
-    /// Whether a member has refused a checkpoint and waits for an archive.
+    /// Whether a peer has refused a checkpoint (the engine's own files) and needs an engine-independent archive
+    /// instead.
     needs_archives: AtomicBool,
 }
 
@@ -45,7 +46,8 @@ fn remove(dir: &Path) {
     }
 }
 
-/// Stops the server if the error means that its own rows cannot be read, so that an intact member becomes leader.
+/// Stops the server if the error means that this member's database cannot be read, so that an intact member becomes
+/// leader.
 pub fn stop_if_damaged(error: &StorageError, fatal_handler: &FatalHandler) {
     if matches!(error, StorageError::SnapshotDamaged { .. } | StorageError::Engine { .. }) {
         let advice = "database is damaged, remove this member and add it again with an empty data directory";
@@ -59,7 +61,7 @@ impl SnapshotTable {
         self.rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Sets whether the next snapshots are archives, because their receiver has another engine.
+    /// Sets whether future snapshots are made as archives, which a receiver with a different storage engine can read.
     pub fn use_archives(&self, needed: bool) {
         self.needs_archives.store(needed, Ordering::Release);
     }
@@ -144,7 +146,7 @@ impl SnapshotTable {
             let mut copies = self.copies.lock();
             let Some(copy) = copies.get_mut(&id).filter(|copy| !copy.suspected) else { return };
             copy.suspected = true;
-            // Keeps the files until the check is done.
+            // Count the verification as a transfer, so that the files are kept until it finishes.
             copy.sending += 1;
             copy.dir.clone()
         };

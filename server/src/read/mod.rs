@@ -57,7 +57,7 @@ pub enum RangeAnswer<A> {
     Pieces(Pieces),
 }
 
-/// Reads a range. Returns a long response in pieces.
+/// Reads a range. A large response is returned as a stream of encoded chunks (`Pieces`) of one message.
 pub async fn range_or_pieces(
     node: &NodeHandle,
     request: RangeRequest,

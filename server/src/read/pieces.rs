@@ -26,7 +26,7 @@ const ANSWER_BYTES_MIN: usize = 4 << 20;
 /// Bytes of length-prefixed gRPC messages. An error ends the stream.
 pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
-/// A listing, and the encoded size of its records in bytes.
+/// A listing (the records that a range matched, with values still to be read) and the records' encoded size in bytes.
 pub struct Measured {
     listing: Listing,
     records_bytes: usize,

@@ -40,8 +40,8 @@ pub async fn range_stream(
     }
 }
 
-/// Part size, in bytes, for a client with many unread responses. Pausing its streams could deadlock a client that reads
-/// them one after another. Small parts limit memory use instead, even with thousands of streams.
+/// Part size, in bytes, for a client with many unread responses. Small parts limit memory use even with thousands of
+/// streams. Pausing the streams instead could deadlock a client that reads them one after another.
 const CROWDED_PART_BYTES: usize = 16 << 10;
 
 /// Returns the approximate size of the next part in bytes.

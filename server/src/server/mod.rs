@@ -466,7 +466,8 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     };
     propose_until_done(node, codec::cluster::publish(&member), "publish the member").await;
     if !settings.config.zone.is_empty() {
-        // Sent separately, because a member has the cluster's entry format only after it has caught up.
+        // Publish the zone in a second step. The zone requires a recent log entry format, and this member can only
+        // determine which format the cluster uses after catching up with the log.
         member.zone.clone_from(&settings.config.zone);
         propose_until_done(node, codec::cluster::publish(&member), "publish the member's zone").await;
     }
@@ -480,8 +481,8 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     Ok(())
 }
 
-/// Time allowed, after a state hash mismatch between two members, to determine which of them is corrupt. Members
-/// exchange state hashes every second.
+/// How long to wait for a verdict on which member is corrupt when two members' state hashes differ. Members exchange
+/// state hashes every second.
 const SECOND_OPINION: Duration = Duration::from_secs(3);
 
 /// Waits until this member's state hash has been compared with a peer's. This needs a running peer that still has the

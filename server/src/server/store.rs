@@ -35,7 +35,7 @@ pub struct Opened {
     pub identity: DirIdentity,
     /// Boot number, which increases every time the member starts.
     pub boot: u64,
-    /// Members of the cluster that this member joins, with their URLs.
+    /// When joining a cluster: its members and their URLs. Empty otherwise.
     pub contacts: Vec<PeerMember>,
 }
 
@@ -58,8 +58,8 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     if let Some(memory) = machine::memory_bytes().filter(|memory| config.block_cache_bytes as u64 > *memory) {
         return Err(StartError::CacheTooLarge { bytes: config.block_cache_bytes, memory });
     }
-    // A member with data keeps its ids. Only one without data derives them from the settings, and may
-    // have to contact the other members.
+    // A member with data keeps its ids. Only a member without data derives them from the settings, and may have to
+    // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
     let mut beginner = if has_data { None } else { Some(begin(settings, tls)?) };
     let create = beginner.as_ref().map(|beginner| beginner.identity);
@@ -93,7 +93,7 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
         }
     };
     if applied.conf_state.voters.is_empty() && beginner.is_none() {
-        // The member was stopped before it received the member table of the cluster it joins.
+        // The member was joining a cluster, but stopped before it received the member table. Query the peers again.
         beginner = Some(begin(settings, tls)?);
     }
     // Keep a tail of applied entries, so that slightly lagging followers need no snapshot after this member restarts.

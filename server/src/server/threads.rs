@@ -61,7 +61,7 @@ impl Threads {
         self.inbox.close();
         join(&mut self.core_thread);
         self.peers.stop();
-        // The log thread ends with the core thread, which owns the sender of its queue.
+        // The WAL thread exits once the core thread has exited, because that drops the sender of the WAL job queue.
         join(&mut self.wal_thread);
         self.storage.stop();
         join(&mut self.storage_thread);

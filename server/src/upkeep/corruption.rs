@@ -2,8 +2,8 @@
 //! is then treated like any corrupt member: it stops serving until it is repaired.
 //!
 //! The core compares hashes of applied entries every second, but that cannot detect rows that are lost after being
-//! applied. This check can, but it reads the whole store, so it runs only with `--corrupt-check-time` or the feature
-//! gate `CompactHashCheck`.
+//! applied. The periodic check does detect them. Because it reads the whole store, it runs only with
+//! `--corrupt-check-time` or the feature gate `CompactHashCheck`.
 
 use std::collections::BTreeMap;
 
@@ -170,8 +170,8 @@ async fn collect(
             hashes.extend((compact_revision == own.compact_revision).then_some((from, hash)));
         }
     }
-    // Discard the hashes if this exact revision was compacted during the check. That can change its hash (decision 14),
-    // and a false alarm would stop all writes.
+    // Discard the hashes if this exact revision was compacted during the check. Compacting at a revision can change
+    // that revision's hash (decision 14), and a false alarm would stop all writes.
     node.read_index().await.ok()?;
     (is_compacted() == was_compacted).then_some(hashes)
 }

@@ -31,11 +31,12 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
             resident = resident_bytes();
         }
         if let Some(excess) = resident.checked_sub(limit) {
-            // The store alone may exceed the limit, so leave clients a small share of memory. They lose that share only
-            // if the process is far over the limit and still growing, and so risks being killed.
+            // The store alone may exceed the limit, so let clients keep a small share of memory. Reclaim that share too
+            // only if the process risks being killed, that is, if it is far over the limit and still growing.
             let is_growing = resident > previous + (1 << 20);
             let is_urgent = excess >= limit / 8 && is_growing;
-            // A connection closes on its next turn, and the others keep growing until then.
+            // While memory is growing, free more than the excess: a connection closes only when its task is next
+            // polled, and other connections keep allocating until then.
             let to_free = if is_growing { 4 * excess } else { excess };
             table.free_memory(size(to_free), if is_urgent { 0 } else { size(limit / 32) });
             limited(Limit::Memory);

@@ -1,7 +1,7 @@
 //! The thread that owns the watch hub, which matches events to watchers.
 //!
 //! Its queue receives applied events from the core thread, the stored revision from the storage thread, and requests
-//! from watch streams. Publishing never blocks. While there are no watchers it does not wake the thread either:
+//! from watch streams. Publishing never blocks. While there are no watchers, publishing does not even wake the thread:
 //! events stay queued until there are many, or until another input arrives.
 
 use std::collections::HashMap;
@@ -164,7 +164,7 @@ impl HubHandle {
     }
 
     /// Reports that the stream took `bytes` of frames. Wakes the thread if `soon` is set or if a watcher lags, because
-    /// that watcher may be waiting for space in the stream's outbox.
+    /// that watcher may be waiting for space in the stream's outbox (its buffer of unsent frames).
     pub fn sent(&self, stream: StreamId, bytes: usize, soon: bool) {
         let mut queue = self.shared.queue.lock();
         queue.inputs.push(Input::Sent(stream, bytes));

@@ -44,8 +44,8 @@ pub struct Client {
     /// need one of those permits to produce its next part.
     list_turns: Arc<Semaphore>,
     unsent_bytes: AtomicUsize,
-    /// Unread bytes of streamed responses. They do not delay other calls, because the client may wait for another call
-    /// before it continues to read the stream.
+    /// Unread bytes of streamed responses. These bytes must not block other calls, because the client may be waiting
+    /// for one of those calls before it reads more of the stream.
     part_bytes: AtomicUsize,
     sent: Notify,
     first_in_queue: tokio::sync::Mutex<()>,
@@ -197,14 +197,14 @@ impl Client {
     }
 }
 
-/// Runs a call of this connection. Its first long piece of work takes one of the connection's permits, which the call
-/// holds until its response is sent.
+/// Runs `work` as a call on this connection. The first time that the call runs background work, it takes one of the
+/// connection's permits. It holds the permit until its response is sent.
 pub fn call<F: Future>(client: Arc<Client>, work: F) -> impl Future<Output = F::Output> {
     // Deliberately not an `async fn`: the resulting future would store `work` twice.
     CALL.scope(Call::new(client, None), work)
 }
 
-/// Runs the work for one part of a streamed response, with a permit of its own. `client` is the account that was
+/// Runs the work for one part of a streamed response, with a permit of its own. `client` is the `Client` that was
 /// [current](Client::current) when the call began.
 pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> F::Output {
     match client {
@@ -283,7 +283,7 @@ pub fn current_usage() -> Arc<Usage> {
 
 /// Charges `bytes` of memory to the connection until the current call has produced its response.
 pub fn charge_call(bytes: usize) {
-    // Fails if the response has begun already.
+    // Does nothing once the response has started, because the call's context is gone by then.
     let _ = CALL.try_with(|call| call.charge.replace(Some(call.client.usage.charge(bytes))));
 }
 

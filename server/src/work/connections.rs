@@ -135,8 +135,8 @@ impl ConnectionTable {
 
     /// Closes a batch of connections to make room. Unused connections go first: those that never made a call or, if
     /// `login_required` is set, never authenticated. Connections that have been idle for a while go next. Within each
-    /// group, the oldest go first. Connections younger than `NEW_FOR` go last, even if unused.
-    /// Returns whether there was a connection to close.
+    /// group, the oldest go first. Connections younger than `NEW_FOR` go last, even if unused. Returns whether any
+    /// connection was selected.
     pub fn close_idle(&self, now: Instant, login_required: bool) -> bool {
         let mut state = self.state.lock();
         let mut idle = Vec::new();

@@ -10,8 +10,8 @@ use folkmoot_storage::DiskRoom;
 /// Bytes written between two checks of the free disk space.
 const LOOK_EVERY_BYTES: usize = 2 << 20;
 
-/// Writes a copy of the store to a file. Fails once `waited_for` is dropped, or if writing would leave the member too
-/// little free disk space.
+/// Writes a copy of the store to a file. Fails once the requester cancels the copy by dropping the `Arc` behind
+/// `waited_for`, or if writing would leave the member too little free disk space.
 pub struct CopyWriter<F> {
     file: F,
     waited_for: Weak<()>,
@@ -20,7 +20,7 @@ pub struct CopyWriter<F> {
 }
 
 impl<F: Borrow<File>> CopyWriter<F> {
-    /// Fails if a copy of this expected size does not fit on the disk.
+    /// Creates a writer. Fails if a copy of `expected_bytes` would not fit on the disk.
     pub fn new(file: F, waited_for: Weak<()>, expected_bytes: u64) -> io::Result<Self> {
         let writer = Self { file, waited_for, unchecked: LOOK_EVERY_BYTES };
         writer.look(expected_bytes)?;

@@ -1,11 +1,11 @@
 //! Long-running work on behalf of clients, and its limits.
 //!
 //! Each connection has a [`Client`]: a few permits for long-running calls, and a limit on the bytes of responses that
-//! the client has not read. A call takes its permit with its first long piece of work and returns it once its response
-//! is sent or its client is gone. So no single connection can exhaust a runtime's threads or memory.
+//! the client has not read. A call takes a permit when it first runs background work, and releases the permit once its
+//! response is sent or its client is gone. So no single connection can exhaust a runtime's threads or memory.
 //!
-//! Many connections together still can, so the [`ConnectionTable`] tracks each connection's [`Usage`] and closes the
-//! heaviest ones when the process exceeds its memory limit.
+//! Many connections together can still exhaust memory, so the [`ConnectionTable`] tracks each connection's [`Usage`]
+//! and closes the heaviest ones when the process exceeds its memory limit.
 
 mod background;
 mod client;

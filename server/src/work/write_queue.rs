@@ -1,10 +1,11 @@
-//! Shares the log fairly among clients and key prefixes.
+//! Shares the Raft log's throughput fairly among clients and key prefixes.
 //!
-//! Writes enter the log at once while those in flight are smaller than a window. Beyond it they queue here, and not in
-//! the log, where no write can overtake another. The queue uses self-clocked fair queueing (Golestani, 1994). A *flow*
-//! is the queued writes of one connection to one prefix. The cost of a write is multiplied by the number of flows of
-//! its connection or of its prefix, whichever is larger. So a prefix gains nothing from many connections, and a
-//! connection gains nothing from many prefixes.
+//! A write is proposed immediately as long as the total size of in-flight writes is below a limit, the *window*. Once
+//! the window is full, writes wait in this queue, because they can no longer be reordered after entering the log. The
+//! queue uses self-clocked fair queueing (Golestani, 1994). A *flow* consists of the queued writes from one connection
+//! to one key prefix. A write's cost is multiplied by its connection's flow count or its prefix's flow count, whichever
+//! is larger. As a result, a prefix cannot get a larger share by being written through many connections, nor can a
+//! connection by writing to many prefixes.
 //!
 //! Invariants: the writes of a flow start in order; a write queues only while the window is full.
 
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Cost of a write in addition to its size, in bytes.
+/// Fixed overhead added to the size of each write, in bytes.
 const WRITE_BYTES: usize = 1024;
 
 /// Counters of the writes to one configured prefix, or to all others.
@@ -30,7 +31,7 @@ pub struct WriteCounts {
     pub waited: Duration,
 }
 
-/// The queue of one member; see the module.
+/// A member's fair write queue. See the module documentation.
 pub struct WriteQueue {
     window_bytes: usize,
     prefixes: Vec<String>,
@@ -46,11 +47,11 @@ type Position = (u128, u64);
 #[derive(Default)]
 struct State {
     in_flight_bytes: usize,
-    /// Virtual finish time of the write that left the queue last.
+    /// Virtual finish time of the most recently dequeued write.
     clock: u128,
     arrivals: u64,
-    /// The flows, by the finish time of their first write. Later writes have no time yet, so that a flow does not pay
-    /// for those that time out.
+    /// The flows, ordered by the virtual finish time of their oldest write. Later writes get a finish time only when
+    /// they are scheduled, so a flow is not charged for writes that time out before then.
     turns: BTreeMap<Position, FlowId>,
     flows: HashMap<FlowId, Flow>,
     flows_of_connection: HashMap<u64, usize>,
@@ -200,7 +201,8 @@ impl WritePermit {
 
 impl Drop for WritePermit {
     fn drop(&mut self) {
-        // Declared first, so that the tasks are woken after the lock is released.
+        // Dropping `started` wakes the writers. It is declared before the lock guard, so that this happens after the
+        // lock is released.
         let mut started = Vec::new();
         let mut state = self.queue.state.lock();
         if self.queued.as_ref().and_then(|(flow, number, _)| state.remove(*flow, *number)).is_none() {
@@ -236,7 +238,8 @@ mod tests {
         assert!(has_started(&own[0]));
     }
 
-    /// Queues 1,000 writes, then one of connection 0 to `/r/pods/a`. Returns how many start before that one.
+    /// Queues 1,000 writes, followed by a write from connection 0 to `/r/pods/a`. Returns how many writes start before
+    /// the last one.
     fn writes_ahead(flood: impl Fn(u64) -> (u64, String)) -> usize {
         let queue = WriteQueue::new(1, Vec::new());
         let enter = |(connection, key): (u64, String)| queue.enter(|| connection, key.as_bytes(), 100);

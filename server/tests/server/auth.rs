@@ -336,7 +336,7 @@ async fn a_write_without_a_login_does_not_enter_the_log() {
 
 #[tokio::test]
 async fn a_password_hash_of_go_is_accepted() {
-    // Base64 of a hash of "moved" by golang.org/x/crypto/bcrypt, which etcd uses.
+    // The password "moved", hashed with etcd's bcrypt library (golang.org/x/crypto/bcrypt) and base64-encoded.
     const HASH: &str = "JDJhJDA0JFllcG52QTk1aUlyY0FlOFE4Vy5RNC5ncEE1YlUyMTd4UEhWNEg5bVI5UUxzRjdYV2JvRmlx";
     let server = TestServer::start_with(cheap_hashes);
     let mut auth = server.auth().await;

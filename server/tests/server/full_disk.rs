@@ -122,7 +122,7 @@ async fn a_full_disk_stops_puts_and_nothing_else_and_puts_return_without_a_resta
     assert_status::<()>(Err(refused), Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
     assert_eq!(get(&mut kv, "first").await.unwrap().value, bytes("1"));
 
-    // Other programs take the rest, and the member frees the space that it had reserved.
+    // Once other programs have filled the rest of the disk, the member releases the space that it had reserved.
     let more = disk.fill("more", 0);
     while disk.free_bytes() < 4 << 20 {
         tokio::time::sleep(Duration::from_millis(10)).await;

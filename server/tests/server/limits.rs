@@ -40,7 +40,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 async fn until_closed(server: &TestServer, sent: &[u8]) -> String {
     let mut stream = TcpStream::connect(server.addr()).await.unwrap();
     let mut received = Vec::new();
-    // Both fail if the server resets the connection.
+    // Ignore I/O errors: both the write and the read fail if the server resets the connection.
     let _ = stream.write_all(sent).await;
     let _ = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut received))
         .await

@@ -150,7 +150,8 @@ impl LockClient {
         self.call(at, Request::Range(range), world);
     }
 
-    /// Checks the queue: the key with the smallest create revision holds the lock.
+    /// Checks whether this client has acquired the lock. Among the contenders, the key with the smallest create
+    /// revision holds the lock.
     fn judge(&mut self, at: usize, range: &RangeReply, revision: Revision, world: &mut World) {
         let key = self.key();
         let Some(own) = range.kvs.iter().find(|kv| kv.key == key) else { return self.revoke(at, world) };

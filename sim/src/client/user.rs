@@ -1,7 +1,7 @@
 //! Users with restricted permissions, and an administrator who keeps changing the permissions.
 //!
-//! A user sends transactions that never write: their compares are false at every nesting level. They still need the
-//! permissions for both branches, so they test permissions without changing the keys of other clients.
+//! A user sends transactions that never write: their compares are false at every nesting level. The server still
+//! requires permission for both branches, so these transactions test permissions without changing other clients' keys.
 
 use bytes::Bytes;
 use folkmoot_core::auth::{Caller, Identity, permission_type};

@@ -37,7 +37,8 @@ pub struct WatchClient {
     member: Option<HostIndex>,
     opened_at: Nanos,
     last_id: i64,
-    /// Number of pending steps. Each step schedules the next one, and a lost stream adds another.
+    /// Number of steps scheduled for this client. Each step schedules its own successor, and each lost stream schedules
+    /// an extra step, so the number never decreases.
     pending_steps: usize,
 }
 
@@ -196,7 +197,7 @@ impl WatchClient {
             let reason = &frame.cancel_reason;
             return world.fail("watch", format!("a watch was rejected: {reason}"));
         }
-        // Progress of all watches on the stream.
+        // A negative watch id marks a progress notification for all watches on the stream.
         if frame.watch_id < 0 {
             for number in 0..self.watches.len() {
                 if self.watches[number].is_created {

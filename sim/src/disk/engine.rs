@@ -1,8 +1,8 @@
 //! An in-memory storage engine: ordered rows, plus an undo journal for unflushed batches.
 //!
 //! A crash rolls back the newest unflushed batches; the caller chooses how many. This matches RocksDB with its WAL
-//! disabled, where a crash leaves a prefix of the batches that includes all flushed ones. Thanks to the journal, the
-//! cost of a flush or crash depends on the number of changes, not on the size of the store.
+//! disabled, where all flushed batches survive a crash, along with some prefix of the unflushed ones. Thanks to the
+//! journal, the cost of a flush or crash depends on the number of changes, not on the size of the store.
 
 use std::collections::BTreeMap;
 

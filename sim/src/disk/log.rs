@@ -191,7 +191,7 @@ impl LogWriter {
         self.segments.len()
     }
 
-    /// Returns the oldest segment's name, and the length of its prefix that later frames confirm was synced.
+    /// Returns the oldest segment's name, and how many of its leading bytes are confirmed as synced by later frames.
     pub fn proven(&self) -> Option<(String, usize)> {
         let (_, oldest) = self.segments.first()?;
         let within = if self.segments.len() > 1 { self.segment_bytes } else { self.proven };

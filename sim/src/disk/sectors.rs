@@ -102,7 +102,7 @@ impl SimDisk {
         let pattern = random.below(5);
         let mut lost = 0;
         for file in self.files.values_mut() {
-            // Most disks write in order and stop somewhere in between.
+            // Most disks write in order and stop partway through.
             let stops_after = random.below(file.durable.len() as u64 + 1) as usize;
             for (at, sector) in std::mem::take(&mut file.failed_syncs) {
                 lost += 1;

@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Flips a bit of a member's log while the member is down. The bit is chosen from bytes that later log frames
-    /// confirm were synced, because recovery would mistake damage elsewhere for an interrupted write.
+    /// Flips a bit of a member's log while the member is down. The bit lies in a part of the log that is confirmed as
+    /// synced by later frames. Anywhere else, recovery would mistake the damage for an interrupted write.
     fn flip_log_bit(&mut self, at: usize, random: &mut Random) {
         let victim = self.one(random);
         if !self.may_lose_disk() || self.hosts[victim].running.is_none() {
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// Restarts a member with an empty disk under its old id, as an operator's mistake would. The other members
+    /// Restarts a member with an empty disk under its old id, as an operator might do by mistake. The other members
     /// remember the id of its old disk and refuse its messages. An administrator replaces it later.
     fn wipe_member(&mut self, at: usize, random: &mut Random) {
         let victim = self.one(random);

@@ -24,7 +24,7 @@ enum JobStep {
         learner: bool,
     },
     AddObserver(MemberId),
-    /// Adds the id of a removed member again, which must be refused.
+    /// Tries to add a member under a removed member's id. The cluster must refuse.
     AddAgain(MemberId),
     Promote(MemberId),
     Remove(MemberId),
@@ -183,7 +183,7 @@ impl World {
         if self.phase == Phase::Faults {
             self.repair_job(number, lost, random);
         }
-        // Restart the other members: nothing else clears their record of this member's state mismatch.
+        // The other members remember that this member's state differed from theirs. Only a restart clears that record.
         for at in 0..self.hosts.len() {
             if !self.hosts[at].gone {
                 self.restart(at, Stop::Kill, 100 * MS);
@@ -338,8 +338,8 @@ impl World {
         self.queue.push(self.now, SimEvent::Tidy);
     }
 
-    /// Starts members that were added and never started, stops those that were removed, and clears alarms. Repeats
-    /// every second until the run ends.
+    /// Cleans up after the faults: starts members that were added but are not yet running, stops those that were
+    /// removed, and clears alarms. Repeats every second until the run ends.
     pub fn tidy(&mut self) {
         let members = self.members();
         for member in &members {
@@ -378,9 +378,9 @@ impl World {
         }
     }
 
-    /// Replaces a member with a corrupt state if the cluster cannot repair it. This happens when too few voters are up
-    /// to date to decide whose state is corrupt: the lagging voters need a snapshot, but the leader refuses to create
-    /// one while its own state might be the corrupt one.
+    /// Replaces a member with a corrupt state if the cluster cannot repair it. It takes a majority of up-to-date voters
+    /// to identify the corrupt member. Without one, the cluster is stuck: the lagging voters need a snapshot, but the
+    /// leader refuses to create it as long as its own state might be corrupt.
     fn settle_dispute(&mut self, leader: HostIndex) {
         let Some(spoiled) = self.hosts.iter().position(|host| host.spoiled && !host.gone) else { return };
         let applied = self.hosts[leader].applied();

@@ -43,7 +43,7 @@ impl LogBusy {
 pub enum StorageJob {
     /// Write rows.
     Store(StoreWrite),
-    /// Flush the engine and report the index.
+    /// Flush the engine and report the last log index that the flush covers.
     Flush,
     /// Remove the versions that are superseded at this revision.
     Collect(i64),
@@ -123,8 +123,8 @@ impl World {
         let syncs = busy.sync;
         running.log_busy = Some(busy);
         self.queue.push(when, SimEvent::LogDone(at, host.epoch));
-        // A single-sector write is atomic, so usually postpone the power cut until there is a larger write for it to
-        // interrupt.
+        // A power cut cannot tear a single-sector write. If a cut is pending, usually postpone it until a sync covers
+        // several sectors.
         let tears = syncs
             && host.cut_in_sync.is_some()
             && (host.disk.dirty_sectors() > 1 || self.member_random.one_in(20));
@@ -235,8 +235,8 @@ impl World {
         self.kick_storage(at);
     }
 
-    /// Injects an engine write error if an active fault calls for one, which stops the member. Returns whether it did.
-    /// A full disk affects only jobs that write files; ordinary row writes are buffered in memory.
+    /// Stops the member with an engine write error if an active fault calls for one. Returns whether the member was
+    /// stopped. A full disk affects only jobs that write files; ordinary row writes are buffered in memory.
     fn engine_fails(&mut self, at: HostIndex, writes_files: bool) -> bool {
         let host = &mut self.hosts[at];
         if writes_files && host.disk.capacity == 0 {

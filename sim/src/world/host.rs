@@ -65,7 +65,7 @@ pub struct Host {
     /// Delay before each iteration of the core thread's loop.
     pub sluggish: Nanos,
     pub disk_faults: DiskFaults,
-    /// Crashes the process after it has carried out only a part of the core's next outputs.
+    /// If set, the process crashes partway through handling the core's next batch of outputs.
     pub crash_mid_outputs: Option<Stop>,
     /// If set, the power is cut during the next log sync and stays off for this long.
     pub cut_in_sync: Option<Nanos>,
@@ -77,7 +77,7 @@ pub struct Host {
     pub gone: bool,
     /// Its log can no longer be read.
     pub damaged: bool,
-    /// Its state differs from that of the others.
+    /// A fault has corrupted its state, which now differs from the other members'.
     pub spoiled: bool,
     /// It has lost its disk and restarted under its old id.
     pub wiped: bool,

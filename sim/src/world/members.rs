@@ -45,9 +45,9 @@ impl World {
 
     /// Whether the cluster can survive one more voter losing its disk. There are three conditions. First, a majority
     /// must keep their disks, not counting members that are about to be removed. Second, no member may be corrupt,
-    /// because detecting that takes the other members. Third, a remaining majority must have the current voter set on
-    /// disk. If only the lost member had the last membership change, the others could wait forever for a removed
-    /// member's vote.
+    /// because the other members are needed to detect the corruption. Third, even after the loss, a majority must have
+    /// the current voter set on disk. If only the lost member had the last membership change, the others could wait
+    /// forever for a removed member's vote.
     pub fn may_lose_disk(&self) -> bool {
         if self.hosts.iter().any(|host| host.spoiled && !host.gone) {
             return false;

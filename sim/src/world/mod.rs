@@ -86,7 +86,7 @@ pub enum SimEvent {
     StreamLost(u64),
     /// A call arrives at its member.
     Arrives(u64),
-    /// A call reads the published state.
+    /// A range request reads from the member's store.
     ReadNow(u64, Epoch),
     /// An answer arrives at its client.
     Answered(u64, Box<Answer>),
@@ -148,8 +148,8 @@ pub struct VoterDown {
 
 /// How long a voter stays down after the faults.
 const VOTER_DOWN_TIME: Nanos = 20 * SEC;
-/// The remaining members must be committing writes this long after the voter goes down. This is long enough for an
-/// election, a snapshot and the restart of a member.
+/// Time after the voter goes down by which the remaining members must be committing writes again. This is long enough
+/// for an election, a snapshot and the restart of a member.
 const MAJORITY_SERVES_AFTER: Nanos = 12 * SEC;
 
 /// Totals of a run.
@@ -184,7 +184,7 @@ pub struct World {
     pub faults: ActiveFaults,
     pub finding: Option<Finding>,
     pub phase: Phase,
-    /// Whether the run has already made its choice about keeping a voter down after the faults.
+    /// Set once the run has decided whether to keep a voter down after the faults.
     voter_down_decided: bool,
     /// When the last fault stopped having an effect. Hung syncs and the `VoterDown` phase count as faults here.
     pub healed_since: Nanos,
@@ -413,8 +413,8 @@ impl World {
 
     /// Takes one voter down for a while. This happens in a random subset of seeds, and whenever a member is still
     /// corrupt. All members must be running and agree on the member list, so that the rest are sure to form a majority.
-    /// No member may need a snapshot, because a leader sends none while a state hash mismatch involving it is
-    /// unresolved.
+    /// No member may need a snapshot, because a leader sends no snapshots while it has an unresolved state hash
+    /// mismatch with another member.
     fn take_voter_down(&mut self) {
         let mut random = Random::new(self.plan.seed, "apart", 0);
         let Some(leader) = self.leader() else { return };
@@ -475,7 +475,8 @@ impl World {
 
     /// Whether the cluster is legitimately stuck because an in-flight request added a voter during the `VoterDown`
     /// phase. The running voters then need the new one for a majority, and the new one needs a snapshot. But the leader
-    /// sends no snapshot while a state hash mismatch is unresolved, and resolving it takes the stopped voter.
+    /// sends no snapshot while a state hash mismatch is unresolved, and the mismatch cannot be resolved without the
+    /// stopped voter.
     fn waits_for_new_voter(&self, before: usize) -> bool {
         let voters = |host: &Host| host.status_members().iter().filter(|member| !member.learner).count();
         self.hosts.iter().any(|host| host.spoiled)

@@ -1,5 +1,5 @@
 //! Simulated snapshots. The storage thread copies the engine, and the transport sends the copy separately from Raft
-//! messages. The receiver stages it until its core installs or discards it.
+//! messages. On the receiver, the copy stays staged until the core installs or discards it.
 
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ impl World {
         self.queue.push(self.now + time, SimEvent::SnapshotTransfer(self.next_transfer));
     }
 
-    /// Aborts an earlier transfer to the same member, as the transport does. Its snapshot may arrive nevertheless.
+    /// Aborts an earlier transfer to the same member, as the transport does. The aborted snapshot may still arrive.
     fn supersede(&mut self, newer: &SnapshotTransfer) {
         let route = |transfer: &SnapshotTransfer| (transfer.from, transfer.from_epoch, transfer.receiver);
         let mut open = self.transfers.iter().filter(|(_, transfer)| !transfer.reported);

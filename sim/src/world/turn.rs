@@ -249,8 +249,8 @@ impl World {
         self.give(to, Input::Peer { from, message });
     }
 
-    /// Whether member `at` rejects connections from member `of`, because the disk id it has on record for `of` does not
-    /// match.
+    /// Whether member `at` rejects connections from member `of`, because `of` has a different disk id than the one in
+    /// `at`'s member list.
     pub(super) fn knows_another_disk(&self, of: HostIndex, at: HostIndex) -> bool {
         let (of, Some(running)) = (&self.hosts[of], &self.hosts[at].running) else { return false };
         let members = &running.node.status().members;

@@ -1,6 +1,6 @@
 //! Backup archives. An archive holds all of the engine's rows in one byte stream. It is served by
-//! `Maintenance.Snapshot` and can be restored into a new data directory. Snapshots between different engines, and the
-//! file of the memory engine, have the same format.
+//! `Maintenance.Snapshot` and can be restored into a new data directory. The same format is used for the memory
+//! engine's file, and for snapshots between members unless both run RocksDB.
 //!
 //! ```text
 //! header    magic 8 | format u32 | 0 u32 | cluster u64 | member u64 | revision i64 |
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! All numbers are little-endian. The checksums of blocks and trailer are seeded with the header's checksum, so that a
-//! block of another archive is rejected. Families and keys are in ascending order.
+//! block of another archive is rejected. Column families and keys are in ascending order.
 //!
 //! The server appends the SHA-256 digest of the archive to the stream; `etcdctl snapshot save` checks only that
 //! `size % 512 == 32`. [`verify_archive`] and [`restore()`] check the digest if it is there.
@@ -68,7 +68,7 @@ pub struct ArchiveHeader {
 }
 
 impl ArchiveHeader {
-    /// Returns the header of an archive that is not a backup.
+    /// Returns an all-zero header, for archives that are not backups: snapshots and the memory engine's file.
     fn blank() -> Self {
         Self { cluster_id: ClusterId(0), member_id: MemberId(0), revision: 0, applied: LogPoint::default() }
     }

@@ -6,9 +6,9 @@
 //! db.<n>   engines that came as snapshots, with ascending numbers
 //! ```
 //!
-//! Invariants: the pointer file `engine` names the current engine, which is complete and durable before the pointer
-//! names it. All other engines are obsolete, whatever they contain. A new engine never gets the number of an existing
-//! directory. So a crash leaves the old engine or the new one.
+//! Invariants: the pointer file `engine` names the current engine. An engine is complete and durable before the pointer
+//! is switched to it. All other engines are obsolete, whatever they contain. A new engine never gets the number of an
+//! existing directory. So a crash leaves the old engine or the new one.
 
 use std::fmt;
 use std::fs;
@@ -155,8 +155,8 @@ pub(super) fn install(
     before(Step::ReplacePointer)?;
     fs::rename(&beside, &pointer).context("rename a file", &pointer)?;
     before(Step::SyncPointer)?;
-    // If this sync fails, the member could find either engine after a restart. So never return `NoSpace` here: the
-    // caller would take that to mean that it can keep using the old engine.
+    // If this sync fails, the member could find either engine after a restart. So never return `NoSpace` here, because
+    // the caller would assume that the old engine is still current.
     fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|source| StorageError::Io {
         action: "sync a directory",
         path: dir.to_owned(),

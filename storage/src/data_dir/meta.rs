@@ -3,7 +3,8 @@
 //! Format 1 had no disk id (the `incarnation` field) and always kept the database in `db`. Format 2 adds a pointer file
 //! that names the database directory. A format 1 file is upgraded when the directory is opened. The new format number
 //! makes older releases refuse the directory, instead of ignoring the pointer and opening the wrong database.
-//! Format 3 marks a directory with another engine than RocksDB, in which older releases would create an empty database.
+//! Format 3 marks a directory that may use an engine other than RocksDB. Without the new number, older releases would
+//! overlook that engine's files and create an empty RocksDB database.
 
 use std::path::Path;
 
@@ -13,9 +14,9 @@ use super::DirIdentity;
 use super::text::{self, Fields};
 use crate::error::StorageError;
 
-/// Version of the directory's layout.
+/// The format that a new directory starts with.
 pub(super) const FORMAT: u64 = 2;
-/// The newest format, used only if the database may have another engine than RocksDB.
+/// The newest format, used only if the database may use an engine other than RocksDB.
 pub(super) const FORMAT_WITH_ENGINES: u64 = 3;
 /// The last format without `incarnation`.
 const FORMAT_WITHOUT_INCARNATION: u64 = 1;

@@ -122,7 +122,7 @@ impl DataDir {
 
     /// Opens a data directory, or creates one.
     pub fn open(path: &Path, options: OpenOptions) -> Result<Self, StorageError> {
-        // Checked before the lock is taken, so that a foreign directory stays untouched.
+        // Inspect the directory before locking it, so that no lock file is created in an unrelated directory.
         if let Found::Nothing = inspect(path)? {
             if options.create.is_none() {
                 return Err(StorageError::NoDataDir { dir: path.to_owned() });
@@ -176,7 +176,8 @@ impl DataDir {
         })
     }
 
-    /// Makes releases that lack the engine `kind` refuse this directory. Call it before such a database is created.
+    /// Raises the directory's format version if `kind` is not RocksDB, so that older, RocksDB-only releases refuse to
+    /// open the directory. Call this before creating a database with that engine.
     pub fn prepare_for(&self, kind: EngineKind) -> Result<(), StorageError> {
         if kind == EngineKind::RocksDb {
             return Ok(());
@@ -382,7 +383,7 @@ fn lock(dir: &Path) -> Result<File, StorageError> {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut owner = String::new();
-            // Used only in the message, so errors are ignored.
+            // Ignore read errors: the owner is only needed for the error message.
             let _ = (&mut file).take(100).read_to_string(&mut owner);
             let owner = owner.trim().to_owned();
             return Err(StorageError::Locked { dir: dir.to_owned(), owner });

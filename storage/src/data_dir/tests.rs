@@ -292,7 +292,7 @@ fn an_installation_cut_short_anywhere_leaves_the_old_engine_or_the_new_one() {
                 fs::write(data.db_dir().join("rows"), b"old").expect("write");
                 vec![("rows".to_owned(), b"old".to_vec())]
             };
-            // Interrupted repeatedly: the remains of one attempt must not affect the next.
+            // Interrupt the installation several times: the remains of one attempt must not affect the next.
             for attempt in ["new", "newer", "newest"] {
                 let steps = install_until(&data, &stage(&data, attempt), end);
                 assert_eq!(steps, Step::ALL[..at], "each step once and in order");

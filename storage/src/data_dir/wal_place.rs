@@ -17,7 +17,8 @@ use crate::files;
 /// log is never moved.
 ///
 /// # Errors
-/// The log is in another directory, its directory is missing, or the directory for a new log is not empty.
+/// Fails if an existing log is not where `wal_dir` specifies, if the linked directory is missing, or if the directory
+/// for a new log is not empty.
 pub fn prepare(
     place: &Path,
     wal_dir: Option<&Path>,

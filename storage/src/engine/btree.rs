@@ -1,9 +1,10 @@
-//! The B-tree engine, on redb: one file with one table per family.
+//! The B-tree engine, on redb: one file with one table per column family.
 //!
-//! A write is a commit without a sync, and a flush is a durable commit. After a crash, redb returns to the last flush.
+//! A write is a commit without a sync, and a flush is a durable commit. After a crash, redb rolls back to the last
+//! flush.
 //!
-//! redb verifies its page checksums only when the file is opened. So each value ends with the CRC-32C of its key and
-//! content (u32 le), which every read verifies.
+//! redb verifies its page checksums only when the file is opened. To detect later corruption, each stored value ends
+//! with a CRC-32C of the key and the value (a little-endian `u32`), which is verified on every read.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -29,7 +30,7 @@ use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-/// Name of a file that is not complete yet.
+/// Temporary name of a database file while it is being built.
 const NEW_FILE: &str = "rows.new";
 const PAGE_BYTES: u64 = 4096;
 
@@ -41,16 +42,17 @@ pub struct BtreeEngine {
     cache_bytes: usize,
     /// The last commit. Readers share it, so that a get needs no transaction of its own.
     current: ArcSwap<Commit>,
-    /// Held during a write, a flush and a defragmentation. Contains the error after which no write is safe.
+    /// Held during each write, flush or defragmentation. If a failure makes further writes unsafe, the error is stored
+    /// here, and all later commits return it.
     writing: Mutex<Result<(), EngineError>>,
     /// Size of all keys and values.
     live_bytes: AtomicU64,
-    /// Upper estimate of the pages that are only in the cache, in bytes.
+    /// Upper estimate of the size of the cached pages not yet written to disk, in bytes.
     dirty_bytes: AtomicU64,
     views: ViewCount,
 }
 
-/// The tables after one commit.
+/// A read-only snapshot of all tables as of one commit.
 struct Commit {
     tables: Vec<ReadOnlyTable<Slice, Slice>>,
     // Last field, so that the tables are closed first.
@@ -73,7 +75,8 @@ fn verified<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], EngineError> {
     }
 }
 
-/// Converts an error of redb. The result never asks for a retry: after an I/O error, redb must be opened again.
+/// Converts a redb error. A disk-full error is reworded so that `is_no_space` does not match it and callers do not
+/// retry: after any I/O error, redb must be reopened.
 fn failed(error: impl Into<redb::Error>) -> EngineError {
     let error = EngineError(error.into().to_string());
     if super::is_no_space(&error) {
@@ -84,10 +87,11 @@ fn failed(error: impl Into<redb::Error>) -> EngineError {
     error
 }
 
-/// Commits a batch. Returns by how many bytes the keys and values have grown.
+/// Commits a batch. Returns the net change in the total size of keys and values, in bytes.
 fn commit(db: &redb::Database, batch: &WriteBatch, durability: Durability) -> Result<i64, EngineError> {
     let mut txn = db.begin_write().map_err(failed)?;
-    // Also selects a two-phase commit, so that damage is reported instead of rolled back to an earlier flush.
+    // Quick repair also enables two-phase commit. With that, redb reports a damaged commit instead of silently rolling
+    // back to an earlier flush.
     txn.set_quick_repair(matches!(durability, Durability::Immediate));
     txn.set_durability(durability).map_err(failed)?;
     let tables = Family::ALL.into_iter().map(|family| txn.open_table(table(family)));
@@ -226,12 +230,13 @@ impl Engine for BtreeEngine {
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        // Flushing early keeps the disk space that the next flush needs small.
+        // Flush early once the unflushed pages need half of the free disk space, while they still fit.
         let room = self.disk_room()?;
         if (room.free_bytes / 2..room.free_bytes).contains(&self.flush_bytes()) {
             self.flush()?;
         }
-        // Pages are at least half full, and each row may copy an existing page.
+        // Estimate the disk space for this batch. Pages are at least half full, so data takes up to twice its size. In
+        // addition, each changed row may cause an existing page to be copied.
         let copied = (batch.len() as u64 * PAGE_BYTES).min(2 * self.live_bytes.load(Relaxed));
         let bytes = 2 * batch.size_bytes() as u64 + copied;
         if room.free_bytes < self.flush_bytes() + bytes {
@@ -248,7 +253,8 @@ impl Engine for BtreeEngine {
 
     fn usage(&self) -> EngineUsage {
         let live_bytes = EMPTY_BYTES + self.live_bytes.load(Relaxed);
-        // The file is sparse: its length doubles before the pages are needed.
+        // Count allocated blocks instead of the file's length: redb doubles the length ahead of use, so the file is
+        // sparse.
         let allocated = fs::metadata(self.file()).map_or(0, |metadata| metadata.blocks() * 512);
         EngineUsage { total_bytes: allocated.max(live_bytes), live_bytes }
     }
@@ -271,7 +277,8 @@ impl Database for BtreeEngine {
         self.views.get()
     }
 
-    /// Copies the rows into a new file, because redb's own compaction excludes readers. Writes wait meanwhile.
+    /// Copies the rows into a new file, because redb's own compaction cannot run while there are readers. Writes are
+    /// blocked during the copy.
     fn compact_all(&self) -> Result<(), StorageError> {
         let (new, unusable) = (self.path.join(NEW_FILE), |error| write_error(&self.path, error));
         let mut writing = self.writing.lock();

@@ -15,7 +15,7 @@ pub enum EngineKind {
     /// redb, a copy-on-write B-tree in one file.
     #[cfg_attr(not(feature = "rocksdb"), default)]
     Btree,
-    /// Ordered maps in memory. A flush writes them to one archive.
+    /// Ordered maps in memory. A flush writes them all to a single file.
     Memory,
 }
 
@@ -32,7 +32,7 @@ impl EngineKind {
         }
     }
 
-    /// Returns the name of a file that only complete databases of this engine have.
+    /// Returns the name of the file that identifies this engine. The file exists only once the database is complete.
     pub(crate) fn file_name(self) -> &'static str {
         match self {
             Self::RocksDb => "CURRENT",

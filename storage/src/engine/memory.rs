@@ -1,7 +1,8 @@
-//! The memory engine: one copy-on-write map per family.
+//! The memory engine: one copy-on-write map per column family.
 //!
-//! Reads and writes never touch the disk. A flush replaces one archive with all rows, because the log is purged
-//! afterwards, and a member must not forget entries that it has acknowledged.
+//! Reads and writes never touch the disk. A flush does: it rewrites a single file with all rows, in the backup archive
+//! format. This is necessary because the Raft log is purged after a flush, and a member must not lose entries that it
+//! has acknowledged.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -18,18 +19,18 @@ use crate::archive::{self, RowSource};
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-/// Estimated memory of a row in addition to its key and value, in bytes.
+/// Estimated memory overhead per row, beyond its key and value, in bytes.
 const ROW_OVERHEAD_BYTES: u64 = 160;
-/// Size of the two lengths before a row in an archive.
+/// Size of the key length and value length fields that precede each row in an archive.
 const LENGTHS_BYTES: usize = 8;
 
 type Map = OrdMap<Bytes, Bytes>;
 
-/// All rows. A clone shares their memory.
+/// All rows. Cloning is cheap, because the maps are copy-on-write.
 #[derive(Clone, Default)]
 struct Rows {
     families: [Map; Family::ALL.len()],
-    /// Size of the rows in an archive.
+    /// Total size of the rows when written to an archive.
     bytes: u64,
     views: ViewCount,
 }

@@ -1,7 +1,7 @@
 //! The storage engines: RocksDB, a B-tree, and memory. `docs/engines.md` compares them.
 //!
 //! All engines store the same rows and give the guarantees of [`Engine`], so the members of a cluster may use different
-//! ones. The files in a database's directory identify its engine.
+//! engines. The files in a database's directory identify its engine.
 
 mod btree;
 mod kind;
@@ -35,9 +35,10 @@ const SPARE_BYTES: u64 = 1 << 20;
 /// Bulk loads write batches of about this size.
 pub(crate) const BATCH_BYTES: usize = 4 << 20;
 
-/// The rows of one member in a directory, with the operations that the state machine does not need.
+/// A member's database, stored in one directory. Extends [`Engine`], which is all that the state machine needs, with
+/// operations for snapshots and maintenance.
 pub trait Database: Engine {
-    /// Returns the engine.
+    /// Returns which storage engine this database uses.
     fn kind(&self) -> EngineKind;
 
     /// Returns the directory.
@@ -50,8 +51,8 @@ pub trait Database: Engine {
     /// Returns the number of open views.
     fn view_count(&self) -> u64;
 
-    /// Hard-links the files into the new directory `path`, with everything written so far. Returns `false` and does
-    /// nothing if the engine cannot share its files.
+    /// Creates a checkpoint of everything written so far, by hard-linking the database's files into the new directory
+    /// `path`. Returns `false` and does nothing if the engine does not support checkpoints.
     fn checkpoint(&self, _path: &Path) -> Result<bool, StorageError> {
         Ok(false)
     }
@@ -59,7 +60,7 @@ pub trait Database: Engine {
     /// Reclaims the disk space of deleted rows. This is slow, but does not block reads.
     fn compact_all(&self) -> Result<(), StorageError>;
 
-    /// Returns the memory of buffers and caches, in bytes.
+    /// Returns the memory used by buffers and caches, in bytes.
     fn memory_bytes(&self) -> u64;
 
     /// Returns the free disk space that a flush needs, in bytes.
@@ -76,7 +77,7 @@ pub trait Database: Engine {
 /// gets [`EngineKind::default`].
 ///
 /// # Errors
-/// `WrongEngine` if the database has another engine than `kind`, `EngineMissing` if this build lacks the engine. The
+/// `WrongEngine` if the database uses an engine other than `kind`, `EngineMissing` if this build lacks the engine. The
 /// files are unchanged in both cases.
 pub fn open(
     path: &Path,
@@ -125,7 +126,7 @@ fn in_batches(
     write(&batch)
 }
 
-/// Returns whether a write or a flush was rejected because the disk is full. It may then be repeated.
+/// Returns whether a write or a flush was rejected because the disk is full. If so, the operation is safe to retry.
 pub fn is_no_space(error: &EngineError) -> bool {
     error.0.contains("No space left") || error.0.contains("NoSpace")
 }

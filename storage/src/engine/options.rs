@@ -4,7 +4,7 @@ use crate::machine;
 
 const MIB: usize = 1 << 20;
 
-/// Limits on the engine's memory, files and threads. The B-tree uses only the size of the cache.
+/// Limits on the engine's memory, files and threads. The B-tree engine uses only `block_cache_bytes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EngineOptions {
     /// Total write buffer (memtable) size across all column families, in bytes. It is quadrupled for a large store.
@@ -31,7 +31,7 @@ impl Default for EngineOptions {
 /// Number of SST files to keep open, if the file descriptor limit allows. Opening a file costs more than reading from
 /// it.
 const OPEN_TABLES_MAX: usize = 8192;
-/// Open tables may use at most the process's file descriptor limit divided by this number.
+/// The number of open SST files is capped at the process's file descriptor limit divided by this number.
 const OPEN_TABLES_SHARE: usize = 4;
 /// The size of the block cache is the available memory divided by this number, clamped to `CACHE_BYTES`.
 const CACHE_SHARE: u64 = 16;

@@ -96,7 +96,7 @@ proptest! {
                     Change::Rewrite(rows) => slot.write(&generation(number, rows)).expect("write"),
                     Change::Swap(rows) => replaced.push(slot.swap(engine(number, rows))),
                 }
-                // Wait for every reader to finish a scan, so that the next change hits it in the middle of a new one.
+                // Wait for every reader to finish a scan, so that the next change happens during its next scan.
                 let seen: Vec<usize> = scans.iter().map(|scans| scans.load(Ordering::Acquire)).collect();
                 for (reader, handle) in readers.iter().enumerate() {
                     while scans[reader].load(Ordering::Acquire) == seen[reader] && !handle.is_finished() {

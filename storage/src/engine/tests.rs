@@ -51,13 +51,14 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[test]
 fn a_killed_engine_recovers_whole_batches_and_at_least_the_flushed_ones() {
-    // The test of RocksDB is in its module, because it must wait for background threads.
+    // RocksDB is tested in its own module, because that test must wait for RocksDB's background threads.
     for kind in [EngineKind::Btree, EngineKind::Memory] {
         check_recovery(&*open(tempfile::tempdir().expect("temp dir").path(), kind), || {});
     }
 }
 
-/// Writes batches, and opens copies of the files. `settle` waits until the files do not change.
+/// Writes batches, and checks crash recovery by opening copies of the live files. `settle` must wait until the files
+/// have stopped changing.
 pub(super) fn check_recovery(engine: &dyn Database, settle: impl Fn()) {
     let dir = tempfile::tempdir().expect("temp dir");
     for round in 0u64..20 {
@@ -194,7 +195,7 @@ fn a_damaged_row_is_never_returned() {
 enum Step {
     Write(Vec<(u8, Vec<u8>, Option<u8>)>),
     Get(u8, Vec<u8>),
-    /// From, to, and the action at each row: 0 next, 1 seek ahead, 2 stop.
+    /// Family, start key, end key, and the action at each row: 0 next, 1 seek ahead, 2 stop.
     Scan(u8, Vec<u8>, Option<Vec<u8>>, Vec<u8>),
     Flush,
     Compact,

@@ -1,7 +1,7 @@
 //! Snapshots sent between members.
 //!
-//! A snapshot is a directory with an archive of all rows, which every engine can load. Between two members with
-//! RocksDB it is a checkpoint instead, which takes no time and no disk space to make.
+//! A snapshot is a directory. In general it holds an archive of all rows, which every engine can load. If both members
+//! use RocksDB, it holds a RocksDB checkpoint instead, which uses hard links and so costs almost no time or disk space.
 //!
 //! The receiver calls [`receive`], then [`mark_installed`], then
 //! [`DataDir::install_engine`](crate::DataDir::install_engine). The transfer itself is not part of this module.
@@ -22,7 +22,7 @@ use crate::engine::{self, Database, EngineKind, EngineOptions, write_error};
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-/// Name of the only file of a snapshot that is an archive.
+/// Name of the single file in an archive snapshot.
 const ARCHIVE: &str = "snapshot.archive";
 /// Key in [`Family::Meta`] that marks a database as installed from a snapshot. Its value is the snapshot's index as a
 /// little-endian `u64`.
@@ -35,8 +35,8 @@ const SMALL: EngineOptions = EngineOptions {
     background_jobs: 1,
 };
 
-/// Creates a checkpoint in `dir`, with everything written so far, and returns its position. Returns `None` if the
-/// engine has no checkpoints. `dir` must not exist and should be on the engine's file system.
+/// Creates a checkpoint in `dir`, with everything written so far, and returns its applied log position. Returns `None`
+/// if the engine does not support checkpoints. `dir` must not exist and should be on the engine's file system.
 pub fn make_checkpoint(engine: &dyn Database, dir: &Path) -> Result<Option<Applied>, StorageError> {
     if !engine.checkpoint(dir)? {
         return Ok(None);
@@ -44,8 +44,8 @@ pub fn make_checkpoint(engine: &dyn Database, dir: &Path) -> Result<Option<Appli
     or_remove(dir, open_checkpoint(dir).and_then(|copy| applied(&*copy.view(), dir)).map(Some))
 }
 
-/// Creates the directory `dir` with an archive of `rows`, and returns its position. `wrap` returns the writer for the
-/// new file, which may stop the work by an error.
+/// Creates the directory `dir` with an archive of `rows`, and returns its applied log position. `wrap` wraps the new
+/// file in a writer. That writer can abort the snapshot by returning an error.
 pub fn make_archive<W: Write>(
     rows: &dyn RowSource,
     dir: &Path,
@@ -74,7 +74,8 @@ fn open_checkpoint(dir: &Path) -> Result<Box<dyn Database>, StorageError> {
     Err(StorageError::EngineMissing(EngineKind::RocksDb))
 }
 
-/// Verifies the snapshot in `dir`, and turns it into a database of the engine `kind`. Returns its position.
+/// Verifies the snapshot in `dir`, and turns it into a database for the engine `kind`. Returns its applied log
+/// position.
 ///
 /// # Errors
 /// `ArchiveNeeded` if the snapshot is a checkpoint and `kind` is not RocksDB. `SnapshotDamaged` or `SnapshotForeign` if

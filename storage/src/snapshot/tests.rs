@@ -35,8 +35,8 @@ pub(crate) fn write_entry(engine: &dyn Engine, index: u64) {
     engine.write(&batch).expect("write");
 }
 
-/// Opens an engine whose write buffers can hold all of a test's rows, so that a snapshot has one SST file per column
-/// family.
+/// Opens an engine with write buffers large enough for all rows in a test, so that a snapshot has one SST file per
+/// column family.
 fn open(dir: &Path) -> RocksEngine {
     RocksEngine::open(dir, EngineOptions { write_buffer_bytes: 16 << 20, ..SMALL }).expect("open")
 }

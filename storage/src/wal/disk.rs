@@ -125,8 +125,8 @@ impl Disk for RealDisk {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        // If the free space is unknown, report that there is none: no spare segments are prepared, and the log
-        // continues in small segments.
+        // If the free space is unknown, assume that the disk is full. No spare segments are preallocated then, and the
+        // log continues in small segments.
         DiskRoom::of(&self.dir)
             .is_ok_and(|room| room.free_bytes.saturating_sub(bytes) >= room.reserved_bytes() / 2)
     }

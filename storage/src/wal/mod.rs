@@ -41,12 +41,12 @@ pub use self::disk::{Disk, RealDisk, WalFile};
 
 /// Writes are padded to whole pages, so that the OS never needs a read-modify-write on a recycled file.
 const PAGE_BYTES: usize = 4096;
-/// Batches are merged into frames of about this size at most.
+/// Batches are merged into one frame up to about this size.
 const FRAME_BYTES_TARGET: usize = 16 << 20;
 /// The write buffer is freed after use if it has grown beyond this capacity.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
-/// Size of a new segment while the disk has no space for a full-sized one. A segment is larger if its first frame needs
-/// it.
+/// Size of a new segment while the disk has no space for a full-sized one. The segment is made larger if its first
+/// frame would not fit.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const SEGMENT_SUFFIX: &str = ".wal";
 const FIRST_SUFFIX: &str = ".first";
@@ -199,7 +199,7 @@ impl<D: Disk> Wal<D> {
 
     /// Appends the batches as one frame in a single write, or as several frames if they exceed 16 MiB. With `sync`, the
     /// batches and all earlier writes are durable once this returns `Ok`. Without `sync`, a power failure may lose
-    /// them, so use that only for records that no response depends on, such as a commit index update.
+    /// them, so skip the sync only for records that no response depends on, such as a commit index update.
     ///
     /// To sync earlier writes only, pass no batches and set `sync`.
     pub fn append<'a>(

@@ -27,7 +27,7 @@ pub(super) struct DiskState {
     next_file: u64,
     /// Number of operations until the machine or the process stops; all later ones fail.
     pub operations_left: Option<u64>,
-    /// Number of file syncs until one fails.
+    /// Number of file syncs that succeed before syncs start to fail.
     pub syncs_until_failure: Option<u64>,
     /// Limit on the total size of all files, in bytes.
     pub capacity: usize,

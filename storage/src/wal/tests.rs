@@ -379,7 +379,7 @@ const SEEDS: u64 = 400;
 #[test]
 fn nothing_acknowledged_is_lost_in_any_crash() {
     let mut coverage = Coverage::default();
-    // Some of the bugs that this test must find appear in only one run of a thousand.
+    // Some of the bugs that this test must find appear in only one run in a thousand.
     for seed in 0..5 * SEEDS {
         if let Err(error) = live(seed, |_| {}, &mut coverage) {
             panic!("{error}");

@@ -1,4 +1,4 @@
-//! Backup archives.
+//! Fuzzes the writing and verification of backup archives.
 
 use std::io::Read as _;
 

@@ -17,8 +17,8 @@ use crate::txn::{delete, put};
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that a lease never expires early, expires at most one timer slot late, and cannot be renewed after its
-/// deadline. Its key set must match the keys attached to it, even after a restart, and those keys must be deleted with
-/// it.
+/// deadline. The keys that a lease lists must match the stored keys that refer to it, even after a restart, and must be
+/// deleted with the lease.
 pub fn lease(data: &[u8]) {
     let mut input = Input(data);
     let mut run = LeaseRun {

@@ -12,8 +12,8 @@ use crate::input::Input;
 
 const IDENTITY: Identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(2) };
 
-/// Records and the commands of an entry survive a round trip. Any payload with a valid checksum is either rejected or
-/// recovered as a log without gaps.
+/// Checks that log records, and the commands inside an entry, survive decoding and re-encoding. Any payload with a
+/// valid checksum must be either rejected or recovered as a log without gaps.
 pub fn log_record(data: &[u8]) {
     let mut batch = BatchBuilder::new();
     for record in records(data).flatten() {

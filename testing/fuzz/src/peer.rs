@@ -19,7 +19,7 @@ pub fn peer_frame(data: &[u8]) {
     let mut input = Input(data);
     let (piece_bytes, mut fault) = (input.piece_bytes(), Input(input.bytes()));
     let (salt, other_salt) = Salt::of_handshake(1, 2);
-    // The checksum of an empty payload is the salt.
+    // Extract the salt, which seeds all checksums: it equals the checksum of an empty payload.
     let seed = u32::from_le_bytes(Encoder::new(salt).header(Kind::Ping, &[])[16..20].try_into().unwrap());
     let (mut encoder, mut wire, mut ends) = (Encoder::new(salt), Vec::new(), Vec::new());
     let mut is_valid = true;

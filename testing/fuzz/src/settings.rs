@@ -13,13 +13,13 @@ use crate::cli::settings::{Chosen, Given, Setting, choose};
 pub fn flags(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let Ok(Request::Serve(mut flags)) = parse(text.split('\n').map(Into::into)) else { return };
-    // An input must not select a file to read.
+    // Drop `--config-file`, so that fuzzed input cannot make the parser read arbitrary files.
     flags.retain(|given| given.setting.flag != "config-file");
     let expected = match choose(flags.clone(), Vec::new()) {
         Ok(chosen) => checked(chosen),
         Err(error) => return assert!(flags.iter().any(|given| error.contains(&given.source)), "{error}"),
     };
-    // Only a flag can have an empty value.
+    // Only a flag can have an empty value, so there is no equivalent variable or file to compare with.
     if flags.iter().any(|given| given.value.is_empty()) {
         return;
     }

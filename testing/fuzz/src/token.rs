@@ -41,8 +41,8 @@ static VERIFIERS: LazyLock<[(Algorithm, Jwt, String); 3]> = LazyLock::new(|| {
     })
 });
 
-/// A forged or changed token is never accepted. A signed one is accepted only with the configured algorithm, before it
-/// expires, and for the user that it names.
+/// Checks that a forged or modified token is never accepted. A correctly signed token is accepted only with the
+/// configured algorithm, before it expires, and for the user that it names.
 pub fn auth_token(data: &[u8]) {
     let mut input = Input(data);
     let (algorithm, jwt, genuine) = &VERIFIERS[usize::from(input.byte()) % VERIFIERS.len()];

@@ -17,7 +17,7 @@ use crate::member::{Member, STEPS_MAX};
 /// which member the client is connected to. The keys at each revision must match a replay of the events.
 pub fn txn(data: &[u8]) {
     let mut input = Input(data);
-    // The reference never stores its rows and never restarts.
+    // `reference` applies the same commands as `member`, but never writes its rows to the engine and never restarts.
     let (mut member, mut reference) = (Member::new(), Member::new());
     for member in [&mut member, &mut reference] {
         member.apply(&codec::lease::grant(1, 10)).unwrap();

@@ -1,8 +1,8 @@
 //! Threads that start processes.
 //!
 //! A process inherits the network namespace of the thread that starts it, and the kernel kills it when that thread
-//! ends (parent death signal). So processes are started by threads that live long enough: one for each namespace, and
-//! one that lives as long as this program for all other processes.
+//! ends (parent death signal). So processes are started by threads that live long enough: one for each namespace, and a
+//! shared thread for all other processes, which lives as long as this program.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;

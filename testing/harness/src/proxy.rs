@@ -34,7 +34,7 @@ pub struct Faults {
     pub hold_to_store: bool,
     /// Data to the client is held back.
     pub hold_from_store: bool,
-    /// The member is paused: both directions are held back, whatever the other two fields say.
+    /// The member is paused: both directions are held back, regardless of the two `hold_*` fields.
     pub paused: bool,
     /// All data is discarded, and connections stay open.
     pub discard: bool,

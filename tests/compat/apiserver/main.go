@@ -104,7 +104,7 @@ func list(ctx context.Context, store storage.Interface) {
 	check(found == pods, "the number of listed pods is", found)
 }
 
-// update lets several writers increment a counter in one label. Lost updates would make the sum too small.
+// update lets several writers increment the Generation field of one pod. Lost updates would make the sum too small.
 func update(ctx context.Context, store storage.Interface) {
 	var running sync.WaitGroup
 	for range writers {

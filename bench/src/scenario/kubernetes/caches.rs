@@ -1,4 +1,4 @@
-//! The readers of the Kubernetes load: watch caches, and lists in pages.
+//! The readers of the Kubernetes load: watch caches, and paginated lists.
 //!
 //! They have a thread of their own, so that decoding a long list does not delay the measured writes.
 
@@ -20,8 +20,9 @@ use crate::wire::{CallError, Channel, Method, frame};
 const CACHE_PAGE: i64 = 10_000;
 const CLIENT_PAGE: i64 = 500;
 
-/// Starts one cache per endpoint and resource, and lists of the first resource. The result is the time in seconds that
-/// the slowest cache took to list again, or the reason why a reader failed or fell behind.
+/// Starts one watch cache per endpoint and resource. Also lists one namespace of the first resource every second. The
+/// result is the time in seconds that the slowest cache took to list again, or the reason why a reader failed or fell
+/// behind.
 pub(super) fn start(
     endpoints: Vec<String>,
     resources: [Arc<Resource>; 3],
@@ -49,7 +50,8 @@ pub(super) fn start(
     })
 }
 
-/// Watches a resource. At half time, connects again, lists it, and watches from there. Returns the list's duration.
+/// Watches a resource. Halfway through the run, reconnects, lists the resource, and resumes watching from the list's
+/// revision. Returns how long the list took, in seconds.
 async fn cache(endpoint: String, resource: Arc<Resource>, window: Window) -> Result<f64, CallError> {
     let half = window.from + (window.until - window.from) / 2;
     watch(Channel::connect(&endpoint).await?, &resource.prefix, resource.newest.load(Relaxed), half).await?;
@@ -84,7 +86,8 @@ async fn list(channel: &mut Channel, prefix: &str, limit: i64) -> Result<i64, Ca
     }
 }
 
-/// Receives the events after revision `seen` with their previous values. Returns the last revision at `until`.
+/// Watches `prefix` for events after revision `seen`, including their previous values. Stops at `until`, and returns
+/// the latest revision seen.
 async fn watch(mut channel: Channel, prefix: &str, mut seen: i64, until: Instant) -> Result<i64, CallError> {
     let (mut requests, mut responses) = channel.stream(&Method::new("/etcdserverpb.Watch/Watch")).await?;
     let create = pb::WatchCreateRequest {

@@ -42,7 +42,7 @@ impl Ids {
         Some((number % self.streams, number / self.streams))
     }
 
-    /// Returns how many of `leases` a stream renews.
+    /// Returns how many leases `stream` renews, out of a total of `leases`.
     pub fn count_of(self, stream: usize, leases: u64) -> usize {
         let leases = leases as usize;
         leases / self.streams + usize::from(stream < leases % self.streams)

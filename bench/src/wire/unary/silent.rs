@@ -45,7 +45,7 @@ impl SilentConnection {
     }
 
     /// Closes the connection and returns how many bytes were waiting to be read, stopping at about `max`. Returns
-    /// `None` if it finds first that the server has already closed the connection.
+    /// `None` if the server has already closed the connection and fewer than `max` bytes were readable.
     pub fn close(self, max: usize) -> Option<usize> {
         let mut unread = 0;
         while unread < max {

@@ -21,7 +21,7 @@ use store::Keys;
 
 pub const MS: Nanos = 1_000_000;
 const SECOND: Nanos = 1000 * MS;
-/// Time after the client's timeout in which a request may still take effect.
+/// How long a request may still take effect after the client has timed out.
 const LINGER: Nanos = 2 * SECOND;
 
 /// A bug to inject into the store. It triggers at random.
@@ -52,15 +52,15 @@ pub enum Bug {
     WrongHeader,
     /// The reply to a write arrives before the write is applied.
     EarlyAnswer,
-    /// A lease ends before its time.
+    /// A lease expires before its deadline.
     LeaseEarly,
-    /// A lease ends long after its time.
+    /// A lease expires long after its deadline.
     LeaseLate,
     /// An expired or revoked lease leaves one of its keys behind.
     LeaseLeavesKey,
-    /// A lease is renewed after its end.
+    /// A lease is renewed after it has expired or been revoked.
     RenewAfterEnd,
-    /// A key is attached to a lease after its end.
+    /// A key is attached to a lease that has expired or been revoked.
     PutAfterEnd,
     WatchDuplicate,
     WatchDrop,

@@ -105,12 +105,13 @@ fn alarmed(members: &[MemberReport], revision: i64, alarm: &AlarmMember) -> Advi
     }
 }
 
-/// Returns the hash of a member, if there is one.
+/// Returns the member's `HashKV` response, if the hash was requested and the call succeeded.
 fn hash(member: &MemberReport) -> Option<&HashKvResponse> {
     member.hash.as_ref()?.as_ref().ok()
 }
 
-/// Compares the members. Two hashes are comparable only if both members have the same compacted revision.
+/// Reports a problem if the members' hashes or key counts differ. Two hashes are comparable only if both members have
+/// the same compacted revision.
 fn different(members: &[MemberReport], revision: i64) -> Option<Advice> {
     let hashes: BTreeSet<_> =
         members.iter().filter_map(hash).map(|hash| (hash.compact_revision, hash.hash)).collect();

@@ -23,7 +23,7 @@ pub struct MemberReport {
     pub keys: Finding<i64>,
     /// Hash of the history up to that revision. `None` if it was not requested.
     pub hash: Option<Finding<HashKvResponse>>,
-    /// Its busiest clients. Empty for etcd, and for a user without the role `root`.
+    /// Its busiest clients. Empty if the member runs etcd, or if the user lacks the role `root`.
     pub clients: Vec<serde_json::Value>,
 }
 
@@ -102,7 +102,8 @@ async fn connect(context: &Context, endpoint: &str) -> Result<Reached> {
     Ok(Reached { endpoint: endpoint.to_owned(), status, client: Some(client) })
 }
 
-/// Requests the number of keys at this revision, and the hash of the history up to it, from all members that respond.
+/// Queries every reachable member for its key count at `revision` and its busiest clients. If `with_hash` is set, also
+/// requests the hash of its history up to `revision`.
 pub async fn compare(members: &mut [MemberReport], revision: i64, with_hash: bool) {
     join_all(members.iter_mut().map(|member| member.read_state(revision, with_hash))).await;
 }

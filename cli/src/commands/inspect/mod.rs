@@ -53,7 +53,7 @@ pub struct InspectArgs {
 /// The findings of one run.
 struct Report {
     members: Vec<MemberReport>,
-    /// The latest revision that all responding members have.
+    /// The highest revision that every responding member has reached.
     revision: i64,
     /// Active alarms, or the reason why they are unknown.
     alarms: std::result::Result<Vec<AlarmMember>, String>,
@@ -66,7 +66,7 @@ impl InspectArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         let messages = store.messages();
-        // Not linearizable, so that it also works without a leader.
+        // Use a serializable read, so that the command also works without a leader.
         let list = messages.member_list(MemberListRequest { linearizable: false }).await?.members;
         let mut members = members::reach(context, list).await?;
         let revisions =

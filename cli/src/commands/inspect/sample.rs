@@ -48,7 +48,7 @@ impl AddAssign for Usage {
 pub struct Sample {
     /// Total number of keys under the prefix, including those that were not sampled.
     pub total: u64,
-    /// The keys that were read.
+    /// Total usage of the keys that were read.
     pub read: Usage,
     /// Usage of the keys that were read, grouped by prefix.
     pub prefixes: HashMap<Vec<u8>, Usage>,
@@ -67,8 +67,8 @@ impl Sample {
         all
     }
 
-    /// Adds `kvs`, whose keys have had the prefix `common` stripped. Copies the bytes that it keeps, because a slice
-    /// would keep the whole response in memory.
+    /// Adds `kvs`, whose keys have had the prefix `common` stripped. Keys are copied, because holding a slice would
+    /// keep the whole response in memory.
     fn add(&mut self, common: &[u8], kvs: &[KeyValue], largest: usize) {
         for kv in kvs {
             let value_bytes = kv.value.len() as u64;

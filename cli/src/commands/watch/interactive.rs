@@ -15,7 +15,7 @@ use crate::failure::Result;
 use crate::signals::StopRequests;
 use crate::txn_text;
 
-/// A line of standard input: the command of the same name, with its flags.
+/// A line of standard input, parsed like the `watch` command with its flags.
 #[derive(Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
 enum Line {
@@ -49,8 +49,8 @@ pub async fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Returns the lines of standard input. A detached thread reads them. A blocked read cannot be cancelled, so a tokio
-/// task would keep the runtime from shutting down.
+/// Returns the lines of standard input. They are read on a detached thread, because a blocked read cannot be cancelled
+/// and would keep the tokio runtime from shutting down.
 fn lines() -> io::Result<mpsc::Receiver<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     thread::Builder::new().name("stdin".into()).spawn(move || {

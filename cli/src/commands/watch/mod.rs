@@ -161,7 +161,8 @@ impl WatchArgs {
     }
 }
 
-/// Returns the failure that ends the watch. A compaction is also printed as the last response, as etcdctl does.
+/// Returns the failure that ends the watch. If the watched revision was compacted, also prints a final JSON response
+/// that reports this, as etcdctl does.
 fn ended(context: &Context, store: &Client, error: folkmoot_client::Error) -> Result<Failure> {
     let ErrorKind::Compacted { compact_revision } = error.kind() else {
         return Ok(error.into());

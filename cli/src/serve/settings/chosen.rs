@@ -8,7 +8,7 @@ use folkmoot_server::config::Config;
 use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
 use crate::args::is_client_variable;
 
-/// Variables that etcd's tools use and that change no setting of the server.
+/// Environment variables used by etcd's tooling. They are not server settings, and are ignored without a warning.
 const IGNORED_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
 const CONFIG_FILE: &str = "config-file";
 
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Setting {
 /// The resulting configuration, plus any warnings for the operator.
 #[derive(Debug)]
 pub struct Chosen {
-    /// The configuration. The server checks whether its values fit together.
+    /// The configuration. The server checks that its values are consistent with each other.
     pub config: Config,
     /// Path of the configuration file, if there is one.
     pub file: Option<String>,
@@ -61,7 +61,8 @@ pub fn choose(flags: Vec<Given>, environment: Vec<(String, String)>) -> Result<C
     Ok(Chosen { unknown_variables, ..apply(flags.into_iter().chain(variables).collect())? })
 }
 
-/// Returns the environment variables that match a setting, and the names of unknown ones with the same prefixes.
+/// Returns the environment variables that match a setting, and the names of any unrecognized `ETCD_*` or `FOLKMOOT_*`
+/// variables.
 fn read_variables(environment: Vec<(String, String)>) -> (Vec<Given>, Vec<String>) {
     let (mut variables, mut unknown) = (Vec::new(), Vec::new());
     for (name, value) in environment {

@@ -78,7 +78,7 @@ fn is_below(path: &str, section: &str) -> bool {
     path.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
-/// The value of a setting, converted to the text that its flag takes.
+/// The value of a setting, converted to the string that would be passed on the command line.
 struct ValueOf(&'static Setting);
 
 impl<'de> DeserializeSeed<'de> for ValueOf {

@@ -29,7 +29,7 @@ fn environment(variables: &[(&str, &str)]) -> Vec<(String, String)> {
     variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Writes a configuration file and chooses the settings as with `--config-file`.
+/// Writes a configuration file and loads the settings from it through `--config-file`.
 fn from_file(text: &str) -> Result<Chosen, String> {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("etcd.yml");

@@ -51,7 +51,7 @@ pub fn switch_into(target: &mut bool, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Splits a comma-separated list. Repeated items count once, as in etcd.
+/// Splits a comma-separated list. Duplicates are dropped, as in etcd.
 pub fn list_into(target: &mut Vec<String>, text: &str) -> Outcome {
     target.clear();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {

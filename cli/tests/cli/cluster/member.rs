@@ -47,7 +47,7 @@ impl Member {
     fn new(name: &str, token: &str, folder: &Rc<TempDir>) -> Self {
         let mut process = support::member(name, folder.path().join(format!("{token}-{name}")));
         token.clone_into(&mut process.settings.token);
-        // With the strict check, a membership change is rejected until the members have been connected for five
+        // Disable the strict check, which rejects membership changes until the members have been connected for five
         // seconds.
         let flags = ["--strict-reconfig-check=false", "--heartbeat-interval=50", "--election-timeout=500"];
         process.settings.flags = flags.map(str::to_owned).into();

@@ -38,7 +38,7 @@ fn list(items: &[&str]) -> Vec<String> {
     items.iter().map(|item| (*item).to_owned()).collect()
 }
 
-/// Sets the URLs of a member that is reached at one host.
+/// Sets the client and peer URLs, with the default ports. `listen` and `advertise` are each a scheme and a host.
 fn serves(config: &mut Config, listen: &str, advertise: &str) {
     config.listen_client_urls = vec![format!("{listen}:2379")];
     config.advertise_client_urls = vec![format!("{advertise}:2379")];

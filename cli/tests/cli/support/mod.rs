@@ -66,7 +66,7 @@ impl Lines {
     }
 }
 
-/// Stores that the commands work with.
+/// The server implementations that the commands are tested against.
 pub const STORES: [Kind; 2] = [Kind::Folkmoot, Kind::Etcd];
 
 /// Creates a member without starting it.
@@ -212,7 +212,7 @@ pub fn spawn(command: &mut Command) -> Process {
     Process(command.spawn().expect("the binary was built"))
 }
 
-/// Starts a command whose standard error goes to a file: a pipe that is not read would block it.
+/// Starts a command whose standard error goes to a file, because an unread pipe would fill up and block the command.
 pub fn spawn_with_log(command: &mut Command, log: &Path) -> Process {
     let log = File::create(log).expect("there is room for a log");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);

@@ -97,7 +97,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Skips the rest of a declaration, up to the bracket that closes the surrounding block.
+    /// Skips the rest of a declaration. Stops after its `;` or `,`, or before the enclosing block's closing bracket.
     fn skip_declaration(&mut self) {
         while let Some(token) = self.peek() {
             match token {
@@ -171,7 +171,7 @@ impl Reader<'_> {
     }
 }
 
-/// Returns the original and the exported name of `type A as B`.
+/// Parses an export list entry such as `type A as B` into its original name and its exported name.
 fn listing(tokens: &[Token]) -> Option<(String, String)> {
     let words = tokens.iter().filter_map(|token| match token {
         Token::Word(word) if word != "type" && word != "as" => Some(word.clone()),

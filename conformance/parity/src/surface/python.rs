@@ -8,7 +8,7 @@ use super::Surface;
 
 const READER: &str = include_str!("python.py");
 
-/// Returns the public names of one module of the package in this folder, or of the package if `module` is empty.
+/// Returns the public names in `module`, which is relative to `package`. An empty `module` means the package itself.
 pub fn surface(package: &Path, module: &str) -> Result<Surface, String> {
     let mut command = Command::new("python3");
     command.arg("-").arg(package).arg(module);

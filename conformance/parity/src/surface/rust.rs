@@ -128,7 +128,7 @@ impl Crate {
         }
     }
 
-    /// Returns the module and the name of the definition that a module re-exports under this path.
+    /// Resolves the re-export `path::name` in the module `from`. Returns the defining module and the item's name.
     fn find(
         &self,
         from: &[String],

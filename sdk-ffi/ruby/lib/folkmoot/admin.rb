@@ -30,7 +30,7 @@ module Folkmoot
       Calls.await { @handle.alarm_disarm(_1, Raw::Alarm.new(member_id: Arg.member(alarm.member_id), kind:)) }
     end
 
-    # Returns the unused space of one member to its file system.
+    # Defragments one member, which releases its unused disk space.
     def defragment(endpoint) = Calls.await { @handle.defragment(_1, Arg.text(endpoint, :endpoint)) }
 
     # Hashes the keys and values of one member up to +revision+; 0 means the latest.
@@ -98,7 +98,7 @@ module Folkmoot
       Calls.await { @handle.role_grant(_1, Arg.text(role, :role), Arg.keys(keys, prefix), access) }
     end
 
-    # Revokes a permission. The keys must be exactly those of a grant.
+    # Revokes a permission. The key range must exactly match the range that was granted.
     def role_revoke(role, keys = nil, prefix: nil)
       Calls.await { @handle.role_revoke(_1, Arg.text(role, :role), Arg.keys(keys, prefix)) }
     end

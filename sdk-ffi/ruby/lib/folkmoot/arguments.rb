@@ -4,7 +4,8 @@ module Folkmoot
   Native = FolkmootCalls
   Raw = FolkmootRecords
 
-  # Checks arguments, and converts them for the bindings, whose own errors would not name the argument.
+  # Validates arguments and converts them for the generated bindings. Unlike the bindings' own errors, these errors name
+  # the argument.
   module Arg
     INT64 = (-2**63...2**63).freeze
 
@@ -39,7 +40,7 @@ module Folkmoot
       [true, false].include?(value) ? value : raise(TypeError, "#{name} must be true or false, not #{value.inspect}")
     end
 
-    # The bindings represent a duration as the time since 1970.
+    # The generated bindings represent a duration as a +Time+: its offset from the Unix epoch.
     def seconds(value, name)
       seconds = of_type(value, Numeric, name).to_f
       return Time.at(seconds) if (0..1e10).cover?(seconds)
@@ -66,7 +67,7 @@ module Folkmoot
 
     def times(**times) = times.to_h { |name, value| [name, optional(:seconds, value, name)] }
 
-    # Converts a hash with texts as keys. The block converts the values.
+    # Converts a hash with string or symbol keys. The block converts the values.
     def table(hash, name) = of_type(hash, Hash, name).to_h { |key, value| [text(key, "key of #{name}"), yield(value)] }
 
     # Converts one key, a range such as <tt>"a"..."b"</tt>, or a prefix.

@@ -1,7 +1,7 @@
 # frozen_string_literal: true
 
 module Folkmoot
-  # Starts native calls, and delivers their completions. Each process has one instance, with one thread.
+  # Starts native calls, and delivers their results ("completions"). Each process has one instance, with one thread.
   #
   # Calls take no lock, so they also work in signal handlers. The interpreter's lock makes operations on a hash atomic.
   class Dispatcher
@@ -12,7 +12,7 @@ module Folkmoot
       return @current if @current&.pid == Process.pid
       raise ThreadError, "a signal handler has interrupted the first call of the process" if @creation.owned?
 
-      # A signal handler may try a lock, but not wait for one.
+      # Spin, because Ruby allows +try_lock+ in a signal handler, but not +lock+.
       Thread.pass until @creation.try_lock
       begin
         @current&.pid == Process.pid ? @current : @current = new
@@ -36,7 +36,7 @@ module Folkmoot
       thread.thread_variable_set(:fork_safe, true)
     end
 
-    # Yields a new id to the block, which starts a call, and returns the reply. Interrupts must be deferred.
+    # Yields a new id to the block, which starts a call, and returns the reply. The caller must defer interrupts.
     def call
       waiter = Waiter.new(Thread::Queue.new)
       id = waiter.object_id
@@ -48,12 +48,12 @@ module Folkmoot
       cancel(id, waiter) unless reply
     end
 
-    # Registers a callback until the native library drops it, and returns its id.
+    # Registers a callback and returns its id. The callback is kept until the native library drops it.
     def callback(&block) = block.object_id.tap { @callbacks[_1] = block }
 
     private
 
-    # Without the thread, a waiter receives completions itself.
+    # Once the dispatcher thread has stopped, each waiter polls for completions itself.
     def wait(waiter) = (@is_stopped ? receive(0.01) : waiter.wakeups.pop until waiter.reply)
 
     def cancel(id, waiter)
@@ -67,7 +67,7 @@ module Folkmoot
     def run
       Calls.interruptible { loop { receive(nil) } }
     ensure
-      # At exit, Ruby kills this thread while others still release their locks.
+      # At exit, Ruby kills this thread while other threads are still releasing their locks.
       @is_stopped = true
       @waiters.values.each { _1.wakeups << true }
     end
@@ -100,7 +100,7 @@ module Folkmoot
     end
   end
 
-  # The forms of native calls.
+  # Helpers for making native calls.
   module Calls
     module_function
 
@@ -108,7 +108,8 @@ module Folkmoot
 
     def uninterrupted(&block) = with_interrupts(:never, &block)
 
-    # The fibers of a scheduler share the mask of their thread, and need none: they are stopped only while they wait.
+    # Under a fiber scheduler, leave the interrupt mask alone, because all fibers of the thread share it. Fibers need no
+    # mask anyway: they can only be stopped while they wait.
     def with_interrupts(timing) = Fiber.current_scheduler ? yield : Thread.handle_interrupt(Object => timing) { yield }
 
     # Runs a call that does not wait.
@@ -118,13 +119,14 @@ module Folkmoot
       raise Records.error(e.failure), cause: nil
     end
 
-    # Runs a call that waits. The block starts it, with the id that it receives.
+    # Runs a call that waits. The block receives a call id, and must start the call with it.
     def await(&start)
       reply = uninterrupted { Dispatcher.current.call(&start) }
       reply.failed? ? raise(Records.error(reply.value)) : Records.convert(reply)
     end
 
-    # Opens a resource with the block. Passes it to +body+ and closes it, or returns it if there is no +body+.
+    # Yields to open a resource, passes the resource to +body+, and then closes it. Without a +body+, returns the open
+    # resource.
     def scoped(body)
       return yield unless body
 
@@ -140,11 +142,12 @@ module Folkmoot
         uninterrupted(&release)
       end
     ensure
-      # An interrupt may arrive in the +ensure+ above before it has deferred them.
+      # Try again, in case an interrupt hit the +ensure+ above before it had deferred interrupts.
       uninterrupted(&release) if release
     end
 
-    # An error of the release must not replace an error of the block, or revive a killed thread.
+    # With +quietly+, an error from closing is only logged. Raising it would mask the block's own error, or revive a
+    # thread that is being killed.
     def close(resource, quietly:)
       resource.close
     rescue Forked

@@ -3,12 +3,12 @@
 module Folkmoot
   # A client of Folkmoot or etcd. It is thread-safe; create one, and share it. After a fork, it opens new connections.
   #
-  # Reads are retried at other members until the request timeout. A write is sent once, and raises {Ambiguous} if its
+  # Reads are retried on other members until the request times out. A write is sent once, and raises {Ambiguous} if its
   # response is lost.
   class Client
     include Administration
 
-    # Like +new+, but waits for the response of one member. With a block, closes the client at its end.
+    # Like +new+, but waits for a member to respond. With a block, closes the client when the block ends.
     def self.open(endpoints = nil, **options, &block)
       Calls.scoped(block) do
         client = new(endpoints, **options)
@@ -18,14 +18,14 @@ module Folkmoot
       end
     end
 
-    # Creates a client without a request.
+    # Creates a client without contacting the store.
     #
     # @param endpoints [String, Array] "host:port" or URLs; by default FOLKMOOT_ENDPOINTS
     # @param tls [Hash] the files +ca+, +cert+ and +key+, or the texts +ca_pem+, +cert_pem+ and +key_pem+;
-    #   +server_name+; +skip_verify+, for tests only. Without a CA, the authorities of the system are trusted.
+    #   +server_name+; +skip_verify+, for tests only. Without a CA, the system's CAs are trusted.
     # @param namespace prefix of all keys
-    # @param connect_timeout limit of one connection attempt; 2 s by default
-    # @param request_timeout limit of a request with its retries; 5 s by default
+    # @param connect_timeout timeout of one connection attempt; 2 s by default
+    # @param request_timeout timeout of a request, including its retries; 5 s by default
     # @param auto_sync interval at which the endpoints are updated from the member list
     def initialize(endpoints = nil, user: nil, password: nil, tls: nil, namespace: "", connect_timeout: nil,
                    request_timeout: nil, auto_sync: nil)
@@ -38,10 +38,10 @@ module Folkmoot
       @handle = Calls.now { Native::NativeClient.new(options) }
     end
 
-    # Waits for the response of one member.
+    # Checks the connection by waiting for any member to respond.
     def verify = Calls.await { @handle.verify(_1) }
 
-    # Returns a client that adds this prefix to all keys. Closing one of the two closes both.
+    # Returns a client that adds this prefix to all keys. Closing either client closes both.
     def namespace(prefix)
       dup.tap { |client| client.handle = Calls.now { @handle.namespace(Arg.bytes(prefix, :prefix)) } }
     end
@@ -70,7 +70,7 @@ module Folkmoot
       Calls.await { @handle.compact(_1, Arg.integer(revision, :revision), Arg.flag(physical, :physical)) }
     end
 
-    # Watches keys. Each later change is delivered once and in order, also across lost connections.
+    # Watches keys. Each later change is delivered once and in order, even across reconnects.
     #
     # @param progress also delivers empty batches, which report the current revision
     # @param fail_when_full raises {Overflow} if the reader falls behind, instead of catching up later
@@ -96,8 +96,8 @@ module Folkmoot
 
     # Opens a session. With a block, closes it at the end.
     #
-    # @param ttl how long it survives without contact to the store; 15 s by default
-    # @param allow_short_ttl accepts a TTL that a leader election in the store may outlast
+    # @param ttl how long it survives without contact with the store; 15 s by default
+    # @param allow_short_ttl accepts a TTL so short that the session may expire during a Raft election
     def session(ttl: nil, allow_short_ttl: false, &block)
       options = Raw::SessionOptions.new(**Arg.times(ttl:), **Arg.flags(allow_short_ttl:))
       Calls.scoped(block) { Session.new(Calls.await { @handle.session(_1, options) }) }
@@ -106,7 +106,7 @@ module Folkmoot
     # Returns the leader of an election, or nil.
     def leader(name) = Calls.await { @handle.leader(_1, Arg.text(name, :name)) }
 
-    # Follows the leader of an election, without being a candidate.
+    # Observes the leader of an election, without being a candidate.
     def observe(name, &block) = Stream.open(block) { Calls.await { @handle.observe(_1, Arg.text(name, :name)) } }
 
     # Returns a registry. Its balancers prefer instances in +zone+.

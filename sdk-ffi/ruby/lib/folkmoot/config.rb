@@ -23,15 +23,17 @@ module Folkmoot
       typed(type, **options) { |config| config.watch { yield _1 if _1.kind == :changed } }
     end
 
-    # Reads the items as one object and follows them. Raises if neither the store nor the cache has a valid one.
+    # Decodes the items into one object, and keeps it up to date. Raises if neither the store nor the cache has a valid
+    # configuration.
     #
-    # @param type [Class, #call, nil] a Struct, a class that takes the items as keywords, or a converter of their hash
-    # @param extends namespaces for values that this one does not set
-    # @param validate [#call] receives the old configuration (nil at first) and the new one. It raises, or returns
-    #   false, to reject.
+    # @param type [Class, #call, nil] a Struct, a class that takes the items as keywords, or a callable that takes them
+    #   as a hash
+    # @param extends fallback namespaces for values that this namespace does not set
+    # @param validate [#call] receives the old configuration (nil at first) and the new one. It rejects the new one by
+    #   raising or returning false.
     # @param cache_dir folder for the last valid configuration, so that the program can start without the store
-    # @param initial_timeout wait for the store, after which the cache is used
-    # @param debounce time within which changes are combined
+    # @param initial_timeout how long to wait for the store before falling back to the cache
+    # @param debounce changes are batched until none has arrived for this long
     def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil, &block)
       options = Raw::ConfigOptions.new(extends: Arg.texts(extends, :extends), **Arg.times(initial_timeout:, debounce:),
                                        cache_dir: Arg.optional(:path, cache_dir, :cache_dir))
@@ -69,7 +71,7 @@ module Folkmoot
     end
   end
 
-  # A configuration that follows the store, and keeps its last valid value.
+  # A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value.
   class ConfigWatch
     def initialize(handle, decode)
       @handle = handle
@@ -84,13 +86,13 @@ module Folkmoot
       newer ? (@last = [newer.id, @decode.call(newer.json)]).last : value
     end
 
-    # Whether the store is unreachable, so that the configuration may be outdated.
+    # Whether the store is unreachable, in which case the configuration may be outdated.
     def stale? = Calls.now { @handle.is_stale }
 
-    # Follows the configuration, from the current one on. It may skip values, but never the latest.
+    # Streams the current configuration, then each change. It may skip values, but never the latest.
     def watch(&block) = Stream.open(block, method(:event)) { Calls.now { @handle.watch } }
 
-    # Stops following the store, once the streams of {#watch} are closed too.
+    # Stops updating the configuration once the streams of {#watch} are closed too.
     def close = @handle.stop
 
     private

@@ -55,10 +55,10 @@ module Folkmoot
   # The object was created before a fork and is used in the child.
   class Forked < SessionError; end
 
-  # The lock is not held, or no longer.
+  # The lock was never acquired, or is no longer held.
   class NotHeld < LockError; end
 
-  # The leadership is not held, or no longer.
+  # The caller is not the leader, or has lost the leadership.
   class NotLeader < LockError; end
 
   # The lock has a holder or waiters, and the call does not wait.
@@ -83,7 +83,7 @@ module Folkmoot
   # The store was replaced, or restored from a backup.
   class ClusterReset < WatchError; end
 
-  # All members that responded are behind an earlier response.
+  # All members that responded returned older data than this client has already seen.
   class StaleRead < Error; end
 
   # The configuration does not parse, or does not fit its type.

@@ -4,9 +4,9 @@ module Folkmoot
   def self.record(fields, &) = Struct.new(*fields, keyword_init: true, &)
   private_class_method :record
 
-  # The origin of a response, and the revision of the store at that time.
+  # The member that responded, and the revision of the store at that time.
   Header = record(%i[cluster_id member_id revision raft_term])
-  # A stored key. Keys and values are UTF-8 strings if they are valid as such, and otherwise binary ones.
+  # A stored key. Keys and values are UTF-8 strings if they are valid UTF-8, and binary strings otherwise.
   KeyValue = record(%i[key value create_revision mod_revision version lease])
   # +count+ ignores the limit, and +more+ is true if the limit left keys out.
   GetResponse = record(%i[header kvs more count])
@@ -20,7 +20,7 @@ module Folkmoot
   WatchBatch = record(%i[revision events])
   Lease = record(%i[id ttl])
   LeaseTtl = record(%i[granted remaining keys])
-  # Identifies one holder of a lock. A resource rejects revisions below the highest that it has seen.
+  # Identifies one holder of a lock. A protected resource must reject a revision below the highest it has seen.
   FencingToken = record(%i[cluster_id revision key])
   # The holder of a lock, or a waiter.
   Contender = record(%i[key owner lease revision])
@@ -50,12 +50,12 @@ module Folkmoot
 
   # Converts generated values to the records above.
   module Records
-    # Fields that the bindings return as numbers, and the API as symbols.
+    # Enum fields. The bindings return them as numbers, but the public API uses symbols.
     ENUMS = {
       Event => { kind: Raw::EventKind }, Instance => { health: Raw::Health }, ConfigEvent => { source: Raw::Source },
       Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access }
     }.freeze
-    # The record for each generated class of the same name.
+    # Maps each generated class to the public record of the same name.
     TYPES = Folkmoot.constants.filter_map do |name|
       scope = [Raw, Native].find { _1.const_defined?(name, false) }
       [scope.const_get(name), Folkmoot.const_get(name)] if scope

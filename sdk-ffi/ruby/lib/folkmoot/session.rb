@@ -1,7 +1,7 @@
 # frozen_string_literal: true
 
 module Folkmoot
-  # A lease that native threads keep alive, also while Ruby is busy.
+  # A lease that native threads keep alive, even while Ruby is busy.
   #
   # Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
   # the lease is revoked when the session and its guards are garbage-collected.
@@ -18,7 +18,7 @@ module Folkmoot
     # The last known state: +:active+, +:suspended+, +:lost+ or +:closed+. Call {#check} before relying on it.
     def state = Calls.now { @handle.state }
 
-    # Follows the state, from the current one to the final one.
+    # Streams the current state, then each change, until the session ends.
     def states(&block) = Stream.open(block) { Calls.now { @handle.states } }
 
     # Raises if the session is over. Sends no request.
@@ -27,7 +27,7 @@ module Folkmoot
     # Waits until the session is over, and returns the reason.
     def lost = Calls.await { @handle.lost(_1) }
 
-    # @param owner text for clients that list the contenders
+    # @param owner label shown to clients that list the holder and waiters
     # @param lock_delay extra wait after the previous holder has lost its session
     def mutex(name, owner: "", lock_delay: 0)
       lock_delay = Arg.seconds(lock_delay, :lock_delay)
@@ -40,13 +40,14 @@ module Folkmoot
     # Stops the keepalives without revoking the lease. Its keys remain for the TTL.
     def detach = Calls.now { @handle.detach }
 
-    # Revokes the lease, which releases all locks. Waits at most 5 s; after a failure, the lease expires.
+    # Revokes the lease, which releases all locks. Waits at most 5 s; on failure, the lease is left to expire.
     def close = Calls.await { @handle.revoke(_1) }
   end
 
   # A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
   #
-  # A loss does not interrupt the holder. So write to the store with {#txn}, and send {#token} to other resources.
+  # The holder is not interrupted when it loses the lock or leadership. So write to the store with {#txn}, and send
+  # {#token} to other resources.
   class Held
     def initialize(handle)
       @handle = handle
@@ -58,16 +59,18 @@ module Folkmoot
 
     def key = token.key
 
-    # Raises after the release, or if the session is over. Sends no request, so it misses a deleted key.
+    # Raises if the lock or leadership was released, or the session has ended. This check sends no request, so it does
+    # not detect that the holder's key was deleted.
     def check = Calls.now { @handle.check }
 
-    # Returns a transaction that the store rejects once this holder has lost.
+    # Returns a transaction that the store rejects once the lock or leadership is lost.
     def txn = Txn.new(@handle)
 
-    # Waits for the loss, and returns the reason; nil if this holder released it.
+    # Waits until the lock or leadership is lost, and returns the reason; nil after a normal release.
     def lost = Calls.await { @handle.lost(_1) }
 
-    # Releases it, unless that is done. Raises if it was lost earlier, because the work was then unprotected.
+    # Releases the lock or leadership, unless already released. Raises if it was lost earlier, because the caller's work
+    # may then have run unprotected.
     def close
       return if @is_released
 
@@ -87,7 +90,7 @@ module Folkmoot
 
   # A held lock.
   class Guard < Held
-    # Releases the lock, and returns whether it was still held. An interrupt only ends the wait.
+    # Releases the lock, and returns whether it was still held. An interrupt does not stop the release.
     def unlock = release
 
     # Keeps the lock until the session ends, even if this guard is closed or garbage-collected.
@@ -102,7 +105,7 @@ module Folkmoot
     # Changes the published value.
     def proclaim(value) = Calls.await { @handle.proclaim(_1, Arg.bytes(value, :value)) }
 
-    # Resigns, and returns whether the leadership was still held. An interrupt only ends the wait.
+    # Resigns, and returns whether the leadership was still held. An interrupt does not stop the release.
     def resign = release
   end
 
@@ -132,7 +135,7 @@ module Folkmoot
   class Election
     def initialize(handle) = @handle = handle
 
-    # Waits until this candidate leads, and publishes +value+. With a block, resigns at its end.
+    # Waits until this candidate leads, and publishes +value+. With a block, resigns when the block ends.
     def campaign(value, timeout: nil, &block)
       arguments = [Arg.bytes(value, :value), Arg.optional(:seconds, timeout, :timeout)]
       Calls.scoped(block) { Leadership.new(Calls.await { @handle.campaign(_1, *arguments) }) }
@@ -140,7 +143,7 @@ module Folkmoot
 
     def leader = Calls.await { @handle.leader(_1) }
 
-    # Follows the leader, from the current one on. It may skip leaders, but never the latest.
+    # Streams the current leader, then each change. It may skip leaders, but never the latest.
     def observe(&block) = Stream.open(block) { Calls.await { @handle.observe(_1) } }
   end
 end

@@ -17,7 +17,7 @@ module Folkmoot
         Raw::Op::GET.new(Raw::Get.new(keys: Arg.keys(key, prefix), options:))
       end
 
-      # @param lease id of a lease with which the key is deleted
+      # @param lease id of a lease to attach the key to; the key is deleted when the lease ends
       # @param prev also returns the previous value
       def put(key, value, lease: 0, prev: false, keep_value: false, keep_lease: false)
         options = Raw::PutOptions.new(lease: Arg.integer(lease, :lease), **Arg.flags(prev:, keep_value:, keep_lease:))

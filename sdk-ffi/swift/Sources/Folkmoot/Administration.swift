@@ -38,7 +38,7 @@ extension Client {
         try await call { handle.alarmDisarm(call: $0, alarm: alarm) }
     }
 
-    /// Returns the unused space of one member to its file system.
+    /// Defragments one member, which releases its unused disk space.
     public func defragment(endpoint: String) async throws {
         try await perform { handle.defragment(call: $0, endpoint: endpoint) }
     }
@@ -125,7 +125,7 @@ public struct Auth: Sendable {
         try await perform { handle.roleGrant(call: $0, role: role, keys: keys, access: access) }
     }
 
-    /// Revokes a permission. The keys must be exactly those of a grant.
+    /// Revokes a permission. The key range must exactly match the range that was granted.
     public func roleRevoke(_ role: String, keys: Keys) async throws {
         try await perform { handle.roleRevoke(call: $0, role: role, keys: keys) }
     }

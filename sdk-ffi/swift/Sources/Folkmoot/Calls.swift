@@ -14,7 +14,7 @@ final class Locked<Value>: @unchecked Sendable {
     func with<T>(_ body: (inout Value) throws -> T) rethrows -> T { try lock.withLock { try body(&value) } }
 }
 
-/// Delivers the completions of native calls. Only its thread waits in native code.
+/// Delivers the results ("completions") of native calls. Only the dispatcher's own thread blocks in native code.
 enum Dispatcher {
     static let lastId = Locked<Int64>(0)
     static let waiters = Locked<[Int64: CheckedContinuation<Reply, any Error>]>([:])
@@ -25,7 +25,7 @@ enum Dispatcher {
 
     /// Starts the thread on first use.
     static let started = Result {
-        // The generated code would end the process if its library has another version.
+        // Check the version first, because the generated code aborts the process on a mismatch.
         let version = String(cString: folkmoot_version())
         guard version == sdkVersion else {
             throw FolkmootError(.failedPrecondition, "native library has version \(version), link version \(sdkVersion)")
@@ -43,7 +43,7 @@ enum Dispatcher {
         }
     }
 
-    /// Registers a callback until the native library drops it, and returns its id.
+    /// Registers a callback and returns its id. The callback is kept until the native library drops it.
     static func callback(_ body: @escaping @Sendable (Reply) -> Void) -> Int64 {
         let id = nextId()
         callbacks.with { $0[id] = body }
@@ -82,7 +82,7 @@ func call<T>(isCancellable: Bool = true, _ start: (Int64) throws -> Void) async 
             Dispatcher.waiters.with { $0[id] = continuation }
             do {
                 try start(id)
-                // The handler may have run before the call existed.
+                // Check again: `onCancel` may have run before there was a call to cancel.
                 if isCancellable { try Task.checkCancellation() }
             } catch {
                 Dispatcher.cancel(id, throwing: error)
@@ -99,7 +99,7 @@ func perform(isCancellable: Bool = true, _ start: (Int64) throws -> Void) async 
     let _: Never? = try await call(isCancellable: isCancellable, start)
 }
 
-/// Runs `body` and then `release`. An error of `body` takes precedence.
+/// Runs `body` and then `release`. If both throw, the error from `body` takes precedence.
 func scoped<T: Sendable>(
     _ body: @Sendable () async throws -> T, release: @Sendable () async throws -> Void
 ) async throws -> T {
@@ -113,7 +113,7 @@ func scoped<T: Sendable>(
 }
 
 extension Duration {
-    /// Converts to seconds. The generated code would end the process for a negative or huge duration.
+    /// Converts to seconds. Throws for a negative or huge duration, which would crash the generated code.
     func interval(_ name: String) throws -> TimeInterval {
         guard self >= .zero && self <= .seconds(10_000_000_000) else {
             throw FolkmootError(.invalidArgument, "\(name) must be from 0 to 1e10 seconds, not \(self)")

@@ -3,7 +3,7 @@ import Foundation
 
 /// A client of Folkmoot or etcd. Copies share the connections.
 ///
-/// Reads are retried at other members until the request timeout. A write is sent once, and fails with `ambiguous` if
+/// Reads are retried on other members until the request times out. A write is sent once, and fails with `ambiguous` if
 /// its response is lost.
 public struct Client: Sendable {
     let handle: NativeClient
@@ -13,10 +13,10 @@ public struct Client: Sendable {
     /// - Parameters:
     ///   - endpoints: members, as `host:port` or URLs; by default `FOLKMOOT_ENDPOINTS`
     ///   - namespace: prefix of all keys
-    ///   - connectTimeout: limit of one connection attempt; 2 s by default
-    ///   - requestTimeout: limit of a request with its retries; 5 s by default
+    ///   - connectTimeout: timeout of one connection attempt; 2 s by default
+    ///   - requestTimeout: timeout of a request, including its retries; 5 s by default
     ///   - autoSync: interval at which the endpoints are updated from the member list
-    ///   - lazy: whether to return without waiting for the response of a member
+    ///   - lazy: whether to return without waiting for a member to respond
     public static func connect(
         endpoints: [String]? = nil, user: String? = nil, password: String? = nil, tls: TlsOptions? = nil,
         namespace: String = "", connectTimeout: Duration? = nil, requestTimeout: Duration? = nil,
@@ -44,12 +44,12 @@ public struct Client: Sendable {
 
     public var auth: Auth { Auth(handle: handle.auth()) }
 
-    /// Waits for the response of one member.
+    /// Checks the connection by waiting for any member to respond.
     public func verify() async throws {
         try await perform { handle.verify(call: $0) }
     }
 
-    /// Returns a client that adds this prefix to all keys. Closing one of the two closes both.
+    /// Returns a client that adds this prefix to all keys. Closing either client closes both.
     public func namespace(_ prefix: String) throws -> Client {
         Client(handle: try now { try handle.namespace(prefix: prefix.folkmootData) })
     }
@@ -80,7 +80,7 @@ public struct Client: Sendable {
         try await call { handle.compact(call: $0, revision: revision, physical: physical) }
     }
 
-    /// Watches keys. Each later change is delivered once and in order, also across lost connections.
+    /// Watches keys. Each later change is delivered once and in order, even across reconnects.
     ///
     /// `progress` adds empty batches with the current revision. With `failWhenFull`, a reader that falls behind gets
     /// `overflow`, instead of catching up later.
@@ -118,9 +118,9 @@ public struct Client: Sendable {
         try await call { handle.leases(call: $0) }
     }
 
-    /// Opens a session, which survives `ttl` without contact to the store; 15 s by default.
+    /// Opens a session, which survives `ttl` without contact with the store; 15 s by default.
     ///
-    /// `allowShortTtl` accepts a TTL that a leader election in the store may outlast.
+    /// `allowShortTtl` accepts a TTL so short that the session may expire during a Raft election.
     public func session(ttl: Duration? = nil, allowShortTtl: Bool = false) async throws -> Session {
         let options = SessionOptions(ttl: try ttl?.interval("ttl"), allowShortTtl: allowShortTtl)
         return Session(handle: try await call { handle.session(call: $0, options: options) })
@@ -131,7 +131,7 @@ public struct Client: Sendable {
         try await call { handle.leader(call: $0, name: name) }
     }
 
-    /// Follows the leader of an election, without being a candidate.
+    /// Observes the leader of an election, without being a candidate.
     public func observe(_ name: String) async throws -> Events<LeaderEvent> {
         Events(handle: try await call { handle.observe(call: $0, name: name) })
     }

@@ -25,19 +25,20 @@ public struct Config: Sendable {
         return try await call { handle.publish(call: $0, items: encoded, basedOn: basedOn) }
     }
 
-    /// Follows the items as one object. Invalid configurations are logged and skipped.
+    /// Watches the items, decoded into one object. Invalid configurations are logged and skipped.
     public func watch<T: Decodable & Sendable>(_ type: T.Type) async throws -> Events<ConfigChange<T>> {
         let all = try await typed(type).watch()
         return Events(handle: all.handle) { if case .changed(let change) = try all.convert($0) { change } else { nil } }
     }
 
-    /// Reads the items as one object and follows them. Fails if neither the store nor the cache has a valid one.
+    /// Decodes the items into one object, and keeps it up to date. Fails if neither the store nor the cache has a valid
+    /// configuration.
     ///
     /// - Parameters:
-    ///   - extends: namespaces for values that this one does not set
+    ///   - extends: fallback namespaces for values that this namespace does not set
     ///   - cacheDir: folder for the last valid configuration, so that the program can start without the store
-    ///   - initialTimeout: wait for the store, after which the cache is used
-    ///   - debounce: time within which changes are combined
+    ///   - initialTimeout: how long to wait for the store before falling back to the cache
+    ///   - debounce: changes are batched until none has arrived for this long
     ///   - validate: throws to reject a configuration
     public func typed<T: Decodable & Sendable>(
         _ type: T.Type, extends: [String] = [], cacheDir: String? = nil, initialTimeout: Duration? = nil,
@@ -83,7 +84,7 @@ public enum ConfigEvent<T: Sendable>: Sendable {
     case fresh
 }
 
-/// A configuration that follows the store, and keeps its last valid value.
+/// A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value.
 public struct ConfigWatch<T: Decodable & Sendable>: Sendable {
     let handle: NativeConfigReader
     private let last = Locked<(id: Int64, value: T)?>(nil)
@@ -101,10 +102,10 @@ public struct ConfigWatch<T: Decodable & Sendable>: Sendable {
         }
     }
 
-    /// Whether the store is unreachable, so that the configuration may be outdated.
+    /// Whether the store is unreachable, in which case the configuration may be outdated.
     public var isStale: Bool { get throws { try now(handle.isStale) } }
 
-    /// Follows the configuration, from the current one on. It may skip values, but never the latest.
+    /// Streams the current configuration, then each change. It may skip values, but never the latest.
     public func watch() throws -> Events<ConfigEvent<T>> {
         Events(handle: try now(handle.watch)) { reply in
             switch try reply.value() as ConfigEventRecord {

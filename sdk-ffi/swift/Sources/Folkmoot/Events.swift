@@ -1,7 +1,7 @@
 import FolkmootBindings
 import Foundation
 
-/// A stream of events, for one reader. A cancelled wait loses no event. The stream ends with its last copy.
+/// A stream of events, for one reader. A cancelled wait loses no event. Dropping the last copy closes the stream.
 public struct Events<Element: Sendable>: AsyncSequence, AsyncIteratorProtocol, Sendable {
     let handle: NativeStream
     /// Returns nil to skip an event.

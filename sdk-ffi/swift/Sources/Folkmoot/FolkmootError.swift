@@ -3,7 +3,7 @@ import Foundation
 
 /// An error of the client. A cancelled task throws `CancellationError` instead.
 public struct FolkmootError: Error, Hashable, CustomStringConvertible {
-    /// The reason of an error. Its raw value is the same in all SDKs.
+    /// The kind of error. Its raw value is the same in all SDKs.
     public enum Code: String, Sendable {
         /// The call was cancelled.
         case cancelled = "CANCELLED"
@@ -21,9 +21,9 @@ public struct FolkmootError: Error, Hashable, CustomStringConvertible {
         case sessionLost = "SESSION_LOST"
         /// The object was created before a fork and is used in the child.
         case forked = "FORKED"
-        /// The lock is not held, or no longer.
+        /// The lock was never acquired, or is no longer held.
         case notHeld = "NOT_HELD"
-        /// The leadership is not held, or no longer.
+        /// The caller is not the leader, or has lost the leadership.
         case notLeader = "NOT_LEADER"
         /// The lock has a holder or waiters, and the call does not wait.
         case wouldBlock = "WOULD_BLOCK"
@@ -37,7 +37,7 @@ public struct FolkmootError: Error, Hashable, CustomStringConvertible {
         case overflow = "OVERFLOW"
         /// The store was replaced, or restored from a backup.
         case clusterReset = "CLUSTER_RESET"
-        /// All members that responded are behind an earlier response.
+        /// All members that responded returned older data than this client has already seen.
         case staleRead = "STALE_READ"
         /// The configuration does not parse, or does not fit its type.
         case invalidConfig = "INVALID_CONFIG"

@@ -118,7 +118,7 @@ extension Compare {
 }
 
 extension TlsOptions {
-    /// Takes paths of PEM files. Without `ca`, the authorities of the system are trusted.
+    /// Takes paths of PEM files. Without `ca`, the system's CAs are trusted.
     public init(ca: String? = nil, cert: String? = nil, key: String? = nil, serverName: String? = nil) {
         self.init(
             caFile: ca, caPem: nil, certFile: cert, certPem: nil, keyFile: key, keyPem: nil, serverName: serverName,

@@ -8,7 +8,7 @@ public struct Registry: Sendable {
     /// Registers an instance, and registers it again after failures of the store.
     ///
     /// - Parameters:
-    ///   - ttl: how long the instance stays listed without contact to the store; 15 s by default
+    ///   - ttl: how long the instance stays listed without contact with the store; 15 s by default
     ///   - health: runs every 5 s. The health changes after three bad or two good results in a row. A check that
     ///     throws, or takes more than 3 s, counts as down.
     public func register(
@@ -39,7 +39,7 @@ public struct Registry: Sendable {
         try await call { handle.resolve(call: $0, service: service) }
     }
 
-    /// Follows a service: all instances first, then each change.
+    /// Watches a service: all instances first, then each change.
     public func subscribe(_ service: String) async throws -> Events<ServiceEvent> {
         Events(handle: try await call { handle.subscribe(call: $0, service: service) })
     }
@@ -49,7 +49,8 @@ public struct Registry: Sendable {
     }
 }
 
-/// A registered instance. It is deregistered with its last copy, so keep one until you call ``deregister()``.
+/// A registered instance. It is deregistered when the last copy of this value is dropped, so keep a copy until you call
+/// ``deregister()``.
 public struct Registration: Sendable {
     let handle: NativeRegistration
 
@@ -57,7 +58,7 @@ public struct Registration: Sendable {
 
     public func setHealth(_ health: Health) throws { try now { try handle.setHealth(health: health) } }
 
-    /// Returns the one stream of this registration's events. It keeps up to 64 unread ones.
+    /// Returns this registration's event stream, which all callers share. It buffers up to 64 unread events.
     public func events() throws -> Events<RegistrationEvent> { Events(handle: try now(handle.events)) }
 
     /// Marks the instance as draining, and waits for `grace` so that clients stop sending calls.
@@ -65,11 +66,11 @@ public struct Registration: Sendable {
         try await perform { handle.drain(call: $0, grace: try grace.interval("grace")) }
     }
 
-    /// Removes the instance at once, also in a cancelled task. Further calls have no effect.
+    /// Removes the instance at once, even in a cancelled task. Further calls have no effect.
     public func deregister() async throws { try await perform(isCancellable: false, handle.deregister) }
 }
 
-/// Selects instances of a service without a request. While the store is unreachable, it uses the last known ones.
+/// Picks instances of a service locally. While the store is unreachable, it uses the last known instances.
 public struct Balancer: Sendable {
     let handle: NativeBalancer
 

@@ -17,7 +17,7 @@ public struct Session: Sendable {
     /// The last known state. Call ``check()`` before relying on the session.
     public var state: SessionState { get throws { try now(handle.state) } }
 
-    /// Follows the state, from the current one to the final one.
+    /// Streams the current state, then each change, until the session ends.
     public func states() throws -> Events<SessionState> { Events(handle: try now(handle.states)) }
 
     /// Throws if the session is over. Sends no request.
@@ -28,8 +28,8 @@ public struct Session: Sendable {
         try await call { handle.lost(call: $0) }
     }
 
-    /// Returns the lock with this name. `owner` is a text for clients that list the contenders. `lockDelay` is an
-    /// extra wait after the previous holder has lost its session.
+    /// Returns the lock with this name. `owner` is a label shown to clients that list the holder and waiters.
+    /// `lockDelay` is an extra wait after the previous holder has lost its session.
     public func mutex(_ name: String, owner: String = "", lockDelay: Duration = .zero) throws -> Mutex {
         let options = WaiterOptions(value: owner.folkmootData, lockDelay: try lockDelay.interval("lockDelay"))
         return Mutex(handle: try now { try handle.mutex(name: name, options: options) })
@@ -42,14 +42,14 @@ public struct Session: Sendable {
     /// Stops the keepalives without revoking the lease. Its keys remain for the TTL.
     public func detach() throws { try now(handle.detach) }
 
-    /// Revokes the lease, which releases all locks. Waits at most 5 s, also in a cancelled task.
+    /// Revokes the lease, which releases all locks. Waits at most 5 s, even in a cancelled task.
     public func close() async throws { try await perform(isCancellable: false, handle.revoke) }
 }
 
-/// A held lock or leadership. It is released with its last reference, which may be before the end of the scope.
+/// A held lock or leadership. It is released when its last reference is dropped, possibly before the scope ends.
 ///
-/// A process that was paused beyond the TTL of its session resumes without having noticed the loss. So write to the
-/// store with ``txn()``, and send ``token`` to other resources.
+/// A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
+/// to the store with ``txn()``, and send ``token`` to other resources.
 public class Held: @unchecked Sendable {
     let handle: NativeHeld
     let isReleased = Locked(false)
@@ -61,13 +61,14 @@ public class Held: @unchecked Sendable {
         token = try now(handle.token)
     }
 
-    /// Throws after the release, or if the session is over. Sends no request, so it misses a deleted key.
+    /// Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
+    /// not detect that the holder's key was deleted.
     public func check() throws { try now(handle.check) }
 
-    /// Returns a transaction that the store rejects once this holder has lost.
+    /// Returns a transaction that the store rejects once the lock or leadership is lost.
     public func txn() -> Transaction { Transaction { [handle] in handle.commit(call: $0, txn: $1) } }
 
-    /// Waits for the loss, and returns the reason; nil if this holder released it.
+    /// Waits until the lock or leadership is lost, and returns the reason; nil after a normal release.
     public func lost() async throws -> FolkmootError? {
         try await call { handle.lost(call: $0) }
     }
@@ -77,7 +78,7 @@ public class Held: @unchecked Sendable {
         return try await call(isCancellable: false, handle.release)
     }
 
-    /// Runs `body` until it ends or this holder loses, and releases.
+    /// Runs `body`, then releases the lock or leadership. If it is lost first, cancels `body` and throws the reason.
     func run<T: Sendable>(
         lostCode: FolkmootError.Code, _ body: @escaping @Sendable () async throws -> T
     ) async throws -> T {
@@ -99,7 +100,7 @@ public class Held: @unchecked Sendable {
 
 /// A held lock.
 public final class Guard: Held, @unchecked Sendable {
-    /// Releases the lock, also in a cancelled task. Returns whether it was still held.
+    /// Releases the lock, even in a cancelled task. Returns whether it was still held.
     @discardableResult
     public func unlock() async throws -> Bool { try await release() }
 
@@ -117,7 +118,7 @@ public final class Leadership: Held, @unchecked Sendable {
         try await perform { handle.proclaim(call: $0, value: value.folkmootData) }
     }
 
-    /// Resigns, also in a cancelled task. Returns whether the leadership was still held.
+    /// Resigns, even in a cancelled task. Returns whether the leadership was still held.
     @discardableResult
     public func resign() async throws -> Bool { try await release() }
 }
@@ -173,6 +174,6 @@ public struct Election: Sendable {
         try await call { handle.leader(call: $0) }
     }
 
-    /// Follows the leader, from the current one on. It may skip leaders, but never the latest.
+    /// Streams the current leader, then each change. It may skip leaders, but never the latest.
     public func observe() async throws -> Events<LeaderEvent> { Events(handle: try await call(handle.observe)) }
 }

@@ -1,4 +1,4 @@
-"""The package ``folkmoot`` for threads: the same names, without ``await``.
+"""The blocking version of ``folkmoot``, for threads: the same names, without ``await``.
 
 A blocking call lets other threads run, and Ctrl-C ends it.
 """

@@ -43,7 +43,7 @@ class Watch(Stream[WatchBatch]):
 
 
 class Snapshot(Stream[bytes]):
-    """The data of one member, in pieces. The last 32 bytes are the SHA-256 hash of the rest."""
+    """A snapshot of one member, in chunks. The last 32 bytes are the SHA-256 hash of the rest."""
 
 
 class Client(ClientBase):
@@ -51,7 +51,7 @@ class Client(ClientBase):
 
     ``with Client("n1:2379,n2:2379") as client:`` waits for the store to respond on entry, and closes the
     client on exit. Without ``with``, the client connects at its first call. Any number of threads can share a
-    client. In a forked child it opens new connections. It is pickled as its configuration.
+    client. In a forked child it opens new connections. Pickling a client saves only its configuration.
 
     A read is retried on other members until ``request_timeout``. A write is sent once, and raises
     ``Ambiguous`` if its response is lost. A call interrupted by Ctrl-C may or may not have been applied.
@@ -76,11 +76,11 @@ class Client(ClientBase):
             endpoints, the environment variable ``FOLKMOOT_ENDPOINTS`` is used.
         :param user: user name for authentication. Tokens are renewed automatically.
         :param password: password of ``user``.
-        :param tls: TLS settings. Endpoints with ``https://`` use TLS also without them.
+        :param tls: TLS settings. ``https://`` endpoints use TLS even if this is not set.
         :param namespace: prefix for all keys.
         :param connect_timeout: timeout of one connection attempt in seconds, 2 by default.
-        :param request_timeout: timeout of a call in seconds, 5 by default. Calls that wait by design have
-            none.
+        :param request_timeout: timeout of a call in seconds, 5 by default. It does not limit waits, such as
+            for a lock.
         :param auto_sync: interval in seconds, at least 1, at which the client reads the member list and adds
             new members to its endpoints. Disabled by default.
         """
@@ -98,7 +98,7 @@ class Client(ClientBase):
         self.close()
 
     def verify(self) -> None:
-        """Authenticate, if there is a user, and wait for the response of one member."""
+        """Authenticate if a user is configured, and wait for any member to respond."""
         wait(self._verify())
 
     def namespace(self, prefix: Text) -> Client:
@@ -217,7 +217,7 @@ class Client(ClientBase):
         :param deletes: deliver deletions.
         :param progress: deliver an empty batch when the store reports its progress.
         :param fail_when_full: raise ``Overflow`` if the consumer is too slow, instead of pausing the watch.
-        :param buffer: maximum number of batches and of bytes that wait for the consumer, 1024 and 64 MiB by
+        :param buffer: maximum number of batches and bytes buffered for the consumer, 1024 and 64 MiB by
             default.
         """
         options = self._watch(keys, from_revision, prev, puts, deletes, progress, fail_when_full, buffer)

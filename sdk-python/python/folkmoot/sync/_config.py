@@ -21,8 +21,8 @@ from ._stream import Stream
 T = TypeVar("T")
 
 Validate = Callable[["T | None", T], "bool | None"]
-"""Validator, called in a separate thread with the current and the new value. It rejects the new one if it
-raises an exception or returns ``False``. Its timeout is five seconds."""
+"""Validator, called in a separate thread with the current and the new value. It rejects the new value by
+raising an exception or returning ``False``. Its timeout is five seconds."""
 
 
 class ConfigEvents(Stream[Union[ConfigChange[T], ConfigRejected, ConfigHeard]], Generic[T]):
@@ -154,9 +154,9 @@ class Config:
         that does not fit it, or that ``validate`` rejects, is not used: the last valid one remains. If the
         first one is invalid, the call raises ``Rejected`` or ``InvalidConfig``.
 
-        ``extends`` lists further namespaces, whose items are defaults; earlier ones take precedence.
+        ``extends`` lists other namespaces whose items serve as defaults; earlier ones take precedence.
         ``cache_dir`` is a directory for the last valid configuration, which is used if the store does not
-        respond within ``initial_timeout``, 5 s by default. Changes are applied together after a pause of
+        respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
         ``debounce``, 0.05 s by default.
         """
         pending = self._native.open(

@@ -31,7 +31,7 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    The end of ``with`` drains and deregisters it. If the object is garbage-collected, the instance is
+    Leaving the ``with`` block drains and deregisters it. If the object is garbage-collected, the instance is
     deregistered without draining.
     """
 

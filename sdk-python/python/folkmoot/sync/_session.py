@@ -207,7 +207,7 @@ class Leadership(Fenced, Held):
 
 
 class LeaderWatch(Stream[LeaderEvent]):
-    """Yields the current leader (or none), then changes. It may skip some, but never the latest."""
+    """Yields the current leader (or none), then each change. It may skip some, but never the latest."""
 
 
 class Election:
@@ -248,8 +248,8 @@ class StateWatch(Stream[SessionState]):
 class Session(SessionBase):
     """A lease that is kept alive in the background, and that reliably reports its loss.
 
-    The end of ``with`` closes it. A native thread sends the keepalives, so a busy interpreter does not lose
-    the session.
+    Leaving the ``with`` block closes it. A native thread sends the keepalives, so a busy interpreter does not
+    lose the session.
     """
 
     def __init__(self, session: native.Session) -> None:
@@ -296,6 +296,6 @@ class Session(SessionBase):
     def close(self) -> None:
         """Close the session, and release its locks and leaderships.
 
-        The call waits for the store for at most five seconds. After that, the lease expires.
+        The call waits for the store for at most five seconds. After that, the lease is left to expire.
         """
         wait(Call(self._native.end(), same))

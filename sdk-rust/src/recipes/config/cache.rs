@@ -137,8 +137,8 @@ impl Cache {
         found.into_iter().max_by_key(|(written, ..)| *written).map(|(_, cached, _)| cached)
     }
 
-    /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the client that
-    /// wrote it shared an endpoint with this client.
+    /// Decodes a cache file if it is valid and belongs to this configuration. Also returns whether the file lists one
+    /// of this client's endpoints.
     fn decode(&self, bytes: &[u8]) -> Option<(Cached, bool)> {
         let File { format, cluster_id, revision, sha256, content } = serde_json::from_slice(bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(over("us").read(), None);
         assert_eq!(tenant.read().map(|cached| cached.revision), Some(8));
         assert_eq!(plain.read(), Some(cached()));
-        // With files from two clusters, a client reads the file that matches its endpoints, and none if neither
+        // With files from two clusters, a client reads the file that matches its endpoints, or nothing if neither file
         // matches.
         let other = Cached { cluster_id: 0xdef, revision: 9, ..cached() };
         moved.write(&other).unwrap();

@@ -9,7 +9,8 @@
 //!   configuration is from the disk.
 //!
 //! # Limits
-//! Processes apply a change at slightly different times. A cached configuration may be older than that of the store.
+//! Processes apply a change at slightly different times. A cached configuration may be older than the version in the
+//! store.
 //!
 //! # Keys
 //! Each configuration item is stored under the key `config/<namespace>/items/<path>`, and any client may write it. See

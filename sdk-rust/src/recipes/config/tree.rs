@@ -127,7 +127,7 @@ fn too_large(number: &str, remedy: &str) -> String {
 
 const QUOTE: &str = "put it in quotes";
 
-/// Rejects JSON with an integer of more than 64 bits, which the parser converts to a float.
+/// Rejects JSON containing an integer that exceeds 64 bits, because the parser silently converts it to a float.
 fn check_json_integers(text: &str) -> Result<(), String> {
     let bytes = text.as_bytes();
     let mut at = 0;
@@ -343,7 +343,7 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Clash {
     pub path: String,
-    /// `None` if the item is invalid by itself.
+    /// Path of the other item, or `None` if the item at `path` is invalid by itself.
     pub other: Option<String>,
 }
 

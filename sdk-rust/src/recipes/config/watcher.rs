@@ -107,7 +107,7 @@ fn misfit(why: impl std::fmt::Display) -> String {
     format!("configuration does not fit its type: {why}")
 }
 
-/// Starts the validation of a new configuration. The arguments are the previous one and the new one.
+/// Starts the validation of a new configuration. Takes the previous configuration, if any, and the new one.
 type Validate<T> = Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<(), Refusal>> + Send + Sync>;
 
 /// Options of a typed configuration as one record, for language bindings.
@@ -175,8 +175,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Sets a validator, which receives the previous configuration, if any, and the new one.
     ///
-    /// If it returns an error or takes longer than 5 s, the last valid configuration stays in use. The validator runs
-    /// on a separate thread, so it is allowed to block.
+    /// If the validator returns an error or takes longer than 5 s, the last valid configuration stays in use. The
+    /// validator runs on a separate thread, so it is allowed to block.
     pub fn validate<E: std::fmt::Display>(
         self,
         check: impl Fn(Option<&T>, &T) -> Result<(), E> + Send + Sync + 'static,
@@ -337,7 +337,7 @@ fn tell_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
     });
 }
 
-/// The task that follows the namespaces.
+/// The background task that watches the namespaces and rebuilds the configuration when they change.
 struct Driver<T> {
     client: Client,
     /// Namespaces, ordered from lowest to highest precedence.
@@ -371,7 +371,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
         self.namespaces.iter().zip(&self.views).map(items).collect()
     }
 
-    /// Builds the configuration from the current content of the views.
+    /// Builds the configuration from `views`, which holds a local copy of each namespace's keys.
     async fn load(&self, old: Option<Arc<T>>) -> Result<Loaded<T>> {
         let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
         self.decode(self.layers(), revision, Source::Live, old).await
@@ -556,7 +556,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Driver<T> {
             let change = pin!(self.change(state));
             match tokio::time::timeout(pause, change).await {
                 Ok(Ok(())) => {}
-                // An error can be ignored here, because the next call to `change` returns it again.
+                // An error can be ignored here, because the next call to `change` reports it if the problem persists.
                 Ok(Err(_)) | Err(_) => return,
             }
         }

@@ -60,7 +60,7 @@ struct Host {
     /// Smoothed latency in seconds; 0 before the first answer. It decays while there are no calls. Otherwise an
     /// instance that was slow once, for example during its first connection, would never be picked again.
     latency: f64,
-    /// Time at which the last call to it ended.
+    /// When the last call to this instance ended.
     heard: Option<BootInstant>,
     failures: u32,
     ejections: u32,
@@ -119,7 +119,7 @@ impl Engine {
         Self { hosts: Vec::new(), policy, zone, window_end: None }
     }
 
-    /// Replaces the instances. The measurements of those that remain are kept.
+    /// Replaces the instances. An instance that was already known keeps its statistics, unless it has restarted.
     pub fn set(&mut self, instances: impl IntoIterator<Item = Instance>) {
         let mut old: HashMap<String, Host> =
             self.hosts.drain(..).map(|host| (host.instance.id.clone(), host)).collect();
@@ -154,7 +154,7 @@ impl Engine {
         if usable.len() * 2 < possible.len() { possible } else { usable }
     }
 
-    /// Returns the instances in the client's zone, if they have enough capacity for that zone's share of the calls.
+    /// Narrows `usable` to the client's zone, provided that zone has enough instances to handle its share of the calls.
     fn by_zone(&self, usable: Vec<usize>, rng: &mut impl Rng) -> Vec<usize> {
         if self.zone.is_empty() || usable.len() < ZONE_INSTANCES_MIN {
             return usable;
@@ -408,7 +408,8 @@ mod tests {
             let (outcome, took) = if fails { (Outcome::Failure, 1) } else { (Outcome::Success, 20) };
             engine.done(&host, outcome, Duration::from_millis(took), at(0));
         }
-        // A call fails only if both random choices are failing instances, which stops once one of them is ejected.
+        // A call fails only if both random choices are failing instances. Once one of the two is ejected, that can no
+        // longer happen.
         assert!(failures < 40, "{failures}");
         let host = engine.hosts.iter().find(|host| host.instance.id == "2").unwrap();
         assert!(host.latency > 0.015, "a quick failure is no quick answer: {}", host.latency);

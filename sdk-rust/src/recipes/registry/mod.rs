@@ -4,7 +4,7 @@
 //! - An instance stays registered for as long as its process keeps the [`Registration`]. After a lost session, a
 //!   restart of the store or a network partition, it is registered again automatically.
 //! - If a process dies, its instances disappear after their TTL. An instance that [drains](Registration::drain)
-//!   disappears without failed calls.
+//!   before shutting down causes no failed calls.
 //! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
 //! - While the store is unavailable, clients keep using the last known instances.
 //!
@@ -92,7 +92,8 @@ impl Registry {
     ///
     /// An operator takes an instance out of load balancing with [`Health::Draining`] or [`Health::Maintenance`], and
     /// puts it back with [`Health::Up`]. The process that registered the instance preserves this status, even across a
-    /// lost session, until it sets a new one itself. Its health check does not override draining or maintenance.
+    /// lost session, until that process sets a new status. The instance's health check does not override draining or
+    /// maintenance.
     ///
     /// # Errors
     /// - [`NotFound`](crate::ErrorKind::NotFound): the instance is not registered.

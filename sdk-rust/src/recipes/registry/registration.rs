@@ -277,7 +277,8 @@ impl Keeper {
         }
     }
 
-    /// Puts the record, unless another instance has the id and must not be replaced. Returns the revision.
+    /// Writes the instance's record and returns the revision. If another instance has the same id, the first
+    /// registration follows `on_conflict`, and a re-registration fails.
     async fn register(&mut self, session: &Session, first: bool) -> Result<i64> {
         for _ in 0..16 {
             self.instance.health = self.wanted.borrow_and_update().health;

@@ -74,7 +74,7 @@ fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
     fields.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }
 
-/// Answers with these pieces, and with these trailers if there are any.
+/// Sends a response with `pieces` as its body chunks, followed by `trailers` if there are any.
 fn answer(mut respond: SendResponse<Bytes>, pieces: &[Bytes], trailers: &[(&'static str, &'static str)]) {
     let mut body = respond.send_response(Response::new(()), false).unwrap();
     for piece in pieces {
@@ -447,7 +447,7 @@ async fn a_call_that_is_late_says_whether_it_has_gone_out() {
     ask(&channel, &request).await.unwrap();
     let call =
         |ms| channel.call::<PutRequest>(Method::Put, framed(&request), &None, Duration::from_millis(ms));
-    // The last one times out before the others release their permits.
+    // The third call times out while the first two still hold both permits, so it is never sent.
     let late = join_all([call(1000), call(1000), call(100)]).await;
     let was_sent = late.into_iter().map(|answer| answer.unwrap_err().was_sent);
     assert_eq!(was_sent.collect::<Vec<_>>(), [true, true, false]);

@@ -136,7 +136,7 @@ impl Server {
     pub fn wipe(&mut self) {
         self.kill();
         std::fs::remove_dir_all(&self.process.settings.data_dir).expect("is there");
-        // The cluster id depends on the token.
+        // Change the initial cluster token, from which the cluster id is derived.
         self.process.settings.token.push('+');
         self.restart();
     }

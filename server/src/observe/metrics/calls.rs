@@ -124,8 +124,8 @@ pub fn initial_code<B>(response: &Response<B>) -> Code {
 
 fn code_of(headers: &HeaderMap) -> Code {
     let status = match headers.len() {
-        // Nearly all calls have the status as their only trailer. A lookup by name would cost more than all other
-        // accounting.
+        // Nearly all calls have the status as their only trailer. Take it directly, because a lookup by name would cost
+        // more than all the other metrics work for the call.
         1 => headers.values().next(),
         _ => headers.get(GRPC_STATUS),
     };

@@ -86,7 +86,7 @@ limits! {
     PendingRequests = "pending_requests" "--max-pending-proposals",
     /// Bytes of commands that are not applied yet.
     PendingBytes = "pending_bytes" "--max-pending-bytes",
-    /// Time that a write waits for its fair share.
+    /// Time that a write spends in the fair write queue.
     WriteWindow = "write_window" "--write-window-bytes",
 }
 

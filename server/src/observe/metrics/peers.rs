@@ -27,7 +27,7 @@ pub struct PeerMetrics {
     pub snapshots_not_sent: Counter,
     /// Snapshots on their way to it.
     pub snapshots_sending: InProgress,
-    /// Durations of sent snapshots.
+    /// Time taken by each successful snapshot transfer to it.
     pub snapshot_durations: Histogram,
     /// Snapshots received from it.
     pub snapshots_received: Counter,

@@ -12,7 +12,7 @@ use super::methods::{CallType, METHODS, find};
 use super::operations::{Durations, Operation};
 use crate::watch::WakeQueue;
 
-/// Number of minor versions of the client API that have their own counter.
+/// Number of client API versions, starting at 3.0, that are counted separately.
 const CLIENT_MINORS: usize = 16;
 /// Time after which a read-index request counts as slow. etcd retries the request at this point.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);

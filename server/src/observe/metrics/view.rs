@@ -19,7 +19,7 @@ use super::text::write_metric;
 use crate::node::{NodeHandle, Published};
 use crate::work::unread_bytes;
 
-/// Initial size of the text in bytes.
+/// Initial capacity of the output buffer, in bytes.
 const TEXT_BYTES: usize = 192 << 10;
 
 /// Sources of the metrics. Numbers that several metrics need are read once.

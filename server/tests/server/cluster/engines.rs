@@ -35,7 +35,7 @@ async fn each_engine_sends_a_snapshot_to_each_engine() {
             cluster.nodes.push(Node { config, server: None });
             cluster.start_again(&[at]);
             cluster.stop(at).await;
-            // Fails if the snapshot has changed the engine.
+            // This restart would fail if installing the snapshot had switched the member to the sender's engine.
             cluster.start_again(&[at]);
             cluster.wait_for_value(at, "a", "1").await;
         }

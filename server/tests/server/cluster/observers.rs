@@ -55,7 +55,7 @@ async fn observers_neither_vote_nor_lead() {
     assert_eq!(cluster.get(one, "a").await.as_deref(), Some("1"));
 
     cluster.lose(0).await;
-    // Clients that require a leader then move to another member.
+    // The observer must report that there is no leader, so that clients that require one move to another member.
     eventually("the loss of the leader", async || (cluster.status(one).await.leader == 0).then_some(()))
         .await;
     assert_eq!(cluster.read(one, "a", true).await.unwrap().as_deref(), Some("1"));

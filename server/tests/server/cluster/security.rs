@@ -145,7 +145,7 @@ async fn restart_under_load(cluster: &mut Cluster, at: usize, client: &Connector
     let config = cluster.nodes[at].config.clone();
     let server = tokio::task::spawn_blocking(move || folkmoot_server::Server::start(config)).await;
     cluster.nodes[at].server = Some(server.expect("no panic").expect("the member starts again"));
-    // It has to catch up before the next member may restart.
+    // The restarted member has to catch up before the next member may restart.
     cluster.put(at, "restarted", &at.to_string()).await;
     cluster.wait_for_value(at, "restarted", &at.to_string()).await;
     assert!(writer.stop().await > 0);

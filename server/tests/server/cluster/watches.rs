@@ -63,7 +63,7 @@ async fn a_watch_on_a_follower_misses_nothing_while_leaders_come_and_go() {
 // The proxy must run while this test waits for the members to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
-    // Member 2 sits behind a proxy that the test can cut. The others retain few log entries, so it will need a
+    // Member 2 sits behind a proxy that the test can cut. The others retain few log entries, so member 2 will need a
     // snapshot.
     let dir = tempfile::tempdir().unwrap();
     let mut configs = super::support::configs(&dir, 3);

@@ -1,6 +1,6 @@
 //! The RocksDB storage engine. It has one column family per [`Family`], and RocksDB's own WAL is disabled.
 //!
-//! The member's write-ahead log makes writes durable. RocksDB only has to recover a prefix of them, which atomic
+//! The member's write-ahead log makes writes durable. RocksDB only has to recover a prefix of the writes, which atomic
 //! flushes guarantee. A log entry must not be purged until the rows it produced have been flushed.
 
 mod options;
@@ -24,8 +24,8 @@ use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
-/// Only one of this many gets adds its block to the cache. Blocks that are read often still get there, while a list or
-/// random gets in a large store do not pay for an eviction each.
+/// On average, one in this many point lookups adds its block to the cache. Hot blocks still end up cached, but listing
+/// keys or reading random keys in a large store does not evict a block on every lookup.
 const GETS_PER_CACHED_BLOCK: u32 = 16;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
@@ -36,7 +36,7 @@ pub struct RocksEngine {
     path: PathBuf,
     options: EngineOptions,
     write_buffers: WriteBufferManager,
-    /// Options for gets that do not add a missing block to the cache, and for those that do.
+    /// Read options for point lookups. Index 0 does not fill the block cache on a miss; index 1 does.
     get_options: [ReadOptions; 2],
 }
 
@@ -175,7 +175,8 @@ impl Engine for RocksEngine {
             return Ok(());
         }
         let mut options = read_options(to);
-        // Scans of the history or to the end of a family read each row once, and would evict the rows of gets.
+        // Do not fill the cache for history (`rev`) scans or scans without an upper bound. They read each row only
+        // once, and would evict blocks that point lookups need.
         options.fill_cache(family != Family::Rev && to.is_some());
         let rows = self.db.raw_iterator_cf_opt(self.family(family), options);
         visit_rows(rows, from, visit).map_err(read_error)
@@ -207,7 +208,7 @@ impl Engine for RocksEngine {
 
     fn usage(&self) -> EngineUsage {
         let memory = self.property("rocksdb.cur-size-all-mem-tables");
-        // Excludes tables that were replaced and exist only until their readers have finished.
+        // This excludes obsolete SST files that are kept only because a reader is still using them.
         let tables = self.property("rocksdb.live-sst-files-size");
         let total_bytes = EMPTY_BYTES + memory + tables;
         let live = EMPTY_BYTES + memory + self.property("rocksdb.estimate-live-data-size");
@@ -233,7 +234,8 @@ impl Database for RocksEngine {
             let exists = std::io::ErrorKind::AlreadyExists.into();
             return Err(StorageError::io("make a copy of the database", path, exists));
         }
-        // A checkpoint flushes, and a flush that runs out of space makes RocksDB reject writes as well.
+        // Check for space first. A checkpoint triggers a flush, and if that runs out of space, RocksDB also rejects
+        // later writes.
         self.check_room_for_checkpoint(path)?;
         let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         made.map(|()| true).map_err(|error| {
@@ -275,7 +277,7 @@ fn read_error(error: rocksdb::Error) -> EngineError {
     EngineError(error.into_string())
 }
 
-/// Converts an error of RocksDB into a [`StorageError`], whose message advises the operator.
+/// Converts a RocksDB error into a [`StorageError`], whose message advises the operator.
 fn engine_error(path: &Path, error: &rocksdb::Error) -> StorageError {
     let is_damage = error.kind() == ErrorKind::Corruption;
     if is_damage {

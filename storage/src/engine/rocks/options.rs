@@ -54,9 +54,11 @@ pub(super) fn database(
 pub(super) fn family(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    // A get reads and verifies a whole block of `rev` for one value. The other families are only scanned.
+    // Use small blocks for `rev`, because a point lookup reads and verifies a whole block to return one value. The
+    // other families are only scanned.
     table.set_block_size(if family == Family::Rev { 4 << 10 } else { 16 << 10 });
-    // Small blocks need a large index. If it does not fit into the cache, a get reads only one part of it.
+    // Small blocks make the index large, so it may not fit in the cache. Partition it, so that a lookup has to load
+    // only one partition.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     // Keep indexes and filters in the block cache; otherwise their memory use would be unbounded.
     table.set_cache_index_and_filter_blocks(true);
@@ -74,7 +76,7 @@ pub(super) fn family(family: Family, cache: &Cache) -> Options {
     compression[0] = DBCompressionType::None;
     compression[1] = DBCompressionType::None;
     options.set_compression_per_level(&compression);
-    // Compaction runs at low priority: it may lag far behind before writes are slowed down.
+    // Compaction runs at low priority, so allow it to fall far behind before writes are slowed down.
     options.set_level_zero_slowdown_writes_trigger(40);
     options.set_level_zero_stop_writes_trigger(64);
     let (write_buffer_bytes, write_buffers) = match family {

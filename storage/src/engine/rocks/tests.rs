@@ -51,7 +51,7 @@ fn a_large_store_gets_larger_write_buffers() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine =
         RocksEngine::open(dir.path(), EngineOptions { block_cache_bytes: 4 << 20, ..small() }).expect("open");
-    // Cannot be compressed.
+    // Use an incompressible value.
     let value: Vec<u8> =
         (0..1u32 << 18).flat_map(|number| crc32c::crc32c(&number.to_le_bytes()).to_le_bytes()).collect();
     for (keys, buffer_bytes) in [(0..4, 1 << 20), (4..40, 4 << 20)] {

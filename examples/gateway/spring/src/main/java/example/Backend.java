@@ -53,7 +53,8 @@ public class Backend implements SmartLifecycle {
     @Override
     public void start() {
         String address = "127.0.0.1:" + environment.getProperty("local.server.port");
-        // The first request loads many classes. If a balancer measured it, it would avoid this instance for a minute.
+        // Warm up before registering. The first request is slow because it loads many classes, and a balancer that saw
+        // that latency would avoid this instance for a minute.
         RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build()
                 .get().uri("http://" + address).retrieve().body(String.class);
         // The id stays the same after a restart, so the new process replaces the record of a crashed one.

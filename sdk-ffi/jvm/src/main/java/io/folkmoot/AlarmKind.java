@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** The reason of an alarm. */
+/** The cause of an alarm. */
 public enum AlarmKind { NO_SPACE, CORRUPT }

@@ -136,7 +136,7 @@ public final class Auth {
         return Calls.start(call -> handle.roleGrant(call, role, keys.range.get(), Records.toNative(access)));
     }
 
-    /** Revokes a permission. The keys must be exactly those of a grant. */
+    /** Revokes a permission. The key range must exactly match the range that was granted. */
     public void roleRevoke(String role, Keys keys) {
         Calls.await(roleRevokeAsync(role, keys));
     }

@@ -4,7 +4,7 @@ import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.NativeBalancer;
 import java.util.List;
 
-/** Selects instances of a service without a request. While the store is unreachable, it uses the last known ones. */
+/** Picks instances of a service locally. While the store is unreachable, it uses the last known instances. */
 public final class Balancer implements AutoCloseable {
     private final NativeBalancer handle;
 

@@ -19,7 +19,10 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.LongConsumer;
 
-/** Starts native calls, and delivers their completions. Only the thread of this class waits in native code. */
+/**
+ * Starts native calls, and delivers their results ("completions"). A single background thread blocks in native code to
+ * receive them; callers wait in Java.
+ */
 final class Calls {
     static final System.Logger LOG = System.getLogger("io.folkmoot");
 
@@ -39,7 +42,7 @@ final class Calls {
 
     private Calls() {}
 
-    /** Loads the native library, unless it is loaded. */
+    /** Loads the native library, unless it is already loaded. */
     static synchronized void open() {
         if (!isOpen) {
             Library.load();
@@ -107,7 +110,7 @@ final class Calls {
         }
     }
 
-    /** Waits for a call. An interrupt cancels it, unless it has completed, and stays set. */
+    /** Waits for a call. An interrupt cancels the call if it is still running. The interrupt flag stays set. */
     static <T> T await(CompletableFuture<T> future) {
         try {
             return future.get();
@@ -117,7 +120,7 @@ final class Calls {
             return await(future);
         } catch (ExecutionException failure) {
             if (failure.getCause() instanceof FolkmootException error) {
-                // The stack of the caller is more useful than that of a worker.
+                // The caller's stack trace is more useful than the worker thread's.
                 error.fillInStackTrace();
                 throw error;
             }
@@ -125,13 +128,16 @@ final class Calls {
         }
     }
 
-    /** Waits for a release in spite of interrupts. Otherwise the caller might close the client before it is sent. */
+    /**
+     * Waits for a call that releases a resource, ignoring interrupts. If an interrupt ended the wait, the caller might
+     * close the client before the request is sent.
+     */
     static void awaitRelease(CompletableFuture<Void> future) {
         future.exceptionally(error -> null).join();
         await(future);
     }
 
-    /** Registers a callback until the native library drops it, and returns its id. */
+    /** Registers a callback and returns its id. The callback is kept until the native library drops it. */
     static <V> long callback(Consumer<V> callback) {
         long id = LAST_ID.incrementAndGet();
         CALLBACKS.put(id, reply -> callback.accept(Records.<V>value(reply)));
@@ -144,13 +150,16 @@ final class Calls {
                 var completions = get(Folkmoot_callsKt::nextCompletions);
                 Workers.execute(completions.stream().<Runnable>map(one -> () -> deliver(one)).toList());
             } catch (RuntimeException | OutOfMemoryError error) {
-                // It is unknown which completions were lost, and their callers would wait forever.
+                // Any completion may have been lost, so fail all pending calls rather than let one wait forever.
                 fail(PENDING.keySet(), error);
             }
         }
     }
 
-    /** Repeats a cancellation that may have come before the native call was started. */
+    /**
+     * Cancels the native call if its caller has stopped waiting. The caller's own cancellation has no effect if it
+     * comes before the native call starts.
+     */
     static void cancelUnlessPending(long id) {
         if (!PENDING.containsKey(id)) {
             Folkmoot_callsKt.cancelCall(id);

@@ -2,11 +2,11 @@ package io.folkmoot;
 
 import java.time.Duration;
 
-/** Checks of arguments whose Java type is wider than the native one. */
+/** Validates arguments whose Java type allows values that the native type cannot hold. */
 final class Checks {
     private Checks() {}
 
-    /** Returns the duration, which may be null. */
+    /** Returns the duration unchanged, or throws if it is negative. Null is allowed. */
     static Duration duration(Duration duration, String name) {
         if (duration != null && duration.isNegative()) {
             throw new IllegalArgumentException(name + " must not be negative, but is " + duration);

@@ -12,7 +12,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
  *
- * <p>Reads are retried at other members until the request timeout. A write is sent once, and fails with {@code
+ * <p>Reads are retried on other members until the request times out. A write is sent once, and fails with {@code
  * Ambiguous} if its response is lost.
  */
 public final class Client implements AutoCloseable {
@@ -28,12 +28,12 @@ public final class Client implements AutoCloseable {
         return new ClientBuilder();
     }
 
-    /** Connects to these members, or to the default of {@link ClientBuilder#endpoints}. */
+    /** Connects to these members. If none are given, uses the default; see {@link ClientBuilder#endpoints}. */
     public static Client connect(String... endpoints) {
         return (endpoints.length == 0 ? builder() : builder().endpoints(List.of(endpoints))).connect();
     }
 
-    /** Waits for the response of one member. */
+    /** Checks the connection by waiting for any member to respond. */
     public void verify() {
         Calls.await(verifyAsync());
     }
@@ -42,7 +42,7 @@ public final class Client implements AutoCloseable {
         return Calls.start(handle::verify);
     }
 
-    /** Returns a client that adds this prefix to all keys. Closing one of the two closes both. */
+    /** Returns a client that adds this prefix to all keys. Closing either client closes both. */
     public Client namespace(String prefix) {
         return new Client(Calls.get(() -> handle.namespace(Bytes.of(prefix).array)));
     }
@@ -119,7 +119,7 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.compact(call, revision, physical));
     }
 
-    /** Starts a watch. It delivers each later change once and in order, also across lost connections. */
+    /** Starts a watch. It delivers each later change once and in order, even across reconnects. */
     public EventStream<WatchBatch> watch(Watch watch) {
         return Calls.await(watchAsync(watch));
     }
@@ -180,7 +180,7 @@ public final class Client implements AutoCloseable {
         return sessionAsync(null, false);
     }
 
-    /** Opens a session, which survives {@code ttl} without contact to the store. */
+    /** Opens a session, which survives {@code ttl} without contact with the store. */
     public Session session(Duration ttl) {
         return Calls.await(sessionAsync(ttl));
     }
@@ -189,7 +189,7 @@ public final class Client implements AutoCloseable {
         return sessionAsync(ttl, false);
     }
 
-    /** With {@code allowShortTtl}, accepts a TTL that a leader election in the store may outlast. */
+    /** With {@code allowShortTtl}, accepts a TTL so short that the session may expire during a Raft election. */
     public Session session(@Nullable Duration ttl, boolean allowShortTtl) {
         return Calls.await(sessionAsync(ttl, allowShortTtl));
     }
@@ -208,7 +208,7 @@ public final class Client implements AutoCloseable {
         return Calls.optional(call -> handle.leader(call, name));
     }
 
-    /** Follows the leader of an election, without being a candidate. */
+    /** Observes the leader of an election, without being a candidate. */
     public EventStream<LeaderEvent> observe(String name) {
         return Calls.await(observeAsync(name));
     }
@@ -302,7 +302,7 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> Records.alarmDisarm(handle, call, alarm));
     }
 
-    /** Returns the unused space of one member to its file system. */
+    /** Defragments one member, which releases its unused disk space. */
     public void defragment(String endpoint) {
         Calls.await(defragmentAsync(endpoint));
     }

@@ -40,13 +40,13 @@ public final class ClientBuilder {
         return this;
     }
 
-    /** Limits one connection attempt; 2 s by default. */
+    /** Sets the timeout of one connection attempt; 2 s by default. */
     public ClientBuilder connectTimeout(Duration timeout) {
         connectTimeout = Checks.duration(timeout, "connectTimeout");
         return this;
     }
 
-    /** Limits a request with its retries; 5 s by default. */
+    /** Sets the timeout of a request, including its retries; 5 s by default. */
     public ClientBuilder requestTimeout(Duration timeout) {
         requestTimeout = Checks.duration(timeout, "requestTimeout");
         return this;
@@ -59,7 +59,7 @@ public final class ClientBuilder {
     }
 
     /**
-     * Creates the client without a request.
+     * Creates the client without contacting the store.
      *
      * @throws IllegalStateException if the native library is missing, or is for another platform or version
      */
@@ -70,7 +70,7 @@ public final class ClientBuilder {
         return new Client(Calls.get(() -> new NativeClient(options)));
     }
 
-    /** Creates the client, and waits for the response of one member. */
+    /** Creates the client, and waits for a member to respond. */
     public Client connect() {
         return Calls.await(connectAsync());
     }

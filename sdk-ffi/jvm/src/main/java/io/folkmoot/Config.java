@@ -52,7 +52,10 @@ public final class Config {
         return Calls.start(call -> handle.publish(call, encoded, basedOn));
     }
 
-    /** Prepares to follow the items as one object, for example {@code json -> mapper.readValue(json, Limits.class)}. */
+    /**
+     * Returns a builder for a watch that decodes all items into one object. An example of a decoder is
+     * {@code json -> mapper.readValue(json, Limits.class)}.
+     */
     public <T> ConfigBuilder<T> typed(Decoder<T> decoder) {
         return new ConfigBuilder<>(handle, Objects.requireNonNull(decoder, "decoder"));
     }

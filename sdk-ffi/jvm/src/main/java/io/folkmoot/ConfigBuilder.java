@@ -28,13 +28,16 @@ public final class ConfigBuilder<T> {
         this.decoder = decoder;
     }
 
-    /** Takes values that this namespace does not set from another one. */
+    /** Adds another namespace as a fallback for values that this namespace does not set. */
     public ConfigBuilder<T> extending(String namespace) {
         bases.add(namespace);
         return this;
     }
 
-    /** Calls the validator with the old configuration (null at first) and the new one. It throws to reject. */
+    /**
+     * Sets a validator, which receives the old configuration (null on the first call) and the new one. It rejects the
+     * new configuration by throwing.
+     */
     public ConfigBuilder<T> validate(BiConsumer<@Nullable T, T> validator) {
         this.validator = validator;
         return this;
@@ -52,13 +55,13 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
-    /** Combines changes that follow each other within this time. */
+    /** Batches changes until none has arrived for this long. */
     public ConfigBuilder<T> debounce(Duration time) {
         debounce = Checks.duration(time, "debounce");
         return this;
     }
 
-    /** Reads the configuration and follows it. Fails if neither the store nor the cache has a valid one. */
+    /** Loads and watches the configuration. Fails if neither the store nor the cache has a valid configuration. */
     public ConfigWatch<T> open() {
         return Calls.await(openAsync());
     }

@@ -4,7 +4,7 @@ import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.ConfigEventRecord;
 import io.folkmoot.internal.calls.NativeConfigReader;
 
-/** A configuration that follows the store, and keeps its last valid value. */
+/** A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value. */
 public final class ConfigWatch<T> implements AutoCloseable {
     private record Decoded<T>(long id, T value) {}
 
@@ -29,12 +29,12 @@ public final class ConfigWatch<T> implements AutoCloseable {
         return value;
     }
 
-    /** Returns whether the store is unreachable, so that the configuration may be outdated. */
+    /** Returns whether the store is unreachable, in which case the configuration may be outdated. */
     public boolean isStale() {
         return Calls.get(handle::isStale);
     }
 
-    /** Follows the configuration, from the current one on. It may skip values, but never the latest. */
+    /** Streams the current configuration, then each change. It may skip values, but never the latest. */
     public EventStream<ConfigEvent<T>> watch() {
         return new EventStream<>(Calls.get(handle::watch), reply -> event(Records.value(reply)));
     }
@@ -58,7 +58,7 @@ public final class ConfigWatch<T> implements AutoCloseable {
         }
     }
 
-    /** Stops following the store, once the streams of {@link #watch} are closed too. */
+    /** Stops updating the configuration once the streams of {@link #watch} are closed too. */
     @Override
     public void close() {
         handle.stop();

@@ -14,7 +14,7 @@ public final class Election {
         this.handle = handle;
     }
 
-    /** Waits until this candidate leads. {@code value} is published while it does. */
+    /** Waits until this candidate leads. {@code value} is published for as long as it is the leader. */
     public Leadership campaign(String value) {
         return Calls.await(campaignAsync(value));
     }
@@ -46,7 +46,7 @@ public final class Election {
         return Calls.optional(handle::leader);
     }
 
-    /** Follows the leader, from the current one on. It may skip leaders, but never the latest. */
+    /** Streams the current leader, then each change. It may skip leaders, but never the latest. */
     public EventStream<LeaderEvent> observe() {
         return Calls.await(observeAsync());
     }

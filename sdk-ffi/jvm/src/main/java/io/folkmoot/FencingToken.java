@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** Identifies one holder of a lock. A resource rejects revisions below the highest that it has seen. */
+/** Identifies one holder of a lock. A protected resource must reject a revision below the highest it has seen. */
 public record FencingToken(long clusterId, long revision, Bytes key) {}

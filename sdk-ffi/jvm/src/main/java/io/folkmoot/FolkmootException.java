@@ -135,14 +135,14 @@ public abstract sealed class FolkmootException extends RuntimeException {
         }
     }
 
-    /** The lock is not held, or no longer. */
+    /** The lock was never acquired, or is no longer held. */
     public static final class NotHeld extends FolkmootException {
         private NotHeld(Failure failure) {
             super(failure);
         }
     }
 
-    /** The leadership is not held, or no longer. */
+    /** The caller is not the leader, or has lost the leadership. */
     public static final class NotLeader extends FolkmootException {
         private NotLeader(Failure failure) {
             super(failure);
@@ -201,7 +201,7 @@ public abstract sealed class FolkmootException extends RuntimeException {
         }
     }
 
-    /** All members that responded are behind an earlier response. */
+    /** All members that responded returned older data than this client has already seen. */
     public static final class StaleRead extends FolkmootException {
         private StaleRead(Failure failure) {
             super(failure);

@@ -9,7 +9,7 @@ public final class Guard extends Held {
         super(handle, "NOT_HELD");
     }
 
-    /** Releases the lock, and returns whether it was still held. Cancelling only ends the wait. */
+    /** Releases the lock, and returns whether it was still held. Cancelling does not stop the release. */
     public boolean unlock() {
         return Calls.await(unlockAsync());
     }

@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** The origin of a response, and the revision of the store at that time. Ids are unsigned. */
+/** The member that responded, and the revision of the store at that time. Ids are unsigned. */
 public record Header(long clusterId, long memberId, long revision, long raftTerm) {}

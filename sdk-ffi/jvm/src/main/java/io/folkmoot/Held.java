@@ -10,8 +10,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 /**
  * A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
  *
- * <p>A process that was paused beyond the TTL of its session resumes without having noticed the loss. So write to the
- * store with {@link #txn}, and send {@link #token} to other resources.
+ * <p>A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So
+ * write to the store with {@link #txn}, and send {@link #token} to other resources.
  */
 public abstract sealed class Held implements AutoCloseable permits Guard, Leadership {
     final NativeHeld handle;
@@ -33,17 +33,20 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return token().key();
     }
 
-    /** Throws after the release, or if the session is over. Sends no request, so it misses a deleted key. */
+    /**
+     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
+     * not detect that the holder's key was deleted.
+     */
     public void check() {
         Calls.run(handle::check);
     }
 
-    /** Returns a transaction that the store rejects once this holder has lost. */
+    /** Returns a transaction that the store rejects once the lock or leadership is lost. */
     public Txn txn() {
         return new Txn((txn, call) -> handle.commit(call, txn), true);
     }
 
-    /** Waits for the loss, and returns the reason; nothing if this holder released it. */
+    /** Waits until the lock or leadership is lost, and returns the reason; empty after a normal release. */
     public Optional<FolkmootException> lost() {
         return Calls.await(lostAsync());
     }
@@ -52,7 +55,10 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::lost, (Failure reason) -> Optional.ofNullable(reason).map(FolkmootException::of));
     }
 
-    /** Releases it, unless that is done. Throws if it was lost earlier, because the work was then unprotected. */
+    /**
+     * Releases the lock or leadership, unless already released. Throws if it was lost earlier, because the caller's
+     * work may then have run unprotected.
+     */
     @Override
     public void close() {
         Calls.awaitRelease(closeAsync());
@@ -81,7 +87,10 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::release);
     }
 
-    /** Runs the work and releases. A loss interrupts the work, and is thrown in place of its outcome. */
+    /**
+     * Runs the work, then releases {@code held}. If {@code held} is lost meanwhile, interrupts the work and throws the
+     * reason for the loss, whatever the work returns or throws.
+     */
     static <H extends Held, T, E extends Exception> T run(H held, Work<H, T, E> work) throws E {
         try (held) {
             Thread worker = Thread.currentThread();
@@ -100,7 +109,7 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
                 throw error;
             } finally {
                 if (isOver.getAndSet(true)) {
-                    // Clear the interrupt only after it was sent, so that it cannot reach later code.
+                    // Wait for the interrupt before clearing the flag, so that it cannot hit later code.
                     interrupted.join();
                     Thread.interrupted();
                     FolkmootException reason = lost.join().orElseThrow();

@@ -2,7 +2,7 @@ package io.folkmoot;
 
 import java.util.Map;
 
-/** A registered instance of a service. {@code incarnation} differs between its runs; {@code ttl} is in seconds. */
+/** A registered instance of a service. {@code incarnation} changes on restart; {@code ttl} is in seconds. */
 public record Instance(
         String id, String service, String namespace, String host, int port, Map<String, Integer> ports, long weight,
         Health health, String version, String zone, Map<String, String> attrs, String incarnation, long ttl) {

@@ -5,7 +5,7 @@ import java.util.function.Supplier;
 
 /** One key, or a range of keys. */
 public final class Keys {
-    // Computed on use, because the native library is loaded with the first client.
+    // Computed lazily, because the native library is not loaded until the first client is created.
     final Supplier<io.folkmoot.internal.records.Keys> range;
 
     private Keys(Supplier<io.folkmoot.internal.records.Keys> range) {

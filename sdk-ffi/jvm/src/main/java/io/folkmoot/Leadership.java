@@ -18,7 +18,7 @@ public final class Leadership extends Held {
         return Calls.start(call -> handle.proclaim(call, Bytes.of(value).array));
     }
 
-    /** Resigns, and returns whether the leadership was still held. Cancelling only ends the wait. */
+    /** Resigns, and returns whether the leadership was still held. Cancelling does not stop the release. */
     public boolean resign() {
         return Calls.await(resignAsync());
     }

@@ -22,7 +22,7 @@ final class Library {
         String version;
         try {
             File file = path == null ? extract(platform) : new File(path);
-            // JNA would search other folders for a missing file.
+            // Fail here if the file is missing. Otherwise JNA would search other folders for it.
             path = file.toPath().toRealPath().toString();
             version = NativeLibrary.getInstance(path).getFunction("folkmoot_version").invokeString(null, false);
         } catch (IOException | UnsatisfiedLinkError error) {

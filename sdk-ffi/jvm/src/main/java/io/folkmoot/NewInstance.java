@@ -69,7 +69,7 @@ public final class NewInstance {
         return this;
     }
 
-    /** Sets how long the instance stays listed without contact to the store; 15 s by default. */
+    /** Sets how long the instance stays listed without contact with the store; 15 s by default. */
     public NewInstance ttl(Duration ttl) {
         this.ttl = Checks.duration(ttl, "ttl");
         return this;

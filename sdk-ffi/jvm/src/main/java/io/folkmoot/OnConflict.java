@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** The action if the id of an instance is taken: fail, replace the other instance, or extend the id. */
+/** What to do if an instance id is already taken: fail, replace the other instance, or add a suffix to the id. */
 public enum OnConflict { FAIL, TAKEOVER, SUFFIX }

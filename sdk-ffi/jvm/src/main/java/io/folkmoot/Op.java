@@ -1,6 +1,6 @@
 package io.folkmoot;
 
-/** An operation of a transaction. Its setters change it, and return it. */
+/** An operation of a transaction. Setters modify the operation in place and return it for chaining. */
 public abstract sealed class Op permits Get, Put, Delete, Txn {
     Op() {}
 

@@ -29,7 +29,7 @@ public final class Pick implements AutoCloseable {
         done(success, null);
     }
 
-    /** Reports the result with another latency than the time since the pick. */
+    /** Reports the result with an explicit latency, instead of the time since the pick. */
     public void done(boolean success, @Nullable Duration latency) {
         Calls.run(() -> handle.finish(success, Checks.duration(latency, "latency")));
     }

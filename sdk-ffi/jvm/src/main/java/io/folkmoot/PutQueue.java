@@ -5,7 +5,7 @@ import io.folkmoot.internal.records.Put;
 import java.util.ArrayList;
 import java.util.List;
 
-/** Passes concurrent puts to the native library together, because a call through JNA costs more than the put. */
+/** Batches concurrent puts into one native call, because a call through JNA costs more than the put itself. */
 final class PutQueue {
     /** Larger puts are passed alone, which bounds the size of a batch. */
     private static final int BYTES_MAX = 4096;

@@ -23,7 +23,7 @@ public final class Registration implements AutoCloseable {
         Calls.run(() -> handle.setHealth(Records.toNative(health)));
     }
 
-    /** Returns the one stream of this registration's events. It keeps up to 64 unread ones. */
+    /** Returns this registration's event stream, which all callers share. It buffers up to 64 unread events. */
     public EventStream<RegistrationEvent> events() {
         return EventStream.of(Calls.get(handle::events));
     }
@@ -54,7 +54,8 @@ public final class Registration implements AutoCloseable {
                 drain(grace);
             }
         } catch (FolkmootException notDrained) {
-            // The thread is interrupted, the instance is deregistered already, or the next call fails too.
+            // Safe to ignore: either the thread was interrupted, or the instance is already deregistered, or the call
+            // below will fail too and report the error.
         }
         Calls.awaitRelease(deregisterAsync());
     }

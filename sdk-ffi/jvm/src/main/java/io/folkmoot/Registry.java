@@ -51,7 +51,7 @@ public final class Registry {
         return Calls.start(call -> handle.resolve(call, service));
     }
 
-    /** Follows a service: all instances first, then each change. */
+    /** Watches a service: all instances first, then each change. */
     public EventStream<ServiceEvent> subscribe(String service) {
         return Calls.await(subscribeAsync(service));
     }

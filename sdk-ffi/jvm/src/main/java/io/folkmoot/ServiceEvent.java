@@ -7,7 +7,7 @@ public sealed interface ServiceEvent {
     /** All instances; the first event. */
     record Snapshot(List<Instance> instances, long revision) implements ServiceEvent {}
 
-    /** A change. With {@code resync}, it was found by reading all instances again. */
+    /** A change. If {@code resync} is set, events were missed and the change was found by rereading all instances. */
     record Delta(List<Instance> added, List<Instance> updated, List<Instance> removed, long revision, boolean resync)
             implements ServiceEvent {}
 

@@ -8,7 +8,7 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * A lease that native threads keep alive, also during a pause for garbage collection.
+ * A lease that native threads keep alive, even during a garbage collection pause.
  *
  * <p>Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
  * the lease is revoked when the session and its guards are garbage-collected.
@@ -38,7 +38,7 @@ public final class Session implements AutoCloseable {
         return Records.of(Calls.get(handle::state));
     }
 
-    /** Follows the state, from the current one to the final one. */
+    /** Streams the current state, then each change, until the session ends. */
     public EventStream<SessionState> states() {
         return EventStream.of(Calls.get(handle::states));
     }
@@ -64,7 +64,7 @@ public final class Session implements AutoCloseable {
     /**
      * Returns the lock with this name.
      *
-     * @param owner text for clients that list the contenders
+     * @param owner label shown to clients that list the holder and waiters
      * @param lockDelay extra wait after the previous holder has lost its session
      */
     public Mutex mutex(String name, String owner, Duration lockDelay) {
@@ -81,7 +81,7 @@ public final class Session implements AutoCloseable {
         Calls.run(handle::detach);
     }
 
-    /** Revokes the lease, which releases all locks. Waits at most 5 s; after a failure, the lease expires. */
+    /** Revokes the lease, which releases all locks. Waits at most 5 s; on failure, the lease is left to expire. */
     @Override
     public void close() {
         Calls.awaitRelease(closeAsync());

@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** The state of a session. A suspended one has no contact to the store, and may become active again. */
+/** The state of a session. A suspended one has no contact with the store, and may become active again. */
 public enum SessionState { ACTIVE, SUSPENDED, LOST, CLOSED }

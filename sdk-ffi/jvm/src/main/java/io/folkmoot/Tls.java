@@ -11,19 +11,19 @@ public final class Tls {
 
     private Tls() {}
 
-    /** Trusts the authorities of the operating system. */
+    /** Trusts the operating system's certificate authorities. */
     public static Tls system() {
         return new Tls();
     }
 
-    /** Trusts the authorities in this PEM file. */
+    /** Trusts the certificate authorities in this PEM file. */
     public static Tls fromFiles(Path ca) {
         var tls = new Tls();
         tls.caFile = ca.toString();
         return tls;
     }
 
-    /** Trusts the authorities in this PEM text. */
+    /** Trusts the certificate authorities in this PEM text. */
     public static Tls fromPem(String ca) {
         var tls = new Tls();
         tls.caPem = Bytes.of(ca).array;

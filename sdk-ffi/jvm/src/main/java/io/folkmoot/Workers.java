@@ -8,10 +8,10 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * Runs completions and callbacks. They may block, and none waits for another.
+ * A thread pool that delivers call results and runs callbacks. A task may block without holding up the others.
  *
- * <p>A thread runs queued tasks in a row, which is cheaper than waking one thread per task. Before each task, it makes
- * sure that another thread is starting for the remaining ones.
+ * <p>Each thread runs queued tasks back to back, which is cheaper than waking one thread per task. Because a task may
+ * block, the thread first makes sure that another thread is on its way to run the rest of the queue.
  */
 final class Workers {
     private static final Queue<Runnable> TASKS = new ConcurrentLinkedQueue<>();
@@ -36,7 +36,7 @@ final class Workers {
             try {
                 THREADS.execute(Workers::drain);
             } catch (OutOfMemoryError noThread) {
-                // The queued tasks run when a thread is free, or with the next ones.
+                // The tasks stay queued until a busy thread becomes free, or a later call starts a thread.
                 IS_STARTING.set(false);
             }
         }

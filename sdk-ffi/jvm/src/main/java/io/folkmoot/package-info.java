@@ -3,9 +3,11 @@
  *
  * <p>Each method that waits has a twin with the suffix {@code Async}, which returns a {@code CompletableFuture}.
  * Cancelling that future, or completing it by {@code orTimeout}, cancels the call; a lock that the call has just won is
- * released. Cancelling a future that was derived from it has no such effect. Dependent actions may block.
+ * released. Cancelling a future that was derived from it has no such effect. Actions chained to the future are allowed
+ * to block.
  *
  * <p>Blocking methods wait in Java, so they do not pin virtual threads. An interrupt cancels the call: the method
- * throws {@link io.folkmoot.FolkmootException.Cancelled}, and the interrupt stays set. Only {@code close} keeps waiting.
+ * throws {@link io.folkmoot.FolkmootException.Cancelled}, and the interrupt flag stays set. Only {@code close} keeps
+ * waiting.
  */
 package io.folkmoot;

@@ -58,7 +58,7 @@ public class Auth internal constructor(private val java: io.folkmoot.Auth) {
         java.roleGrantAsync(role, keys, access).await()
     }
 
-    /** Revokes a permission. The keys must be exactly those of a grant. */
+    /** Revokes a permission. The key range must exactly match the range that was granted. */
     public suspend fun roleRevoke(role: String, keys: Keys) {
         java.roleRevokeAsync(role, keys).await()
     }

@@ -31,8 +31,8 @@ import kotlin.time.toJavaDuration
 /**
  * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
  *
- * Reads are retried at other members until the request timeout. A write is sent once, and fails with `Ambiguous` if its
- * response is lost. Errors are subclasses of the sealed [io.folkmoot.FolkmootException].
+ * Reads are retried on other members until the request times out. A write is sent once, and fails with `Ambiguous` if
+ * its response is lost. Errors are subclasses of the sealed [io.folkmoot.FolkmootException].
  *
  * @property java the same client, for code in Java
  */
@@ -43,10 +43,10 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
          *
          * @param endpoints members, as `host:port` or URLs; by default `FOLKMOOT_ENDPOINTS`
          * @param namespace prefix of all keys
-         * @param connectTimeout limit of one connection attempt; 2 s by default
-         * @param requestTimeout limit of a request with its retries; 5 s by default
+         * @param connectTimeout timeout of one connection attempt; 2 s by default
+         * @param requestTimeout timeout of a request, including its retries; 5 s by default
          * @param autoSync interval at which the endpoints are updated from the member list
-         * @param lazy whether to return without waiting for the response of a member
+         * @param lazy whether to return without waiting for a member to respond
          */
         public suspend fun connect(
             endpoints: List<String>? = null,
@@ -76,12 +76,12 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
 
     public val auth: Auth get() = Auth(java.auth())
 
-    /** Waits for the response of one member. */
+    /** Checks the connection by waiting for any member to respond. */
     public suspend fun verify() {
         java.verifyAsync().await()
     }
 
-    /** Returns a client that adds this prefix to all keys. Closing one of the two closes both. */
+    /** Returns a client that adds this prefix to all keys. Closing either client closes both. */
     public fun namespace(prefix: String): Client = Client(java.namespace(prefix))
 
     public suspend fun get(key: String): KeyValue? = java.getAsync(key).await().getOrNull()
@@ -108,7 +108,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     public suspend fun compact(revision: Long, physical: Boolean = false): Header =
         java.compactAsync(revision, physical).await()
 
-    /** Watches keys. Each change is delivered once and in order, also across lost connections. */
+    /** Watches keys. Each change is delivered once and in order, even across reconnects. */
     public fun watch(keys: Keys, options: Watch.() -> Unit = {}): Events<WatchBatch> =
         events { java.watchAsync(Watch.of(keys).apply(options)) }
 
@@ -127,9 +127,9 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     public suspend fun leases(): List<Long> = java.leasesAsync().await()
 
     /**
-     * Opens a session, which survives [ttl] without contact to the store; 15 s by default.
+     * Opens a session, which survives [ttl] without contact with the store; 15 s by default.
      *
-     * @param allowShortTtl whether to accept a TTL that a leader election in the store may outlast
+     * @param allowShortTtl whether to accept a TTL so short that the session may expire during a Raft election
      */
     public suspend fun session(ttl: Duration? = null, allowShortTtl: Boolean = false): Session =
         Session(java.sessionAsync(ttl?.toJavaDuration(), allowShortTtl).await { it.closeAsync() })
@@ -137,7 +137,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     /** Returns the leader of an election. */
     public suspend fun leader(name: String): Leader? = java.leaderAsync(name).await().getOrNull()
 
-    /** Follows the leader of an election, without being a candidate. */
+    /** Observes the leader of an election, without being a candidate. */
     public fun observe(name: String): Events<LeaderEvent> = events { java.observeAsync(name) }
 
     /** Returns a registry. Its balancers prefer instances in [zone]. */
@@ -167,7 +167,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     /** Disarms an alarm. Returns it, or an empty list if it was not active. */
     public suspend fun alarmDisarm(alarm: Alarm): List<Alarm> = java.alarmDisarmAsync(alarm).await()
 
-    /** Returns the unused space of one member to its file system. */
+    /** Defragments one member, which releases its unused disk space. */
     public suspend fun defragment(endpoint: String) {
         java.defragmentAsync(endpoint).await()
     }

@@ -15,7 +15,7 @@ import kotlinx.serialization.DeserializationStrategy
 import kotlinx.serialization.json.Json
 import kotlinx.serialization.serializer
 
-// A publisher may add an item before all readers have a field for it.
+// Ignore unknown items: a publisher may add one before every reader has a field for it.
 private val json = Json { ignoreUnknownKeys = true }
 
 /** The configuration items of one namespace. */
@@ -31,18 +31,19 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
     public suspend fun publish(items: Map<String, String?>, basedOn: Long? = null): Long =
         java.publishAsync(items, basedOn).await()
 
-    /** Follows the items as one `@Serializable` object. Invalid configurations are logged and skipped. */
+    /** Watches the items, decoded into one `@Serializable` object. Invalid configurations are logged and skipped. */
     public inline fun <reified T : Any> watch(): Flow<ConfigEvent.Changed<T>> = flow {
         typed(serializer<T>()).use { emitAll(it.watch().filterIsInstance<ConfigEvent.Changed<T>>()) }
     }
 
     /**
-     * Reads the items as one object and follows them. Fails if neither the store nor the cache has a valid one.
+     * Decodes the items into one object, and keeps it up to date. Fails if neither the store nor the cache has a valid
+     * configuration.
      *
-     * @param extends namespaces for values that this one does not set
+     * @param extends fallback namespaces for values that this namespace does not set
      * @param cacheDir folder for the last valid configuration, so that the program can start without the store
-     * @param initialTimeout wait for the store, after which the cache is used
-     * @param debounce time within which changes are combined
+     * @param initialTimeout how long to wait for the store before falling back to the cache
+     * @param debounce changes are batched until none has arrived for this long
      * @param validate throws to reject a configuration
      */
     public suspend fun <T : Any> typed(
@@ -63,17 +64,17 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
     }
 }
 
-/** A configuration that follows the store, and keeps its last valid value. */
+/** A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value. */
 public class ConfigWatch<T : Any> internal constructor(private val java: io.folkmoot.ConfigWatch<T>) : AutoCloseable {
     /** The last valid configuration. Reading it sends no request. */
     public val current: T get() = java.current()
 
-    /** Whether the store is unreachable, so that the configuration may be outdated. */
+    /** Whether the store is unreachable, in which case the configuration may be outdated. */
     public val isStale: Boolean get() = java.isStale
 
-    /** Follows the configuration, from the current one on. It may skip values, but never the latest. */
+    /** Streams the current configuration, then each change. It may skip values, but never the latest. */
     public fun watch(): Events<ConfigEvent<T>> = Events { Receiver(java.watch()) }
 
-    /** Stops following the store, once the collectors of [watch] have ended too. */
+    /** Stops updating the configuration once the collectors of [watch] have ended too. */
     override fun close(): Unit = java.close()
 }

@@ -14,13 +14,17 @@ import kotlinx.coroutines.flow.flow
 import kotlinx.coroutines.suspendCancellableCoroutine
 import kotlinx.coroutines.withContext
 
-/** Waits for a call. Cancellation cancels it, or passes a result that the coroutine did not receive to [discard]. */
+/**
+ * Waits for a call. Cancelling the coroutine cancels the call. If the call has already succeeded by then, its result is
+ * passed to [discard].
+ */
 internal suspend fun <T> CompletableFuture<T>.await(discard: (T) -> Unit = {}): T =
     suspendCancellableCoroutine { continuation ->
         continuation.invokeOnCancellation { cancel(false) }
         whenComplete { result, error ->
             if (error == null) {
-                // The future would swallow the error of a kotlinx.coroutines that is too old for this call.
+                // Old versions of kotlinx.coroutines lack this overload of `resume`. Pass the resulting error to the
+                // caller, because the future would swallow it.
                 runCatching { continuation.resume(result) { _, _, _ -> discard(result) } }
                     .onFailure(continuation::resumeWithException)
             } else {
@@ -35,7 +39,7 @@ public interface SuspendCloseable {
     public suspend fun close()
 }
 
-/** Runs [block] and closes this resource, also if the coroutine is cancelled. */
+/** Runs [block] and closes this resource, even if the coroutine is cancelled. */
 public suspend fun <R : SuspendCloseable, T> R.use(block: suspend (R) -> T): T {
     val outcome = runCatching { block(this) }
     try {
@@ -49,7 +53,7 @@ public suspend fun <R : SuspendCloseable, T> R.use(block: suspend (R) -> T): T {
 /** A cold flow of events: each collector opens its own stream, and closes it at the end. */
 public class Events<T : Any> internal constructor(private val start: suspend () -> Receiver<T>) :
     Flow<T> by flow({ start().use { while (true) emit(it.receive() ?: break) } }) {
-    /** Opens a stream now. Use this if no event after a certain point of the program may be missed. */
+    /** Opens a stream now. Use this if you must receive every event from this point on. */
     public suspend fun open(): Receiver<T> = start()
 }
 

@@ -39,7 +39,7 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         ports.forEach(instance::portNamed)
         attrs.forEach(instance::attr)
         drain?.let { instance.drain(it.toJavaDuration()) }
-        // Each check has a thread of its own.
+        // Blocking is safe here, because each check runs on its own thread.
         health?.let { check -> instance.health { runBlocking { check() } } }
         return Registration(java.registerAsync(instance).await { it.deregisterAsync() })
     }
@@ -47,7 +47,7 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
     /** Returns the current instances of a service. */
     public suspend fun resolve(service: String): List<Instance> = java.resolveAsync(service).await()
 
-    /** Follows a service: all instances first, then each change. */
+    /** Watches a service: all instances first, then each change. */
     public fun subscribe(service: String): Events<ServiceEvent> = events { java.subscribeAsync(service) }
 
     public suspend fun balancer(service: String, policy: Policy = Policy.ROUND_ROBIN): io.folkmoot.Balancer =

@@ -15,7 +15,7 @@ import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.launch
 
 /**
- * A lease that native threads keep alive, also while all dispatchers are busy.
+ * A lease that native threads keep alive, even while all dispatchers are busy.
  *
  * Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
  * the lease is revoked when the session and its guards are garbage-collected.
@@ -31,7 +31,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
     /** The last known state. Call [check] before relying on the session. */
     public val state: SessionState get() = java.state()
 
-    /** Follows the state, from the current one to the final one. */
+    /** Streams the current state, then each change, until the session ends. */
     public fun states(): Events<SessionState> = Events { Receiver(java.states()) }
 
     /** Throws if the session is over. Sends no request. */
@@ -43,7 +43,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
     /**
      * Returns the lock with this name.
      *
-     * @param owner text for clients that list the contenders
+     * @param owner label shown to clients that list the holder and waiters
      * @param lockDelay extra wait after the previous holder has lost its session
      */
     public fun mutex(name: String, owner: String = "", lockDelay: Duration = Duration.ZERO): Mutex =
@@ -54,7 +54,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
     /** Stops the keepalives without revoking the lease. Its keys remain for the TTL. */
     public fun detach(): Unit = java.detach()
 
-    /** Revokes the lease, which releases all locks. Waits at most 5 s; after a failure, the lease expires. */
+    /** Revokes the lease, which releases all locks. Waits at most 5 s; on failure, the lease is left to expire. */
     override suspend fun close() {
         java.closeAsync().await()
     }
@@ -63,8 +63,8 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
 /**
  * A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
  *
- * A process that was paused beyond the TTL of its session resumes without having noticed the loss. So write to the
- * store with [txn], and send [token] to other resources.
+ * A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
+ * to the store with [txn], and send [token] to other resources.
  */
 public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable {
     /** The fencing token. Its revision is greater than those of all earlier holders. */
@@ -73,16 +73,22 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
     /** The key of this holder in the store. */
     public val key: Bytes get() = java.key()
 
-    /** Throws after the release, or if the session is over. Sends no request, so it misses a deleted key. */
+    /**
+     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
+     * not detect that the holder's key was deleted.
+     */
     public fun check(): Unit = java.check()
 
-    /** Returns a transaction that the store rejects once this holder has lost. */
+    /** Returns a transaction that the store rejects once the lock or leadership is lost. */
     public fun txn(): Txn = Txn(java.txn())
 
-    /** Waits for the loss, and returns the reason; null if this holder released it. */
+    /** Waits until the lock or leadership is lost, and returns the reason; null after a normal release. */
     public suspend fun lost(): FolkmootException? = java.lostAsync().await().getOrNull()
 
-    /** Releases it, unless that is done. Throws if it was lost earlier, because the work was then unprotected. */
+    /**
+     * Releases the lock or leadership, unless already released. Throws if it was lost earlier, because the caller's
+     * work may then have run unprotected.
+     */
     override suspend fun close() {
         java.closeAsync().await()
     }
@@ -97,7 +103,7 @@ private suspend fun <H : Held, T> H.runUntilLost(block: suspend (H) -> T): T = u
 
 /** A held lock. */
 public class Guard internal constructor(private val java: io.folkmoot.Guard) : Held(java) {
-    /** Releases the lock, and returns whether it was still held. Cancelling only ends the wait. */
+    /** Releases the lock, and returns whether it was still held. Cancelling does not stop the release. */
     public suspend fun unlock(): Boolean = java.unlockAsync().await()
 
     /** Keeps the lock until the session ends, even if this guard is closed or garbage-collected. */
@@ -111,7 +117,7 @@ public class Leadership internal constructor(private val java: io.folkmoot.Leade
         java.proclaimAsync(value).await()
     }
 
-    /** Resigns, and returns whether the leadership was still held. Cancelling only ends the wait. */
+    /** Resigns, and returns whether the leadership was still held. Cancelling does not stop the release. */
     public suspend fun resign(): Boolean = java.resignAsync().await()
 }
 
@@ -124,7 +130,7 @@ public class Mutex internal constructor(private val java: io.folkmoot.Mutex) {
     /**
      * Waits for the lock. After [timeout], leaves the queue and fails with `DeadlineExceeded`.
      *
-     * Prefer [timeout] to `withTimeout`, which may drop the guard that its block has returned.
+     * Prefer [timeout] to `withTimeout`, which can time out just after the lock was acquired and discard the guard.
      */
     public suspend fun lock(timeout: Duration? = null): Guard =
         Guard(java.lockAsync(timeout?.toJavaDuration()).await { it.unlockAsync() })
@@ -151,6 +157,6 @@ public class Election internal constructor(private val java: io.folkmoot.Electio
 
     public suspend fun leader(): Leader? = java.leaderAsync().await().getOrNull()
 
-    /** Follows the leader, from the current one on. It may skip leaders, but never the latest. */
+    /** Streams the current leader, then each change. It may skip leaders, but never the latest. */
     public fun observe(): Events<LeaderEvent> = events(java::observeAsync)
 }

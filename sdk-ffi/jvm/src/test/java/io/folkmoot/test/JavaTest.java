@@ -65,7 +65,7 @@ class JavaTest extends WithStore {
         }
     }
 
-    /** Adapts the delay, so that cancellations race with completions on any machine. */
+    /** Cancels calls after a random delay, which adapts so that cancellation races with completion on any machine. */
     private static void cancelAtRandom(Supplier<CompletableFuture<? extends AutoCloseable>> call) throws Exception {
         var random = new Random(1);
         double nanos = 1e6;
@@ -123,7 +123,7 @@ class JavaTest extends WithStore {
     @EnabledForJreRange(min = JRE.JAVA_21)
     void waitingVirtualThreadsAreNotPinned() throws Exception {
         var threads = (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
-        // More than the 256 carrier threads that the scheduler starts at most.
+        // Use more virtual threads than the scheduler's maximum of 256 carrier threads.
         var waiting = new CountDownLatch(1000);
         try (var session = store.session()) {
             for (int i = 0; i < 1000; i++) {

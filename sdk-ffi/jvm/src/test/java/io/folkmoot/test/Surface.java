@@ -68,7 +68,7 @@ public final class Surface {
         }
     }
 
-    /** Removes the suffix of asynchronous twins, Kotlin's suffix for value classes, and its prefix of getters. */
+    /** Strips the {@code Async} suffix, Kotlin's name mangling for value classes, and the {@code get} prefix. */
     private static String sourceName(Method method) {
         String name = method.getName().replaceAll("Async$|-.*", "");
         return name.matches("get[A-Z].*") ? Character.toLowerCase(name.charAt(3)) + name.substring(4) : name;

@@ -60,7 +60,7 @@ public abstract class WithStore {
         return store.get(Get.of(Keys.all()).countOnly()).count();
     }
 
-    /** Polls until the condition holds. The timeout of the test is the limit. */
+    /** Polls until the condition holds. Only the test's timeout bounds the wait. */
     protected static void eventually(BooleanSupplier condition) throws InterruptedException {
         while (!condition.getAsBoolean()) {
             Thread.sleep(20);

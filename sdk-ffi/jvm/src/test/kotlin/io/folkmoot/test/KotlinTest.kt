@@ -44,7 +44,7 @@ class KotlinTest : WithStore() {
         sessions.forEach { it.close() }
     }
 
-    /** Adapts the delay, so that cancellations race with completions on any machine. */
+    /** Cancels calls after a random delay, which adapts so that cancellation races with completion on any machine. */
     private suspend fun cancelAtRandom(call: suspend () -> Unit) = coroutineScope {
         var nanos = 1e6
         var cancels = 0
