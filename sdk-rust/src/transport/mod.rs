@@ -3,6 +3,7 @@
 //! This layer distinguishes calls only by their [`Safety`]: reads, retryable writes and non-retryable writes. If the
 //! response to a non-retryable write is lost, the call fails with `Ambiguous`.
 
+mod batching;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;

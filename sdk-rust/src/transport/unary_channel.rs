@@ -29,6 +29,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, ConnectError, Status};
 use tower_service::Service;
 
+use super::batching::Batching;
 use super::endpoint::{PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
 use super::token::Used;
 
@@ -312,7 +313,7 @@ where
             let connecting = async {
                 poll_fn(|cx| connector.poll_ready(cx)).await.map_err(Into::into)?;
                 let socket = connector.call(url).await.map_err(Into::into)?;
-                Ok(Box::new(socket.into_inner()) as Box<dyn Socket>)
+                Ok(Box::new(Batching::new(socket.into_inner())) as Box<dyn Socket>)
             };
             let late = || format!("no connection in time connect_timeout={timeout:?}").into();
             tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(late()))
