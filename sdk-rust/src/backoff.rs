@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
+use tokio::runtime::Handle;
+
+use crate::runtime;
 
 /// Exponential backoff with full jitter. The maximum wait starts at `first` and doubles with each attempt, up to
 /// `most`.
@@ -43,7 +46,13 @@ impl Backoff {
 
     /// Sleeps until the next attempt is due.
     pub async fn wait(&mut self) {
-        tokio::time::sleep(self.next()).await;
+        let pause = self.next();
+        let sleep = async { tokio::time::sleep(pause).await };
+        // Recipes may be polled outside of tokio.
+        match Handle::try_current().or_else(|_| runtime::private()) {
+            Ok(handle) => runtime::within(&handle, sleep).await,
+            Err(_) => std::thread::sleep(pause),
+        }
     }
 }
 
@@ -64,5 +73,10 @@ mod tests {
         assert_eq!(bounds, [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);
         backoff.reset();
         assert_eq!(backoff.bound(), Duration::from_millis(50));
+    }
+
+    #[test]
+    fn a_wait_needs_no_runtime() {
+        crate::test_support::block_on(Backoff::default().wait());
     }
 }
