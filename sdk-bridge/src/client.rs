@@ -14,7 +14,7 @@ use crate::ffi_guard::{Result, ffi_call, ffi_future};
 /// TLS options. Each certificate or key is given either as a file or as PEM text.
 // Unlike `folkmoot_client::Tls`, this type can hold invalid combinations, so that the bridge can reject them with an
 // error that names the argument.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// File with the trusted CA certificates. If neither this nor `ca_pem` is set, the system's roots are trusted.
     pub ca_file: Option<String>,
@@ -38,7 +38,7 @@ pub struct TlsOptions {
 /// Endpoints, credentials and timeouts. `None` means the default of `folkmoot-client`.
 // Unlike `folkmoot_client::ClientBuilder`, this type can hold a user without a password, so that the bridge can reject
 // this combination with an error that names the argument.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct ConnectOptions {
     /// `host:port`, `http://…`, `https://…` or `dns:///host:port`. One string may hold several endpoints, separated
     /// by commas.
@@ -57,6 +57,23 @@ pub struct ConnectOptions {
     pub request_timeout: Option<Duration>,
     /// Interval at which the member list is updated from the cluster; `None` turns that off.
     pub auto_sync: Option<Duration>,
+}
+
+/// Omits the private key.
+impl std::fmt::Debug for TlsOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TlsOptions").field("server_name", &self.server_name).finish_non_exhaustive()
+    }
+}
+
+/// Omits the password.
+impl std::fmt::Debug for ConnectOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectOptions")
+            .field("endpoints", &self.endpoints)
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
 }
 
 fn tls(options: TlsOptions) -> Result<sdk::Tls> {

@@ -6,10 +6,17 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, Result};
 
 /// PEM data, or the file that contains it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) enum Pem {
     File(PathBuf),
     Bytes(Vec<u8>),
+}
+
+/// Omits the data, which may be a private key.
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.place())
+    }
 }
 
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
@@ -130,5 +137,11 @@ mod tests {
                 assert!(error.to_string().contains(&place), "{error}");
             }
         }
+    }
+
+    #[test]
+    fn debug_output_does_not_depend_on_the_key() {
+        let printed = |key: &str| format!("{:?}", Tls::system().identity_pem("certificate", key));
+        assert_eq!(printed("one"), printed("two"));
     }
 }

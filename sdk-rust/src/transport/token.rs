@@ -6,7 +6,7 @@ use arc_swap::ArcSwapOption;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// The token, and a lock that permits one renewal at a time.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct TokenStore {
     current: ArcSwapOption<MetadataValue<Ascii>>,
     /// Held while a new token is requested.
@@ -15,6 +15,13 @@ pub(crate) struct TokenStore {
 
 /// The token that a call was sent with.
 pub(crate) type Used = Option<Arc<MetadataValue<Ascii>>>;
+
+/// Omits the token.
+impl std::fmt::Debug for TokenStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TokenStore").finish_non_exhaustive()
+    }
+}
 
 impl TokenStore {
     pub fn current(&self) -> Used {
