@@ -283,6 +283,9 @@ export class Ops {
   /** Adds a nested transaction. All levels together may have at most 128 operations. */
   txn(txn: Txn): this {
     if (!(txn instanceof Txn)) throw new TypeError('txn must be created by txn()')
+    if (txn instanceof FencedTxn) {
+      throw new TypeError('a fenced transaction cannot be nested, make it the outer one')
+    }
     this.native.push({ txn: [txn.native] })
     return this
   }
@@ -347,6 +350,9 @@ export class Txn {
   }
 }
 
+/** Its fencing condition is added by `commit`, so nesting it would drop the condition. */
+class FencedTxn extends Txn {}
+
 /** @internal */
 export function getResult(out: native.GetOut): GetResult {
   return { header: out.header, kvs: out.kvs, kv: out.kvs[0], more: out.more, count: out.count }
@@ -372,7 +378,7 @@ export function txnResult(out: native.TxnOut): TxnResult {
 export function fencedTxn(held: {
   commit(txn: native.TxnIn, cancel?: number | undefined | null): Promise<native.TxnOut>
 }): Txn {
-  return new Txn(async (txn, options) => txnResult(await call(options, (cancel) => held.commit(txn, cancel))))
+  return new FencedTxn(async (txn, options) => txnResult(await call(options, (cancel) => held.commit(txn, cancel))))
 }
 
 /** A change of one key. */

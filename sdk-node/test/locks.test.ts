@@ -62,6 +62,7 @@ test('a lock has one holder at a time, in the order of the requests, and fences 
     assert.equal(`${holder?.owner}`, 'one')
     assert.equal(holder?.revision, guard.token)
     assert.equal((await guard.txn().put('l/fenced', '1').commit()).succeeded, true)
+    assert.throws(() => client.txn().txn(guard.txn()), /cannot be nested/)
     assert.equal(await guard.unlock(), true)
     assert.equal(await guard.unlock(), false)
     await assert.rejects(guard.txn().put('l/fenced', '2').commit(), NotHeldError)
