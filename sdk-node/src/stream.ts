@@ -46,9 +46,17 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   /** Returns the next event; `undefined` at the end. If the signal aborts the call, no event is lost. */
   read(options?: CallOptions): Promise<T | undefined> {
     // Concurrent reads run one after the other, so that each gets its event in order.
-    const turn = this.#turn.then(() => this.#read(options))
-    this.#turn = turn.catch(() => {})
-    return turn
+    return new Promise((resolve, reject) => {
+      const signal = options?.signal
+      const abort = () => reject(signal?.reason)
+      signal?.throwIfAborted()
+      if (signal !== undefined) onAbort(signal, abort)
+      this.#turn = this.#turn.then(() => {
+        // From here on, `#read` handles the signal, so that an event that it has taken is not lost.
+        signal?.removeEventListener('abort', abort)
+        return this.#read(options).then(resolve, reject)
+      })
+    })
   }
 
   /** Returns an event that was already received; `undefined` if there is none. Does not wait. */

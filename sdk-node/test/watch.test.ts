@@ -38,6 +38,19 @@ test('changes are delivered once, in order, in whole revisions', async () => {
   assert.equal(await watch.read(), undefined)
 })
 
+test('a read is aborted while it waits behind another read', async () => {
+  const watch = await client.watch('w/queued')
+  const controller = new AbortController()
+  const [first, second, third] = [watch.read(), watch.read({ signal: controller.signal }), watch.read()]
+  controller.abort(new Error('aborted'))
+  await assert.rejects(second, /aborted/)
+  for (const [value, read] of [first, third].entries()) {
+    await client.put('w/queued', `${value}`)
+    assert.equal(Number((await read)?.events[0]?.kv.value), value)
+  }
+  watch.close()
+})
+
 test('300 events are delivered in order to a reader with random timeouts', async () => {
   const watch = await client.watch('w/many')
   const writing = (async () => {
