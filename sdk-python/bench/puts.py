@@ -1,7 +1,7 @@
 """Compare the put throughput of this package and aetcd, taking turns against the same server.
 
-``python bench/puts.py ENDPOINT [SECONDS]``. Each client runs with 1, 64, 128 and 256 puts in flight. The best
-of three rounds counts, because other load on the machine can slow a round down.
+``python bench/puts.py ENDPOINT [SECONDS]``. Each client runs with 1, 64, 128 and 256 puts in flight. The
+median of three rounds counts.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ async def main(endpoint: str, seconds: float) -> None:
         for put in puts.values():
             await rate(put, 8, 0.5)
         for tasks in (1, 64, 128, 256):
-            best = dict.fromkeys(puts, (0.0, 0.0))
+            rounds: dict[str, list[tuple[float, float]]] = {name: [] for name in puts}
             for _ in range(3):
                 for name, put in puts.items():
-                    best[name] = max(best[name], await rate(put, tasks, seconds))
-            ours_best, theirs_best = best["folkmoot"], best["aetcd"]
+                    rounds[name].append(await rate(put, tasks, seconds))
+            (our_rate, our_cpu), (their_rate, their_cpu) = (sorted(rounds[name])[1] for name in puts)
             print(
-                f"{tasks:>3} at a time: folkmoot {ours_best[0]:>7.0f}/s ({ours_best[1]:.0f} us of CPU), "
-                f"aetcd {theirs_best[0]:>7.0f}/s ({theirs_best[1]:.0f} us), "
-                f"ratio {ours_best[0] / theirs_best[0]:.2f}"
+                f"{tasks:>3} at a time: folkmoot {our_rate:>7.0f}/s ({our_cpu:.0f} us of CPU), "
+                f"aetcd {their_rate:>7.0f}/s ({their_cpu:.0f} us), "
+                f"ratio {our_rate / their_rate:.2f}"
             )
 
 

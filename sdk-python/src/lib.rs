@@ -8,7 +8,6 @@
 
 // This crate has no Rust tests, but `cargo test --lib` would compile it again.
 #![cfg(not(test))]
-
 #![allow(clippy::too_many_arguments, reason = "Python passes the arguments one by one")]
 
 mod callback;
