@@ -41,7 +41,7 @@ enum Operation {
 /// # Errors
 /// Returns a usage error that names the invalid line.
 pub fn parse(text: &[u8]) -> Result<Txn> {
-    let mut lines = text.split(|&byte| byte == b'\n').enumerate();
+    let mut lines = text.split_inclusive(|&byte| byte == b'\n').enumerate();
     let mut list = |name: &str, may_end_with_text: bool| {
         let mut list = Vec::new();
         for (index, line) in lines.by_ref() {

@@ -43,6 +43,7 @@ fn the_last_list_may_end_with_the_text() {
 fn an_incomplete_transaction_is_rejected() {
     assert!(refusal("mod(\"a\") > \"0\"").contains("ends within its conditions"));
     assert!(refusal("\nput a 1").contains("ends within its success requests"));
+    assert!(refusal("\nput a 1\n").contains("ends within its success requests"));
 }
 
 #[test]
