@@ -51,7 +51,7 @@ pub fn choose(flags: Vec<Given>, environment: Vec<(String, String)>) -> Result<C
     let (variables, unknown_variables) = read_variables(environment);
     let is_file = |given: &&Given| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
     // As in etcd, `--config-file` takes precedence over its environment variable.
-    if let Some(path) = flags.iter().chain(&variables).find(is_file).map(|given| given.value.clone()) {
+    if let Some(path) = flags.iter().rev().chain(&variables).find(is_file).map(|given| given.value.clone()) {
         let text = fs::read_to_string(&path)
             .map_err(|error| format!("cannot read the configuration file: {error}; path={path}"))?;
         let values = file::read(&text).map_err(|reason| format!("{reason}; path={path}"))?;
