@@ -436,6 +436,22 @@ fn a_keepalive_after_a_checkpoint_counts_for_the_leader_after_that() {
 }
 
 #[test]
+fn a_keepalive_is_answered_if_the_lease_is_revoked_before_its_checkpoint_is_cleared() {
+    let (mut world, _) = left_after_ten_minutes(true, true);
+    let leader = world.leader().unwrap();
+    let id = LeaseId::from_wire(7).unwrap();
+    world.hold_log = true;
+    world.command(leader, codec::lease::revoke(7));
+    let slot = world.ask(leader, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
+    world.pass(Duration::from_millis(100));
+    assert_eq!(world.answer(leader, slot), None);
+    world.hold_log = false;
+    (0..3).for_each(|at| world.sync(at));
+    world.pass(Duration::from_millis(100));
+    assert!(matches!(ok(world.answer(leader, slot)), Reply::LeaseRenewed { ttl: 0, .. }));
+}
+
+#[test]
 fn a_leader_that_stops_hands_over_and_writes_go_on_within_half_a_second() {
     let mut world = World::new(3);
     let leader = world.elect();

@@ -150,7 +150,9 @@ impl Node {
 
     /// Answers the keepalives that were waiting for this lease's revocation. They get a TTL of 0, meaning "not found".
     pub(super) fn unpark_renewals(&mut self, id: LeaseId) {
-        for requester in self.lessor.parked_renewals.remove(&id).into_iter().flatten() {
+        // The checkpoint of a revoked lease is never cleared, so keepalives must stop waiting for that too.
+        let waiting = [self.lessor.parked_renewals.remove(&id), self.lessor.clearing.remove(&id)];
+        for requester in waiting.into_iter().flatten().flatten() {
             self.reply_to(requester, 0, 0);
         }
     }
