@@ -129,12 +129,18 @@ fn decode(mut row: &[u8]) -> Option<GcState> {
     sound.then_some(GcState { from, to, cursor, examined })
 }
 
-/// Examines the next `rows_max` rows. The caller must write the batch before the next step.
-pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcStep, Failure> {
+/// Examines the next `rows_max` rows, or fewer once it has read `bytes_max` bytes, but at least one. The caller must
+/// write the batch before the next step.
+pub fn step(
+    engine: &dyn Engine,
+    state: GcState,
+    rows_max: usize,
+    bytes_max: usize,
+) -> Result<GcStep, Failure> {
     let previous = load_previous(engine, state.to)?;
     let mut batch = WriteBatch::new();
     let (mut scratch, mut hashed_row) = (Vec::new(), Vec::new());
-    let (mut seen, mut removed) = (0, 0);
+    let (mut seen, mut seen_bytes, mut removed) = (0, 0, 0);
     let mut failed = None;
     let mut next = GcState { cursor: Revision::start_of(state.to + 1), ..state };
     let end = rows::rev_key(next.cursor);
@@ -146,11 +152,12 @@ pub fn step(engine: &dyn Engine, state: GcState, rows_max: usize) -> Result<GcSt
                 return ScanStep::Stop;
             }
         };
-        if seen == rows_max.max(1) {
+        if seen > 0 && (seen >= rows_max || seen_bytes >= bytes_max) {
             next.cursor = version.revision;
             return ScanStep::Stop;
         }
         seen += 1;
+        seen_bytes += row.len();
         if version.revision.main > previous {
             next.examined.add(&version, &mut hashed_row);
         }

@@ -40,6 +40,12 @@ const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 const GATHER_BYTES: usize = 256 * 1024;
 /// Default pause between two steps of garbage collection.
 const GC_PAUSE: Duration = Duration::from_millis(10);
+/// Bytes that a step of garbage collection may read for each row of its batch limit, while clients are writing. The
+/// defaults give about 60 MB/s. A scan at full speed would saturate the disk and delay the syncs of the log.
+const GC_ROW_BYTES_BUSY: usize = 512;
+/// The limit that replaces [`GC_ROW_BYTES_BUSY`] once no rows were written for [`IDLE_AFTER`].
+const GC_ROW_BYTES_IDLE: usize = 16 << 10;
+const IDLE_AFTER: Duration = Duration::from_millis(250);
 /// Pause between two attempts to write rows that the engine rejected for lack of disk space.
 const ROOM_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between attempts to flush while the disk is full.
@@ -220,6 +226,8 @@ pub fn storage_thread(
         stored_revision: revision,
         gc_state: None,
         gc_began: None,
+        written_at: Instant::now(),
+        written_bytes: 0,
         usage_at: None,
         archiving: None,
     };
@@ -239,6 +247,10 @@ pub struct StorageThread {
     /// Last log entry whose rows are in the engine; 0 before the first write.
     stored_index: LogIndex,
     stored_revision: i64,
+    /// Time of the last write of a row batch.
+    written_at: Instant,
+    /// Bytes of row batches written since the last step of garbage collection.
+    written_bytes: usize,
     gc_state: Option<GcState>,
     /// Time of the first step of the current compaction.
     gc_began: Option<Instant>,
@@ -347,6 +359,7 @@ impl StorageThread {
             return Ok(Some(Job::Stop));
         }
         context.metrics.engine.commits.observe(start.elapsed());
+        (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
         (self.stored_index, self.stored_revision) = (index, revision);
         context.inbox.complete(Input::Stored { index, revision });
         context.hub.stored(revision);
@@ -469,13 +482,21 @@ impl StorageThread {
     }
 
     fn step_garbage(&mut self, metrics: &EngineMetrics) -> Result<(), Fatal> {
+        let written_bytes = std::mem::take(&mut self.written_bytes);
         let Some(state) = self.gc_state else { return Ok(()) };
+        let row_bytes =
+            if self.written_at.elapsed() < IDLE_AFTER { GC_ROW_BYTES_BUSY } else { GC_ROW_BYTES_IDLE };
+        // The scan must outpace the writes, or the store would grow without bound.
+        let bytes_max = self.rows_max.saturating_mul(row_bytes).max(2 * written_bytes);
         let start = Instant::now();
         let began = *self.gc_began.get_or_insert(start);
-        let step = gc::step(self.engine.as_ref(), state, self.rows_max).map_err(|failure| match failure {
-            Failure::Fatal(fatal) => fatal,
-            Failure::Answer(error) => Fatal::Damaged(format!("compaction failed: {error}")),
-        })?;
+        let step =
+            gc::step(self.engine.as_ref(), state, self.rows_max, bytes_max).map_err(
+                |failure| match failure {
+                    Failure::Fatal(fatal) => fatal,
+                    Failure::Answer(error) => Fatal::Damaged(format!("compaction failed: {error}")),
+                },
+            )?;
         if !self.write_rows(&step.batch)? {
             return Ok(());
         }

@@ -282,7 +282,7 @@ impl World {
             }
             let host = &mut self.hosts[at];
             let Some(running) = &mut host.running else { return };
-            match gc::step(host.engine.as_ref(), state, rows) {
+            match gc::step(host.engine.as_ref(), state, rows, usize::MAX) {
                 Ok(step) => {
                     host.engine.write(&step.batch).expect("the model's engine does not fail");
                     running.gc_state = step.next;

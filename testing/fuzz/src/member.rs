@@ -70,7 +70,7 @@ impl Member {
         self.machine.store_mut().stored(revision);
         let mut scan = gc::plan(gc::load(&*self.engine).unwrap(), self.compact_revision(), revision);
         while let Some(state) = scan {
-            let step = gc::step(&*self.engine, state, 3).unwrap();
+            let step = gc::step(&*self.engine, state, 3, usize::MAX).unwrap();
             self.engine.write(&step.batch).unwrap();
             scan = step.next;
         }

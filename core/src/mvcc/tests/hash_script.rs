@@ -81,7 +81,7 @@ fn play(script: &str, store_every: usize, collect: bool) -> usize {
                 let reader = store.reader();
                 let state = gc::load(engine.as_ref()).unwrap();
                 if let Some(state) = gc::plan(state, reader.compact_revision(), reader.stored_revision()) {
-                    engine.write(&gc::step(engine.as_ref(), state, 2).unwrap().batch).unwrap();
+                    engine.write(&gc::step(engine.as_ref(), state, 2, usize::MAX).unwrap().batch).unwrap();
                 }
             }
         }

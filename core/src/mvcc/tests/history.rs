@@ -93,3 +93,21 @@ fn compacted_revisions_are_refused_and_a_watcher_of_the_compacted_revision_gets_
     assert_eq!(reader.batches(4, 7, 9, 999).unwrap_err(), Failure::Answer(Error::Compacted));
     assert_eq!(told(&reader.batches(5, 7, 9, 999).unwrap()), [(5, 2), (6, 1)]);
 }
+
+#[test]
+fn a_step_of_garbage_collection_ends_at_its_byte_limit() {
+    use crate::mvcc::gc;
+
+    let mut world = World::new(0);
+    for _ in 0..10 {
+        world.put("a", &"x".repeat(1000));
+    }
+    world.compact(11).unwrap();
+    world.store_all();
+    let state = gc::plan(None, 11, 11).unwrap();
+    let next = |bytes_max| gc::step(world.engine.as_ref(), state, 100, bytes_max).unwrap().next;
+    assert_eq!(
+        [0, 2500, 20_000].map(|bytes| next(bytes).map(|next| next.cursor.main)),
+        [Some(3), Some(5), None]
+    );
+}

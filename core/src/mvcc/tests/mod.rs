@@ -209,7 +209,7 @@ impl World {
         let state = gc::load(self.engine.as_ref()).unwrap();
         let stored = self.store.reader().stored_revision();
         let Some(state) = gc::plan(state, recorded_compaction, stored) else { return false };
-        let step = gc::step(self.engine.as_ref(), state, rows_max).unwrap();
+        let step = gc::step(self.engine.as_ref(), state, rows_max, usize::MAX).unwrap();
         self.engine.write(&step.batch).unwrap();
         true
     }

@@ -129,7 +129,7 @@ fn overwrite(engine: &Interrupted, store: &Mutex<Store>, key: &str, value: &str)
     store.compact(revision).unwrap();
     let mut next = gc::plan(gc::load(&engine.rows).unwrap(), revision, revision);
     while let Some(state) = next {
-        let step = gc::step(&engine.rows, state, 10).unwrap();
+        let step = gc::step(&engine.rows, state, 10, usize::MAX).unwrap();
         engine.rows.write(&step.batch).unwrap();
         next = step.next;
     }
