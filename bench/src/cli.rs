@@ -74,7 +74,7 @@ pub struct KubernetesArgs {
     /// Length of the load.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// Additional event writes to keep in flight; their latency is not counted.
+    /// Additional event writes to keep in flight; the latency of events is then not counted.
     #[arg(long, default_value_t = 0)]
     pub event_flood: u16,
 }

@@ -172,6 +172,8 @@ struct Writers {
     pods: Arc<Resource>,
     events: Arc<Resource>,
     event_lease: AtomicI64,
+    /// During a flood of events, pods write no events of their own: only the other kinds of writes are measured.
+    is_flooded: bool,
 }
 
 impl Writers {
@@ -195,7 +197,7 @@ impl Writers {
         for _ in 0..4 {
             ok = ok
                 && self.record(Instant::now(), self.pods.update(number)).await
-                && self.record(Instant::now(), self.event()).await;
+                && (self.is_flooded || self.record(Instant::now(), self.event()).await);
         }
     }
 
@@ -268,7 +270,14 @@ async fn measure(args: &KubernetesArgs, mut cluster: Cluster) -> Result<Results,
     let window = Window { from, until: from + args.duration };
     let caches = caches::start(endpoints, [&pods, &nodes, &leases].map(Arc::clone), window);
     let recorder = SharedRecorder::new(window, Loop::Open);
-    let writers = Arc::new(Writers { window, recorder, pods, events, event_lease: AtomicI64::new(0) });
+    let writers = Arc::new(Writers {
+        window,
+        recorder,
+        pods,
+        events,
+        event_lease: AtomicI64::new(0),
+        is_flooded: args.event_flood > 0,
+    });
     let mut flood = JoinSet::new();
     for writers in vec![Arc::clone(&writers); args.event_flood.into()] {
         flood.spawn(async move {
