@@ -9,7 +9,7 @@ use crate::answer::{Answer, WatchItem};
 /// One way to corrupt an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mutation {
-    /// The last event of every delivery with several is lost.
+    /// A watch response with several events loses the last one.
     DropEvent,
     /// Two neighbouring events change places.
     SwapEvents,
@@ -19,11 +19,11 @@ pub enum Mutation {
     Revision,
     /// Range counts are one too low when there is something to count.
     Count,
-    /// The last key of a range with several is missing.
+    /// A range response with several keys loses the last one.
     DropKey,
     /// `more` is never set.
     More,
-    /// Keys inside transactions have a version too many.
+    /// Versions in transaction responses are one too high.
     TxnVersion,
     /// Error messages lose their prefix.
     ErrorText,
