@@ -76,7 +76,7 @@ id_of() { etcdctl member list | grep ", $1, " | cut -d, -f1; }
 # leader: prints the name of the leader.
 leader() {
   local name
-  for name in a b c; do
+  for name in "${!pids[@]}"; do
     ETCDCTL_ENDPOINTS=$(endpoints "$name") etcdctl endpoint status 2>/dev/null | grep -q ', true, ' && echo "$name" && return
   done
   return 1
