@@ -51,9 +51,10 @@ on_each! {
     async fn m_5_a_free_lock_costs_one_request(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
-        let session = session(&client).await;
-        // Warm up, because the first lock call may open connections and streams.
-        session.mutex("m").lock().await.unwrap().unlock().await.unwrap();
+        let before = proxy.requests();
+        let session = client.session().ttl(Duration::from_secs(600)).open().await.unwrap();
+        // The session sends two requests: the grant, and in the background the stream for its keepalives.
+        eventually("the keepalive stream", async || (proxy.requests() == before + 2).then_some(())).await;
         let before = proxy.requests();
         let guard = session.mutex("m").lock().await.unwrap();
         assert_eq!(proxy.requests() - before, 1);
