@@ -25,7 +25,7 @@ def check_of(example: str) -> ModuleType:
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("example", ["gateway", "config-watch", "leader-election"])
-def test_the_example_keeps_its_promises(example: str, store: str) -> None:
+def test_the_example_behaves_as_documented(example: str, store: str) -> None:
     """The example behaves as described in its README."""
     if store == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
@@ -33,7 +33,7 @@ def test_the_example_keeps_its_promises(example: str, store: str) -> None:
         check_of(example).play(stage)
 
 
-def test_a_store_that_was_given_is_left_as_it_was() -> None:
+def test_an_existing_store_is_left_unchanged() -> None:
     """Only the keys of the example are deleted."""
     store = Store("folkmoot")
     try:

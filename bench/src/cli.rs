@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fan_out_has_one_put_in_flight_unless_asked() {
+    fn the_fan_out_has_one_put_in_flight_by_default() {
         let spec = |line: &[&str]| {
             let Command::Run(run) = Cli::parse_from(line).command else {
                 panic!("not a run");

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_one_that_all_members_name_in_the_same_term() {
+    fn all_members_must_report_the_same_leader_and_term() {
         let all = [status(1, 2, 5), status(2, 2, 5), status(3, 2, 5)];
         assert_eq!(agreed(&all), Some(Leader { index: 1, term: 5 }));
         assert_eq!(

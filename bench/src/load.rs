@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_loop_makes_as_many_calls_as_the_rate_says() {
+    async fn an_open_loop_calls_at_the_configured_rate() {
         let rate = Some(200.0);
         let spec = Spec { rate, threads: 2, ..trial(test_server::start().await) };
         let report = run(&spec).await.unwrap();
@@ -530,7 +530,7 @@ mod tests {
     #[tokio::test]
     async fn a_closed_loop_calls_again_after_each_response() {
         let report = run(&trial(test_server::start().await)).await.unwrap();
-        assert!(report.ops > 4, "more than one call a slot ops={}", report.ops);
+        assert!(report.ops > 4, "expected several calls per slot ops={}", report.ops);
         assert_eq!((report.errors, report.unfinished), (0, 0));
         assert!(report.client_cpu_us_per_op >= 0.0);
     }
@@ -541,18 +541,18 @@ mod tests {
         let spec = Spec { rate: Some(1000.0), connections: 1, in_flight: 1, ..trial(endpoint) };
         let report = run(&spec).await.unwrap();
         assert_eq!((report.errors, report.unfinished), (1, 94));
-        assert_eq!(report.latency.count, 5 + 94, "the wait for nothing counts too");
+        assert_eq!(report.latency.count, 5 + 94, "unfinished calls count in the latency");
     }
 
     #[tokio::test]
-    async fn a_server_that_refuses_everything_gives_no_report() {
+    async fn a_run_fails_if_the_server_rejects_every_call() {
         let endpoint = test_server::start_with(test_server::Manner::Refuse).await;
         let error = run(&trial(endpoint)).await.unwrap_err().to_string();
         assert!(error.contains("not today code=14"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_server_that_is_not_there_is_an_error_and_not_an_empty_report() {
+    async fn a_run_fails_if_the_server_is_unreachable() {
         // The listener is dropped at once, so no process listens on this port.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let spec = Spec { endpoints: vec![format!("127.0.0.1:{port}")], ..Spec::default() };

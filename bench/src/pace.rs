@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn starts_are_evenly_spaced_and_end_before_the_end() {
+    fn start_times_are_evenly_spaced_within_the_window() {
         let zero = Instant::now();
         let mut schedule = Schedule::new(zero, zero + Duration::from_secs(1), 4.0);
         let far = zero + Duration::from_secs(60);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_not_taken_before_it_is_due() {
+    fn a_call_does_not_start_before_it_is_due() {
         let zero = Instant::now();
         let mut schedule = Schedule::new(zero, zero + Duration::from_secs(1), 1000.0);
         assert_eq!(schedule.take_due(zero), Some(zero));
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn workers_get_every_start_once_and_then_the_end() {
+    async fn workers_receive_each_start_time_exactly_once() {
         let queue = Arc::new(Queue::default());
         let zero = Instant::now();
         let schedule = Schedule::new(zero, zero + Duration::from_millis(50), 1000.0);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_loop_starts_at_once_until_its_end() {
+    async fn a_closed_loop_starts_calls_without_delay_until_its_deadline() {
         let now = Instant::now();
         assert!(Starts::Closed(now).next().await.is_none());
         let later = now + Duration::from_secs(3600);

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filled_template_is_the_request_that_would_have_been_encoded() {
+    fn a_filled_template_equals_the_encoded_request() {
         let mut arena = Arena::default();
         let template = put(value(256));
         for number in [0, 7, 99_999, 123_456_789_012] {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_counts_its_keys_upwards() {
+    fn a_batch_has_consecutive_keys() {
         let filled = put_batch(LIST_PREFIX, 3, &value(5)).fill(998, &mut Arena::default());
         let txn = pb::TxnRequest::decode(&filled[FRAME_HEADER_BYTES..]).unwrap();
         let keys: Vec<_> = txn
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_the_asked_size_and_holds_no_digits() {
+    fn a_value_has_the_requested_size_and_no_digits() {
         let value = value(1000);
         assert_eq!(value.len(), 1000);
         assert!(!value.iter().any(u8::is_ascii_digit));

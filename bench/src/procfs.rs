@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn this_very_process_can_be_read() {
+    fn cpu_time_and_memory_of_the_current_process_are_readable() {
         let pid = std::process::id();
         assert!(memory(pid).unwrap().rss_bytes > 0);
         cpu_time(pid).unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cpu_model_is_the_first_one_named() {
+    fn the_cpu_model_is_read_from_the_first_entry() {
         let cpuinfo = "processor\t: 0\nmodel name\t: Fast One: X\n\nmodel name\t: Other\n";
         assert_eq!(parse_cpu_model(cpuinfo), "Fast One: X");
         assert_eq!(parse_cpu_model("nothing"), "");

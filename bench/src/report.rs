@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_cpu_are_for_each_operation_of_the_window() {
+    fn throughput_and_cpu_per_operation_cover_the_window() {
         let report = report();
         assert!((report.ops_per_s - 500.0).abs() < 1e-9);
         assert_eq!(report.server_cpu_us_per_op, Some(75.0));

@@ -207,7 +207,7 @@ mod tests {
         let (zero, mut recorder) = recorder(Loop::Open);
         recorder.answered(zero + ms(990), zero + ms(1010));
         recorder.answered(zero + ms(1990), zero + ms(2500));
-        assert_eq!(recorder.ops(), 1, "only the first answer came inside");
+        assert_eq!(recorder.ops(), 1, "only the first response is inside the window");
         assert_eq!(recorder.latency().count, 1);
         assert!(near(recorder.latency().max_us, 510.0));
     }
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_number_is_between_the_two_in_the_middle() {
+    fn the_median_of_an_even_count_averages_the_middle_values() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0]), Some(3.0));
         assert_eq!(median(&[9.0, 1.0, 5.0]), Some(5.0));

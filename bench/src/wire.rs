@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_without_a_body_is_a_status() {
+    async fn a_trailers_only_response_is_a_status_error() {
         let error = call(test_server::Manner::Refuse).await.unwrap_err();
         assert_eq!(error.to_string(), "server returned an error: not today code=14");
     }
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_gives_its_messages_one_by_one_and_then_its_end() {
+    async fn a_stream_yields_its_messages_in_order_and_then_ends() {
         let endpoint = test_server::start_with(test_server::Manner::Crumbs).await;
         let method = Method::new("/a.B/C");
         let mut channel = Channel::connect(&endpoint).await.unwrap();

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_the_sample_itself() {
+    fn percentiles_are_not_interpolated() {
         let times = (1..=200).map(Duration::from_millis).collect();
         assert_eq!(figures(times).map(|time| time.as_millis()), [100, 198, 200]);
         assert_eq!(figures(vec![Duration::from_millis(7)]).map(|time| time.as_millis()), [7, 7, 7]);

@@ -30,7 +30,7 @@ fn chaos(words: &[&str]) -> (Output, String) {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn nothing_is_found_on_an_etcd_and_every_lie_about_it_is_noticed() {
+fn etcd_passes_and_every_mutated_history_is_detected() {
     let (output, text) = chaos(&["run", "--rounds", "4", "--seconds", "5", "--mutate"]);
     assert!(output.status.success(), "{text}");
     assert!(text.contains("4 rounds, no problems") && text.contains("mutations were detected"), "{text}");
@@ -38,7 +38,7 @@ fn nothing_is_found_on_an_etcd_and_every_lie_about_it_is_noticed() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn proxies_on_loopback_carry_an_attack_as_well() {
+fn faults_can_be_injected_through_loopback_proxies() {
     let words = ["run", "--rounds", "3", "--seconds", "4", "--links", "loopback"];
     let (output, text) = chaos(&words);
     assert!(output.status.success(), "{text}");
@@ -46,7 +46,7 @@ fn proxies_on_loopback_carry_an_attack_as_well() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn five_members_are_attacked_like_three() {
+fn a_five_member_cluster_passes() {
     let (output, text) = chaos(&["run", "--rounds", "2", "--seconds", "5", "--members", "5"]);
     assert!(output.status.success(), "{text}");
     assert!(text.contains("5 members"), "{text}");
@@ -63,7 +63,7 @@ fn known_bugs_of_etcd_are_found() {
 
 #[test]
 #[ignore = "needs a real etcd"]
-fn times_without_a_leader_are_measured() {
+fn leaderless_time_is_measured() {
     for event in ["failover", "move", "restart", "pause"] {
         let (output, text) = chaos(&[event, "--runs", "2", "--against", &etcd()]);
         assert!(output.status.success(), "{text}");
@@ -95,7 +95,7 @@ fn no_member_outlives_the_program_however_it_ends() {
             .spawn()
             .expect("the program runs");
         while processes(root.path()).len() < 3 {
-            assert!(child.try_wait().expect("a child").is_none(), "it ended too early");
+            assert!(child.try_wait().expect("a child").is_none(), "the program exited early");
             std::thread::yield_now();
         }
         let pid = child.id().to_string();

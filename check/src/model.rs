@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_of_an_absent_keys_value_is_false_and_of_its_numbers_is_zero() {
+    fn an_absent_key_fails_value_compares_and_has_zero_revisions() {
         let model = Model::new();
         let compare = |op, target| Compare { range: KeyRange::one("a"), op, target };
         assert!(!model.holds(&compare(CompareOp::NotEqual, CompareTarget::Value("x".into()))));

@@ -19,8 +19,8 @@ pub enum Source {
 pub struct Observed {
     /// `(time, largest revision observed until then, its source)`.
     seen: Vec<(Nanos, Revision, Source)>,
-    /// `(revision, time)`, ordered by revision. Among the linearizable operations that returned at most `revision`, the
-    /// last one was invoked at `time`.
+    /// `(revision, time)`, ordered by revision. `time` is the latest invocation time of any linearizable operation
+    /// whose reply had a revision of at most `revision`.
     below: Vec<(Revision, Nanos)>,
 }
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn sightings_bound_the_moment_of_a_revision_from_both_sides() {
+    fn observations_bound_when_a_revision_was_created() {
         let operations = vec![read(10, 20, 5), read(30, 40, 3), read(50, 60, 9), read(70, 80, 1000)];
         let observed = Observed::new(&History { operations, ..History::default() }, 10);
         assert_eq!(observed.floor(20), 1);

@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merging_reports_adds_what_was_not_kept() {
+    fn merged_reports_count_violations_beyond_the_cap() {
         let (mut a, mut b) = (Report::new(2), Report::new(2));
         for report in [&mut a, &mut b] {
             for _ in 0..5 {

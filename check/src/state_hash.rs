@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_replays_an_entry_must_come_to_the_same() {
+    fn a_replayed_entry_must_give_the_same_hash() {
         let mut table = StateHashes::new();
         assert!(table.record(1, 5, 1).is_none());
         assert!(table.record(1, 5, 1).is_none());

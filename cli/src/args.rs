@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flags_of_all_commands_fit_together() {
+    fn the_clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn client_flags_stand_before_or_after_the_command() {
+    fn client_flags_are_accepted_before_or_after_the_command() {
         for line in
             ["folkmoot -w json --endpoints a:1 get k", "folkmoot get k --endpoints=a:1 --write-out=json"]
         {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_counts_where_no_flag_is_given() {
+    fn an_environment_variable_applies_unless_its_flag_is_given() {
         let times = |line: &str, variable: &str| {
             let variable = |name: &str| (name == "COMMAND_TIMEOUT").then(|| variable.to_owned());
             let connect = accepted(line).globals.connect(variable, no_terminal)?;
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn encryption_needs_both_files_of_an_identity() {
+    fn cert_and_key_flags_must_be_given_together() {
         let tls =
             |line: &str| accepted(line).globals.connect(|_| None, no_terminal).map(|connect| connect.tls);
         assert_eq!(tls("folkmoot get k"), Ok(None));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn verification_is_skipped_only_where_something_else_encrypts() {
+    fn skipping_verification_does_not_enable_tls() {
         let tls = |line: &str, variable: Option<&str>| {
             let variable =
                 |name: &str| variable.filter(|_| name == "INSECURE_SKIP_TLS_VERIFY").map(str::to_owned);
@@ -428,13 +428,13 @@ mod tests {
     }
 
     #[test]
-    fn sort_names_are_taken_in_any_case() {
+    fn sort_options_are_case_insensitive() {
         accepted("folkmoot get k --sort-by CREATE --order DESCEND");
         accepted("folkmoot get k --sort-by modify --order ascend");
     }
 
     #[test]
-    fn a_locked_command_keeps_its_own_flags() {
+    fn the_command_run_under_a_lock_keeps_its_own_flags() {
         accepted("folkmoot lock deploy ls -l --all");
         accepted("folkmoot lock deploy -- ls -l");
     }

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_of_the_command_becomes_ours() {
+    fn the_exit_code_of_the_child_is_propagated() {
         assert_eq!(outcome(ExitStatus::from_raw(0)), Ok(()));
         assert_eq!(outcome(ExitStatus::from_raw(3 << 8)), Err(Failure::silent(3)));
         assert_eq!(outcome(ExitStatus::from_raw(15)), Err(Failure::silent(143)));
@@ -160,8 +160,8 @@ mod tests {
     async fn a_command_that_ignores_sigterm_is_killed() {
         let stubborn: Vec<OsString> =
             ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(Into::into).into();
-        let mut running = Running::start(&stubborn, []).expect("there is a shell");
-        let status = running.stop(Duration::from_millis(300)).await.expect("it is ours");
+        let mut running = Running::start(&stubborn, []).expect("a shell is installed");
+        let status = running.stop(Duration::from_millis(300)).await.expect("child exits");
         // SIGTERM may arrive before the shell has set the trap.
         assert!(matches!(status.signal(), Some(9 | 15)), "{status:?}");
     }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_common_part_is_as_long_as_possible() {
+    fn a_diff_keeps_the_longest_common_subsequence() {
         use Line::{Gone, New, Same};
         assert_eq!(lines("a\nb\nc", "a\nx\nc"), [Same("a"), Gone("b"), New("x"), Same("c")]);
         assert_eq!(lines("a\nb\nc\nd", "b\nd\ne"), [Gone("a"), Same("b"), Gone("c"), Same("d"), New("e")]);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_contain_both_texts() {
+    fn both_texts_can_be_rebuilt_from_their_diff() {
         let texts = ["", "a", "a\nb\na\nb", "b\na\nb\nb\n", "\n\na", "x\ny\nz\na\nb"];
         for old in texts {
             for new in texts {

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn srv_records_have_the_names_of_etcd() {
+    fn srv_service_names_match_etcd() {
         let endpoint = |name: Option<&str>, is_encrypted| {
             let name = name.map(str::to_owned);
             Discovery { domain: "example.org".into(), name, needs_tls: false }.endpoint(is_encrypted)

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn all_other_lines_are_commands() {
+    fn other_command_lines_run_client_commands() {
         for line in [
             "folkmoot",
             "folkmoot --help",
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_does_not_exist_here_is_refused_by_name() {
+    fn an_unsupported_command_is_rejected_by_name() {
         let failure = select(words("etcdutl migrate --data-dir d")).expect_err("is not supported");
         assert!(failure.is_usage() && failure.message().starts_with("etcdutl migrate"), "{failure:?}");
     }

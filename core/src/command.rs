@@ -365,7 +365,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(payload in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(payload in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Entry::decode(payload.into());
         }
     }
@@ -394,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_never_written_as_the_member() {
+    fn a_user_caller_is_never_encoded_as_a_member_caller() {
         let caller = |revision| Caller::User(Identity { name: "ann".into(), revision });
         let read = Entry::decode(entry(&[(1, Command::new(Kind::Put, "").by(caller(0)))]).into()).unwrap();
         assert_eq!(read.commands[0].1.caller, caller(1));
     }
 
     #[test]
-    fn kinds_have_their_numbers_and_formats() {
+    fn each_command_kind_has_a_fixed_number_and_entry_format() {
         for number in 0..=u8::MAX {
             let Some(kind) = Kind::from_number(number) else { continue };
             assert_eq!(kind as u8, number);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_a_newer_format_is_refused_by_name() {
+    fn an_entry_of_a_newer_format_is_refused_with_its_version() {
         let mut payload = entry(&[]);
         payload[0] = 9;
         let error = Entry::decode(payload.into()).unwrap_err().to_string();

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_end_of_one_zero_byte_means_every_key_from_there() {
+    fn a_range_end_of_one_zero_byte_is_open_ended() {
         let all = KeyRange::from_wire(Bytes::from_static(b"b"), Bytes::from_static(b"\0"));
         assert!(all.contains(b"b") && all.contains(b"\xff\xff") && !all.contains(b"a"));
         let two = KeyRange::from_wire(Bytes::from_static(b"b"), Bytes::from_static(b"\0\0"));

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_equal_sort_value_may_stand_in_any_order() {
+    fn keys_with_equal_sort_value_may_come_in_any_order() {
         let left = range(vec![kv("a", 1), kv("b", 1), kv("c", 2)], false);
         assert!(same(&by_version(), &left, &range(vec![kv("b", 1), kv("a", 1), kv("c", 2)], false)));
         assert!(!same(&by_version(), &left, &range(vec![kv("c", 2), kv("a", 1), kv("b", 1)], false)));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_time_is_free_but_an_unknown_lease_is_not_a_live_one() {
+    fn remaining_ttl_may_differ_within_the_granted_ttl() {
         let lease = |ttl, granted_ttl| {
             Answer::TimeToLive(pb::LeaseTimeToLiveResponse { ttl, granted_ttl, ..Default::default() })
         };

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_must_have_the_status_of_its_code() {
+    fn the_http_status_must_match_the_grpc_code() {
         let error = json!({"code": 5, "message": "etcdserver: requested lease not found"});
         assert_eq!(failure(&error, Some(StatusCode::NOT_FOUND)).code, Some(Code::NotFound));
         assert_eq!(failure(&error, Some(StatusCode::OK)).code, None);

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn symbols_become_numbers_and_plain_numbers_stay() {
+    fn symbolic_revisions_are_resolved_and_literal_revisions_are_kept() {
         let mut context = Context { revision: 40, compacted: 12, ..Context::default() };
         context.written.insert(b"a".to_vec(), 33);
         let range = |revision| Request::Range(pb::RangeRequest { revision, ..Default::default() });

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transaction_loses_the_parts_that_do_not_matter() {
+    async fn shrinking_removes_irrelevant_parts_of_a_transaction() {
         let has_delete = |script: &[Request]| {
             script.iter().any(|request| match request {
                 Request::Txn(txn) => {

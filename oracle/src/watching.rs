@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn batching_is_free_but_a_revision_is_never_torn() {
+    fn a_revision_may_span_responses_only_as_fragments() {
         assert_eq!(broken(vec![events(9, false, &[5, 6]), events(9, false, &[7, 7])]), 0);
         assert_eq!(broken(vec![events(9, false, &[5, 6]), events(9, false, &[6, 7])]), 1);
         assert_eq!(broken(vec![events(9, true, &[5, 6]), events(9, false, &[6, 7])]), 0);

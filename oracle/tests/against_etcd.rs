@@ -67,7 +67,7 @@ fn a_lost_role_is_detected() {
 }
 
 #[test]
-fn every_mutation_of_a_response_is_detected_and_shortened() {
+fn every_mutation_of_a_response_is_detected_and_shrunk() {
     let mutations = [
         "drop-event",
         "swap-events",
@@ -97,7 +97,7 @@ fn every_mutation_of_a_response_is_detected_and_shortened() {
 }
 
 #[test]
-fn a_crashed_etcd_keeps_its_word() {
+fn etcd_keeps_acknowledged_writes_across_crashes() {
     let (output, text) = oracle(&["crash", "--etcd", &etcd(), "--rounds", "3"]);
     assert!(output.status.success(), "{text}");
 }

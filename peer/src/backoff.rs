@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_bound_and_start_again_after_a_success() {
+    fn backoff_doubles_up_to_the_maximum_and_resets_after_a_success() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
         let mut backoff = Backoff::new(min, max);
         for bound in [50, 100, 200, 400, 800, 1600, 2000, 2000] {

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_that_the_bytes_cannot_hold_is_malformed() {
+    fn a_count_larger_than_the_remaining_input_is_malformed() {
         let mut bytes = Vec::new();
         put_count(&mut bytes, 3);
         bytes.extend_from_slice(&[0; 23]);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_cut_between_characters() {
+    fn text_is_truncated_at_a_character_boundary() {
         assert_eq!(cut("añb", 2), "a");
         assert_eq!(cut("añb", 3), "añ");
         assert_eq!(cut("añb", 9), "añb");

@@ -256,7 +256,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_arrive_as_sent_wherever_the_stream_is_cut(
+        fn frames_round_trip_wherever_the_stream_is_split(
             payloads in payloads(),
             seed in any::<u32>(),
             cuts in proptest::collection::vec(1..40_usize, 1..400),
@@ -281,7 +281,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_frame_a_wait_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_any_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let mut buffer = BytesMut::from(bytes.as_slice());
             let decoded = Decoder::new(salt(7), MAX).decode(&mut buffer);
             if bytes.len() < HEADER_BYTES {
@@ -294,7 +294,7 @@ mod tests {
 
         /// Arbitrary header fields with a valid checksum, to reach the checks that follow the checksum.
         #[test]
-        fn any_header_with_a_valid_checksum_is_a_frame_a_wait_or_an_error(
+        fn arbitrary_headers_with_a_valid_checksum_never_panic_the_decoder(
             mut header in proptest::array::uniform20(any::<u8>()),
             small in any::<bool>(),
             payload in proptest::collection::vec(any::<u8>(), 0..40),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let stream = encode(&mut Encoder::new(salt(3)), Kind::Message, b"some words that matter");
         for bit in 0..stream.len() * 8 {
             let mut harmed = stream.clone();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_a_lost_and_a_foreign_frame_are_errors() {
+    fn duplicate_missing_and_foreign_frames_are_errors() {
         let mut encoder = Encoder::new(salt(3));
         let first = encode(&mut encoder, Kind::Message, b"1");
         let second = encode(&mut encoder, Kind::Message, b"2");
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_giant_frame_is_refused_by_its_header_alone() {
+    fn an_oversized_frame_is_refused_by_its_header_alone() {
         let giant = vec![0; MAX + 1];
         let header = Encoder::new(salt(3)).header(Kind::Message, &giant);
         let decoded = Decoder::new(salt(3), MAX).decode(&mut BytesMut::from(header.as_slice()));

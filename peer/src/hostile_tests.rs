@@ -191,7 +191,7 @@ async fn a_replayed_and_a_skipped_frame_end_the_connection() {
 }
 
 #[tokio::test]
-async fn frames_of_another_connection_are_no_frames() {
+async fn a_frame_replayed_from_another_connection_is_rejected() {
     let mut victim = Victim::start();
     let (_reader, _write, salt) = victim.greet(BlockKind::Messages).await;
     let recorded = frame(&mut Encoder::new(salt), Kind::Message, b"recorded");
@@ -202,7 +202,7 @@ async fn frames_of_another_connection_are_no_frames() {
 }
 
 #[tokio::test]
-async fn a_giant_announcement_and_a_frame_out_of_place_end_the_connection() {
+async fn an_oversized_or_unexpected_frame_closes_the_connection() {
     let victim = Victim::start();
     let (mut reader, mut write, salt) = victim.greet(BlockKind::Messages).await;
     let header = Encoder::new(salt).header(Kind::Message, &vec![0; BOUND + 1]);
@@ -216,7 +216,7 @@ async fn a_giant_announcement_and_a_frame_out_of_place_end_the_connection() {
 }
 
 #[tokio::test]
-async fn what_an_older_connection_still_sends_is_not_heard() {
+async fn messages_on_a_replaced_connection_are_dropped() {
     let mut victim = Victim::start();
     let (mut older, mut write_older, salt) = victim.greet(BlockKind::Messages).await;
     let (_newer, mut write_newer, newer_salt) = victim.greet(BlockKind::Messages).await;
@@ -246,7 +246,7 @@ async fn hostile_file_names_are_refused_before_anything_is_written() {
 }
 
 #[tokio::test]
-async fn parts_that_break_the_rules_are_refused_and_nothing_is_kept() {
+async fn invalid_snapshot_frames_are_refused_and_nothing_stays_staged() {
     let victim = Victim::start();
     let offer = offer_of(1, &[("a", 10), ("b", 5)]);
     let wrong: [(Kind, Vec<u8>); 7] = [
@@ -269,7 +269,7 @@ async fn parts_that_break_the_rules_are_refused_and_nothing_is_kept() {
 }
 
 #[tokio::test]
-async fn a_file_that_does_not_match_is_taken_again_from_its_start() {
+async fn a_file_with_a_wrong_checksum_is_resent_from_its_start() {
     let mut victim = Victim::start();
     let offer = offer_of(1, &[("a", 4), ("b", 2)]);
     let (_, mut reader, mut writer) = victim.offer(&offer).await;
@@ -281,18 +281,18 @@ async fn a_file_that_does_not_match_is_taken_again_from_its_start() {
 
     let (answer, mut reader, mut writer) = victim.offer(&offer).await;
     let have = [&2_u32.to_le_bytes()[..], &4_u64.to_le_bytes(), &[1], &0_u64.to_le_bytes(), &[0]].concat();
-    assert_eq!(answer, Ok(have), "the first file counts, the second does not");
+    assert_eq!(answer, Ok(have), "the first file is kept, the corrupt second file is not");
     writer.send(Kind::Chunk, &chunk(1, 0, b"ok")).await.unwrap();
     writer.send(Kind::FileEnd, &file_end(1, b"ok")).await.unwrap();
     writer.send(Kind::Done, &done(&offer, &[b"good", b"ok"])).await.unwrap();
     assert_eq!(reader.next_content().await.unwrap().kind, Kind::Accepted);
-    let Event::SnapshotArrived { dir, bytes: 6, .. } = victim.event().await else { panic!("not that") };
+    let Event::SnapshotArrived { dir, bytes: 6, .. } = victim.event().await else { panic!("wrong event") };
     assert_eq!(fs::read(dir.join("a")).unwrap(), b"good");
     assert_eq!(fs::read(dir.join("b")).unwrap(), b"ok");
 }
 
 #[tokio::test]
-async fn a_snapshot_whose_acceptance_was_not_heard_is_accepted_again_but_arrives_once() {
+async fn a_snapshot_offered_again_after_a_lost_ack_is_delivered_once() {
     let mut victim = Victim::start();
     let offer = offer_of(1, &[("a", 0)]);
     let (_, mut reader, mut writer) = victim.offer(&offer).await;
@@ -312,7 +312,7 @@ async fn a_snapshot_whose_acceptance_was_not_heard_is_accepted_again_but_arrives
 }
 
 #[tokio::test]
-async fn a_snapshot_that_the_owner_cannot_use_is_refused_each_time() {
+async fn an_unusable_snapshot_is_refused_each_time() {
     let mut victim = Victim::start();
     let offer = offer_with(USELESS, 1, &[("a", 0)]);
     for _ in 0..2 {
@@ -321,7 +321,7 @@ async fn a_snapshot_that_the_owner_cannot_use_is_refused_each_time() {
         writer.send(Kind::FileEnd, &file_end(0, b"")).await.unwrap();
         writer.send(Kind::Done, &done(&offer, &[b""])).await.unwrap();
         assert_eq!(refused(&mut reader).await, Refusal::BadSnapshot("cannot be read".to_owned()));
-        let Event::SnapshotArrived { dir, .. } = victim.event().await else { panic!("not that") };
+        let Event::SnapshotArrived { dir, .. } = victim.event().await else { panic!("wrong event") };
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_or_closed_outbox_takes_nothing() {
+    fn a_full_or_closed_outbox_rejects_messages() {
         let mut outbox = Outbox::default();
         assert!(!outbox.push(Bytes::from_static(b"1"), 2, 10));
         outbox.open();

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_keep_another_one_out() {
+    fn one_address_cannot_hold_all_handshake_slots() {
         let pending = PendingHandshakes::default();
         let admit = |host: u8| pending.admit([10, 0, 0, host].into(), 3);
         let mut silent = [1, 1, 1].map(|host| admit(host).unwrap());

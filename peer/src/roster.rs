@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_boot_of_the_same_disk_is_refused() {
+    fn an_older_generation_of_the_same_disk_is_refused() {
         let mut roster = roster(None);
         roster.saw(&hello());
         assert_eq!(roster.check(&hello()), Ok(()));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_must_be_who_was_dialled() {
+    fn the_responding_member_must_be_the_dialled_member() {
         let wanted = PeerMember { id: MemberId(2), urls: vec![], disk_id: Some(200) };
         let welcome = Welcome { cluster: ClusterId(9), member: MemberId(2), boot: 1, disk_id: 200, nonce: 0 };
         let check = |welcome: Welcome| roster(None).check_answer(&wanted, &welcome);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_reads_back_as_it_was_written() {
+    fn a_url_round_trips() {
         for text in ["http://localhost:2380", "https://10.0.0.1:1", "http://[::1]:2380", "https://[::1]:2380"]
         {
             assert_eq!(PeerUrl::parse(text).expect(text).to_string(), text);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_peer_url_is_refused() {
+    fn invalid_peer_urls_are_refused() {
         let odd =
             ["http://a", "http://a:1/", "ftp://a:1", "a:1", "http://::1:5", "", "http://:1", "http://[a]:1"];
         for text in odd.into_iter().chain(["http://a:0", "https://a:65536", "http://a b:1", "http://u@a:1"]) {

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_cannot_fill_the_memory() {
+    fn warnings_about_many_addresses_use_bounded_memory() {
         let warnings = Warnings::new(Duration::from_secs(3600));
         let logged = (0..10_000_u32)
             .filter(|n| warnings.admit(About::Address(IpAddr::from(n.to_be_bytes())), "magic").is_some())

@@ -29,7 +29,7 @@ fn the_range_end_of_a_comparison_is_field_64() {
 }
 
 #[test]
-fn the_given_side_of_a_comparison_is_sent_even_when_it_is_zero() {
+fn the_operand_of_a_comparison_is_sent_even_when_it_is_zero() {
     let compare = Compare {
         target: compare::CompareTarget::Mod.into(),
         target_union: Some(compare::TargetUnion::ModRevision(0)),
@@ -46,7 +46,7 @@ fn the_events_of_a_watch_response_are_field_11() {
 }
 
 #[test]
-fn a_lease_grant_asks_for_ttl_first_and_is_answered_with_id_first() {
+fn ttl_comes_first_in_a_grant_request_and_id_first_in_the_response() {
     let request = LeaseGrantRequest { ttl: 60, id: 7 };
     assert_eq!(request.encode_to_vec(), [varint(1), 60, varint(2), 7]);
     let response = LeaseGrantResponse { header: None, id: 7, ttl: 60, error: String::new() };
@@ -61,7 +61,7 @@ fn a_keep_alive_carries_the_lease_as_field_1_and_is_answered_in_fields_2_and_3()
 }
 
 #[test]
-fn the_granted_time_and_the_keys_of_a_lease_are_fields_4_and_5() {
+fn the_granted_ttl_and_the_keys_of_a_lease_are_fields_4_and_5() {
     let response = LeaseTimeToLiveResponse {
         granted_ttl: 60,
         keys: vec![Bytes::from_static(b"k")],
@@ -93,7 +93,7 @@ fn a_member_carries_its_urls_and_its_learner_mark_in_fields_3_to_5() {
 }
 
 #[test]
-fn a_status_counts_its_fields_in_order_of_age_not_of_subject() {
+fn status_fields_are_numbered_in_the_order_they_were_added() {
     let status = StatusResponse {
         db_size: 3,
         leader: 4,
@@ -176,7 +176,7 @@ fn a_transaction_nests_in_a_transaction() {
 }
 
 #[test]
-fn fields_from_the_future_are_ignored() {
+fn unknown_fields_are_ignored() {
     let request = RangeRequest { key: Bytes::from_static(b"k"), limit: 5, ..RangeRequest::default() };
     let mut wire = request.encode_to_vec();
     // Field 1000 as a number, field 1001 as bytes.
@@ -185,7 +185,7 @@ fn fields_from_the_future_are_ignored() {
 }
 
 #[test]
-fn an_enum_number_from_the_future_is_kept_as_it_came() {
+fn an_unknown_enum_value_is_preserved() {
     let wire = [varint(5), 99];
     let request = RangeRequest::decode(wire.as_slice()).expect("the number is legal on the wire");
     assert_eq!(request.sort_order, 99);

@@ -255,7 +255,7 @@ mod tests {
         let skipping = || TlsOptions { skip_verify: true, ..TlsOptions::default() };
         assert!(tls(skipping()).is_ok());
         let both = TlsOptions { ca_file: Some("ca.pem".to_owned()), ..skipping() };
-        let error = tls(both).expect_err("they exclude each other");
+        let error = tls(both).expect_err("the options conflict");
         assert!(error.message.contains("skip_verify"), "{}", error.message);
     }
 }

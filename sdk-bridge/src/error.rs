@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_a_kind_are_details() {
+    fn fields_of_an_error_kind_become_details() {
         let error = BridgeError::new(ErrorKind::Compacted { compact_revision: 7 }, "gone");
         assert_eq!((error.code.as_str(), error.details.as_str()), ("COMPACTED", r#"{"compact_revision":7}"#));
         assert_eq!(BridgeError::closed("the client").details, "{}");

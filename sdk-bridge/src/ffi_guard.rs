@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_has_timers_wherever_it_is_polled() {
+    fn timers_work_on_any_executor() {
         block_on(ffi_future(async {
             tokio::time::sleep(Duration::from_millis(1)).await;
             Ok(())
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_ends_at_the_border() {
+    fn a_panic_becomes_an_error_at_the_ffi_boundary() {
         let error = block_on(ffi_future(async {
             tokio::task::yield_now().await;
             if std::process::id() > 0 {
@@ -157,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_the_parent_is_neither_used_nor_dropped() {
+    fn a_forked_child_neither_uses_nor_drops_objects_of_its_parent() {
         let told = Arc::new(AtomicBool::new(false));
         let mut owned = OwnedByProcess::new(Told(told.clone()));
         assert!(owned.get().is_ok());
         owned.pid += 1;
-        assert_eq!(owned.get().err().expect("is foreign").code, "FORKED");
+        assert_eq!(owned.get().err().expect("owned by another process").code, "FORKED");
         drop(owned);
         assert!(!told.load(Ordering::SeqCst));
         drop(OwnedByProcess::new(Told(told.clone())));

@@ -122,12 +122,12 @@ mod tests {
 
     impl Log for Told {
         fn log(&self, record: LogRecord) {
-            self.0.send(record).expect("the test listens");
+            self.0.send(record).expect("the receiver is alive");
         }
     }
 
     #[test]
-    fn what_is_worth_a_look_is_told_with_its_fields() {
+    fn sdk_warnings_are_forwarded_with_their_fields() {
         let (told, hears) = channel();
         let listener = Listener { log: Arc::new(Told(told)), waiting: Arc::default() };
         tracing::subscriber::with_default(listener, || {
@@ -135,7 +135,7 @@ mod tests {
             tracing::warn!(target: "hyper", "nor this");
             tracing::warn!(dir = %"/tmp", tries = 3, "it cannot be written");
         });
-        let record = hears.recv_timeout(Duration::from_secs(20)).expect("it is told");
+        let record = hears.recv_timeout(Duration::from_secs(20)).expect("a record is logged");
         let message = "it cannot be written dir=/tmp tries=3".to_owned();
         assert_eq!(record, LogRecord { level: LogLevel::Warning, message });
         assert!(hears.recv_timeout(Duration::from_millis(1)).is_err());

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_health_check_that_hangs_takes_one_thread() {
+    async fn a_hung_health_check_occupies_only_one_thread() {
         let (end, ended) = mpsc::channel();
         let check = Arc::new(Hangs { asked: AtomicUsize::new(0), end: Lock::new(ended) });
         let asked = Arc::new(AtomicBool::new(false));
@@ -380,6 +380,6 @@ mod tests {
             tokio::task::yield_now().await;
         }
         ask(check.clone(), asked).await;
-        assert_eq!(check.asked.load(Ordering::SeqCst), 2, "it is asked again once it has ended");
+        assert_eq!(check.asked.load(Ordering::SeqCst), 2, "the check runs again after it returns");
     }
 }

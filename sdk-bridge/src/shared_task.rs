@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_that_waits_holds_up_no_other_and_one_that_is_given_up_is_dropped() {
+    async fn a_pending_future_blocks_no_others_and_is_dropped_on_abort() {
         let (held, dropped) = oneshot::channel::<()>();
         let waits = spawn_short(async move {
             std::future::pending::<()>().await;
@@ -118,15 +118,15 @@ mod tests {
         .expect("there is a runtime");
         for _ in 0..1000 {
             let (tell, told) = oneshot::channel();
-            spawn_short(async move { tell.send(()).expect("somebody waits") }).expect("there is a runtime");
-            told.await.expect("it ran");
+            spawn_short(async move { tell.send(()).expect("receiver alive") }).expect("there is a runtime");
+            told.await.expect("the future ran");
         }
         waits.abort();
-        assert!(dropped.await.is_err(), "it went with its call");
+        assert!(dropped.await.is_err(), "abort drops the future");
     }
 
     #[tokio::test]
-    async fn those_that_wake_each_other_all_end() {
+    async fn futures_that_wake_each_other_all_complete() {
         let (gate, open) = (Arc::new(Notify::new()), Arc::new(tokio::sync::Semaphore::new(0)));
         for _ in 0..500 {
             let (gate, open) = (gate.clone(), open.clone());

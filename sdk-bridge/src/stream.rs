@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_lost_when_waiting_is_cancelled_at_random() {
+    async fn no_item_is_lost_when_waits_are_cancelled_at_random() {
         let (sender, cell) = numbers();
         tokio::spawn(async move {
             for number in 0..300 {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_comes_once_and_is_the_last() {
+    async fn an_error_is_delivered_once_and_ends_the_stream() {
         let (sender, cell) = numbers();
         sender.send(Ok(1)).await.expect("fits");
         sender.send(Err(BridgeError::closed("it"))).await.expect("fits");
@@ -254,11 +254,11 @@ mod tests {
         assert_eq!(cell.take().expect_err("an error").code, "CLOSED");
         assert!(cell.done().expect("no fork"));
         assert_eq!(cell.take(), Ok(None));
-        cell.ready().await.expect("comes back at once");
+        cell.ready().await.expect("returns at once");
     }
 
     #[tokio::test]
-    async fn a_stop_frees_whoever_waits_and_the_source() {
+    async fn stop_wakes_all_waiters_and_drops_the_source() {
         let (sender, cell) = numbers();
         let waiting = (0..3).map(|_| {
             let cell = cell.clone();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_source_goes_with_the_last_clone() {
+    async fn the_source_is_dropped_with_the_last_clone() {
         let (sender, cell) = numbers();
         drop(cell.clone());
         assert!(!sender.is_closed());

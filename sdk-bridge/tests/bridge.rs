@@ -56,12 +56,12 @@ macro_rules! next {
 on_each! {
     async fn keys_values_and_transactions(server) {
         let client = client(&server);
-        client.verify().await.expect("is there");
+        client.verify().await.expect("the store is reachable");
         assert_ne!(client.cluster_id(), 0);
         let first = client.put(put("a", "1")).await.expect("puts");
         let again = client.put(put("a", "2").prev()).await.expect("puts");
         assert_eq!(again.header.revision, first.header.revision + 1);
-        assert_eq!(again.prev.expect("was asked for").value, "1");
+        assert_eq!(again.prev.expect("prev was requested").value, "1");
 
         let txn = |revision| {
             let txn = Txn::new().when(Compare::mod_revision("a", Is::Equal, revision));
@@ -81,7 +81,7 @@ on_each! {
         assert_eq!(count(&client, "in/c").await, 1);
         client.compact(held.header.revision, true).await.expect("compacts");
         let old = Get::new(Keys::all()).at_revision(first.header.revision);
-        let error = client.get(old).await.expect_err("is gone");
+        let error = client.get(old).await.expect_err("is compacted");
         assert_eq!(error.code, "COMPACTED");
 
         client.stop();
@@ -123,7 +123,7 @@ on_each! {
         .await;
     }
 
-    async fn a_lock_is_got_in_time_or_not_at_all(server) {
+    async fn locks_time_out_fence_writes_and_report_their_loss(server) {
         let client = client(&server);
         let (a, b) = (session(&client).await, session(&client).await);
         let lock = |session: &Session| session.mutex("m/x".into(), MutexOptions::default()).expect("no fork");
@@ -161,7 +161,7 @@ on_each! {
             .await;
     }
 
-    async fn a_lock_that_nobody_received_is_released(server) {
+    async fn a_lock_acquired_by_an_aborted_call_is_released(server) {
         let client = client(&server);
         let session = session(&client).await;
         let mutex = session.mutex("m/y".into(), MutexOptions::default()).expect("no fork");
@@ -175,7 +175,7 @@ on_each! {
             task.abort();
             delivered += u32::from(task.await.is_ok());
         }
-        eventually("nothing is left", async || (count(&client, "m/y/").await == 0).then_some(())).await;
+        eventually("an empty queue", async || (count(&client, "m/y/").await == 0).then_some(())).await;
         assert!((1..200).contains(&delivered), "{delivered} of 200");
         soon("the lock", mutex.lock(None)).await.expect("is free");
     }
@@ -187,10 +187,10 @@ on_each! {
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
         let election = a.election("e/x".into()).expect("no fork");
         let leader = election.campaign(text("a"), None).await.expect("leads");
-        let LeaderEvent::Elected(seen) = next!(observer) else { panic!("nobody was elected") };
+        let LeaderEvent::Elected(seen) = next!(observer) else { panic!("expected Elected") };
         assert_eq!((&seen.value[..], seen.token), (&b"a"[..], leader.token().expect("no fork").revision));
         let rival = b.election("e/x".into()).expect("no fork");
-        let late = rival.campaign(text("b"), Some(Duration::from_millis(50))).await.expect_err("a leads");
+        let late = rival.campaign(text("b"), Some(Duration::from_millis(50))).await.expect_err("a is leader");
         assert_eq!(late.code, "DEADLINE_EXCEEDED");
         leader.proclaim(text("a2")).await.expect("leads");
         assert!(matches!(next!(observer), LeaderEvent::Updated(seen) if seen.value == "a2"));
@@ -205,12 +205,12 @@ on_each! {
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
     }
 
-    async fn a_session_tells_its_state_and_its_end(server) {
+    async fn a_session_reports_its_state_and_its_loss(server) {
         let client = client(&server);
         let session = session(&client).await;
         let states = session.watch_state().expect("no fork");
         assert_eq!(next!(states), SessionState::Active);
-        session.check().expect("lives");
+        session.check().expect("the session is active");
         assert!(client.lease_revoke(session.lease().expect("no fork")).await.expect("revokes"));
         let why = soon("the end", session.lost()).await.expect("no fork");
         assert_eq!(why.code, "SESSION_LOST");
@@ -252,16 +252,16 @@ on_each! {
         let ServiceEvent::Delta { removed, .. } = next!(changes) else { panic!("nothing was removed") };
         assert_eq!(removed[0].id, "one");
         registration.deregister().await.expect("does nothing");
-        assert_eq!(registration.set_health(Health::Up).expect_err("is out").code, "CLOSED");
+        assert_eq!(registration.set_health(Health::Up).expect_err("is deregistered").code, "CLOSED");
 
         drop(registry.register(instance(), options, None).await.expect("registers"));
         assert!(matches!(next!(changes), ServiceEvent::Delta { added, .. } if added.len() == 1));
         assert!(matches!(next!(changes), ServiceEvent::Delta { removed, .. } if removed.len() == 1));
     }
 
-    async fn a_configuration_is_taken_if_its_check_says_so(server) {
+    async fn a_configuration_is_applied_only_if_its_check_accepts_it(server) {
         let client = client(&server);
-        let folder = tempfile::tempdir().expect("there is room");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let config = client.config("gw".into());
         let set = |path: &str, value: &str| vec![(path.to_owned(), Some(text(value)))];
         let base = client.config("base".into());
@@ -278,7 +278,7 @@ on_each! {
         config.publish(set("timeout", "500"), None).await.expect("publishes");
         assert_eq!(timeout(next!(changes)), 500);
         config.publish(set("timeout", "5000"), None).await.expect("publishes");
-        let ConfigEventRecord::Rejected { error, .. } = next!(changes) else { panic!("it was taken") };
+        let ConfigEventRecord::Rejected { error, .. } = next!(changes) else { panic!("expected Rejected") };
         assert_eq!(error.code, "REJECTED");
         assert!(error.message.contains("too much"), "{error}");
         let state = reader.state().expect("no fork");
@@ -296,7 +296,7 @@ on_each! {
         assert_eq!((attached(&state.document), state.source), (500, ConfigSource::DiskCache));
     }
 
-    async fn a_forked_child_has_a_client_and_nothing_else(server) {
+    async fn a_forked_child_can_use_the_client_but_no_other_inherited_object(server) {
         let client = client(&server);
         let session = session(&client).await;
         let mutex = session.mutex("m/f".into(), MutexOptions::default()).expect("no fork");
@@ -326,8 +326,8 @@ on_each! {
         }))
         .await
         .expect("no panic");
-        assert_eq!(waited, 0, "the child found something wrong");
-        guard.check().expect("the parent still holds it");
+        assert_eq!(waited, 0, "a check failed in the child");
+        guard.check().expect("the parent still holds the lock");
         assert_eq!(count(&client, "child").await, 1);
         assert_eq!(count(&client, "m/f/").await, 1);
     }

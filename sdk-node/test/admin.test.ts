@@ -87,7 +87,7 @@ for (const program of [FOLKMOOT, ETCD]) {
     await store.remove()
   })
 
-  test(`${name}: a member without space has an alarm until that is cleared`, async () => {
+  test(`${name}: a member over its quota raises an alarm until it is disarmed`, async () => {
     const store = await Store.start(program, ['--quota-backend-bytes', '1'])
     const client = store.client()
     const { maintenance } = client

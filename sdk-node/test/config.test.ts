@@ -72,7 +72,7 @@ test('typed configuration follows the store and keeps the last valid value', asy
   }
 })
 
-test('a namespace overrides the ones that it extends', async () => {
+test('a namespace overrides its base namespaces', async () => {
   await client.config('base').publish({ timeout_ms: '1', other: '2' })
   await client.config('over').publish({ timeout_ms: '10' })
   const reader = await client
@@ -82,7 +82,7 @@ test('a namespace overrides the ones that it extends', async () => {
   reader.close()
 })
 
-test('an object with a method parse is a parser', async () => {
+test('an object with a parse method is accepted as a parser', async () => {
   await client.config('schema').set('timeout_ms', '5')
   const schema = { parse: (value: unknown) => gateway(value).timeout_ms }
   const reader = await client.config('schema').typed(schema)

@@ -44,7 +44,7 @@ for (const program of [FOLKMOOT, ETCD]) {
       assert.equal((await client.get('kv/a')).kv, undefined)
     })
 
-    test('ranges of keys are read in the requested order and number', async () => {
+    test('range reads respect bounds, order and limit', async () => {
       for (const key of ['s/a', 's/b', 's/c']) await client.put(key, `value of ${key}`)
       const names = async (keys: Parameters<Client['get']>[0], options = {}) =>
         (await client.get(keys, options)).kvs.map((kv) => kv.key.toString())
@@ -91,7 +91,7 @@ for (const program of [FOLKMOOT, ETCD]) {
       assert.equal((await client.get('t/b')).kv?.value.toString(), '2')
     })
 
-    test('a namespace is added to the keys of requests and removed from those of responses', async () => {
+    test('a namespace prefix is added to request keys and stripped from response keys', async () => {
       const team = client.namespace('team/')
       await team.put('k', 'v')
       assert.equal((await client.get('team/k')).kv?.value.toString(), 'v')

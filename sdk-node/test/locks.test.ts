@@ -127,7 +127,7 @@ test('withLock and lead reject if the lock or leadership was lost during the wor
   await session.close()
 })
 
-test('a lock that its holder released or detached during the work was not lost', async () => {
+test('a lock released or detached inside withLock is not reported as lost', async () => {
   const session = await client.session()
   const mutex = session.mutex('own/lock')
   assert.equal(await mutex.withLock((guard) => guard.unlock()), true)
@@ -139,7 +139,7 @@ test('a lock that its holder released or detached during the work was not lost',
   await session.close()
 })
 
-test('an aborted call rejects with the reason, also if it was aborted before', async () => {
+test('a call rejects with the abort reason, even if the signal was already aborted', async () => {
   const session = await client.session()
   const guard = await session.mutex('l/abort').lock()
   const controller = new AbortController()
@@ -158,7 +158,7 @@ test('an aborted call rejects with the reason, also if it was aborted before', a
   await session.close()
 })
 
-test('the loss of a session causes a warning, and aborts signals that are used later', async () => {
+test('a lost session emits a warning, and a lostSignal read afterwards is already aborted', async () => {
   const warned = warnings()
   const session = await client.session({ ttl: 5 })
   const guard = await session.mutex('late').lock()
@@ -302,7 +302,7 @@ test('gc_releases_guard', async () => {
   await session.close()
 })
 
-test('a session and a registration remain without a reference to them', async () => {
+test('an unreferenced session or registration survives garbage collection', async () => {
   await (async () => {
     const session = await client.session({ ttl: 5 })
     await client.put('gc/leased', 'x', { lease: session })
@@ -334,7 +334,7 @@ test('the loss of a session is reported to its locks and leaderships', async () 
   await assert.rejects(session.mutex('lost/lock').lock(), SessionLostError)
 })
 
-test('a paused store suspends the session and a resumed one brings it back', async () => {
+test('a session is suspended while the store is paused, and active after it resumes', async () => {
   const paused = await Store.start()
   const client = paused.client()
   const session = await client.session({ ttl: 30 })
@@ -393,7 +393,7 @@ test('callback_may_call_client: a listener uses the client and the session', asy
   assert.equal(await answered, 'yes')
 })
 
-test('a TTL out of range is rejected with its name', async () => {
+test('an out-of-range TTL is rejected, and the error names the option', async () => {
   await assert.rejects(client.session({ ttl: 2 }), { code: 'INVALID_ARGUMENT' })
   const short = await client.session({ ttl: 2, allowShortTtl: true })
   assert.ok(short.ttl >= 2)

@@ -146,7 +146,7 @@ test('threads_ok: worker threads have their own clients and may be terminated at
   await client.close()
 })
 
-test('the error for an unreachable store names it, and comes in time', async () => {
+test('connecting to an unreachable store fails with the endpoint or the cause', async () => {
   const error = await Client.connect({ endpoints: '127.0.0.1:1', requestTimeoutMs: 1000 }).catch(
     (thrown: unknown) => thrown,
   )

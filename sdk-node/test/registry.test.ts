@@ -60,7 +60,7 @@ test('a balancer picks instances that are up, and throws if there are none', asy
     await registry.register({ service: 'web', host: 'h', port: 1 }),
     await registry.register({ service: 'web', host: 'h', port: 2 }),
   ]
-  await until('both to be known', () => balancer.instances().length === 2)
+  await until('both instances', () => balancer.instances().length === 2)
   const picked = new Map<string, number>()
   for (let n = 0; n < 20; n++) {
     const pick = balancer.pick()

@@ -38,7 +38,7 @@ test('changes are delivered once, in order, in whole revisions', async () => {
   assert.equal(await watch.read(), undefined)
 })
 
-test('a read is aborted while it waits behind another read', async () => {
+test('a read queued behind another read can be aborted', async () => {
   const watch = await client.watch('w/queued')
   const controller = new AbortController()
   const [first, second, third] = [watch.read(), watch.read({ signal: controller.signal }), watch.read()]
@@ -119,7 +119,7 @@ test('a watch whose signal is aborted ends with the reason', async () => {
   await assert.rejects(client.watch('w/signal', { signal: controller.signal }), { message: 'enough' })
 })
 
-test('a watch from a compacted revision fails with that error', async () => {
+test('a watch from a compacted revision fails with CompactedError', async () => {
   const first = await client.put('w/c', '1')
   const second = await client.put('w/c', '2')
   await client.compact(second.header.revision)

@@ -69,7 +69,7 @@ async def test_a_configuration_is_typed_and_watched(client: Client) -> None:
             first = await events.__anext__()
             assert isinstance(first, ConfigChange)
             assert first.old is None
-            assert first.new is settings.current, "one configuration is one object"
+            assert first.new is settings.current, "the event and `current` share one object"
             await config.set("timeout_ms", "300")
             change = await asyncio.wait_for(events.__anext__(), 20)
             assert isinstance(change, ConfigChange)
@@ -168,7 +168,7 @@ async def test_items_that_contradict_each_other_are_rejected(client: Client) -> 
     assert (await config.typed(Settings)).current.limits.rate == 2
 
 
-async def test_a_namespace_overrides_the_ones_that_it_extends(client: Client) -> None:
+async def test_a_namespace_overrides_its_base_namespaces(client: Client) -> None:
     await client.config("base").publish({"timeout_ms": "1", "limits/rate": "2"})
     await client.config("gw").publish({"limits/rate": "3"})
     settings = await client.config("gw").typed(Settings, extends=["base"])

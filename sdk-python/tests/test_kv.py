@@ -188,10 +188,10 @@ async def test_300_events_are_delivered_in_order_under_random_timeouts(client: C
                 timeouts += 1
         await writing
     assert got == [f"w/{number}".encode() for number in range(300)]
-    assert timeouts > 30, "the timeouts have not tested anything"
+    assert timeouts > 30, "too few reads timed out"
 
 
-async def test_a_watch_from_a_compacted_revision_fails_with_that_error(client: Client) -> None:
+async def test_a_watch_from_a_compacted_revision_raises_compacted(client: Client) -> None:
     first = await client.put("c", "1")
     later = await client.put("c", "2")
     await client.compact(later.header.revision, physical=True)
@@ -356,7 +356,7 @@ def test_endpoints_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) ->
         Client()
 
 
-async def test_a_silent_member_receives_calls_last(store: Store) -> None:
+async def test_an_unresponsive_member_is_tried_last(store: Store) -> None:
     # Like a paused process, this member accepts connections and never responds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}", store.endpoint]

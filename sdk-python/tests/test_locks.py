@@ -35,7 +35,7 @@ async def test_a_garbage_collected_lock_is_released_with_a_warning(client: Clien
             pass
 
 
-async def test_a_task_waits_for_a_lock_and_its_token_compares_like_a_number(client: Client) -> None:
+async def test_lock_can_run_as_a_task_and_tokens_compare_like_numbers(client: Client) -> None:
     async with client.session() as session:
         first = await asyncio.create_task(session.mutex("a").lock())
         async with session.mutex("b").lock() as second:

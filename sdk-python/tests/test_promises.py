@@ -288,7 +288,7 @@ async def test_callback_may_call_client(client: Client, store: Store, name: str)
             await asyncio.wait_for(done.wait(), PATIENCE)
 
 
-@pytest.mark.parametrize("way", ["end", "exit", "exception"])
+@pytest.mark.parametrize("way", ["end", "exit", "atexit"])
 def test_process_exits(folkmoot_server: Store, name: str, way: str) -> None:
     # A program exits normally with open objects, pending calls in threads and running callbacks.
     script = """
@@ -336,14 +336,14 @@ def test_process_exits(folkmoot_server: Store, name: str, way: str) -> None:
         print("ending", flush=True)
         if way == "exit":
             sys.exit(0)
-        if way == "exception":
-            import atexit, os
+        if way == "atexit":
+            import atexit
             atexit.register(lambda: print(client.get("a") is None, flush=True))
     """
     begun = time.monotonic()
     printed = run_script(textwrap.dedent(script), folkmoot_server.endpoint, f"{name}/", way)
     assert printed.split()[0] == "ending"
-    if way == "exception":
+    if way == "atexit":
         assert printed.split()[1] == "True", "exit handlers may use the client"
     assert time.monotonic() - begun < 20
 

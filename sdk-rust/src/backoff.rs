@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn c_3_waits_double_up_to_the_most_and_start_small_again() {
+    fn c_3_backoff_doubles_up_to_the_maximum_and_resets() {
         let mut backoff = Backoff::default();
         let bounds: Vec<u64> = (0..9)
             .map(|_| {

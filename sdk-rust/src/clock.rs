@@ -66,13 +66,13 @@ mod tests {
 
     #[test]
     fn s_4_the_clock_counts_from_boot() {
-        let uptime = std::fs::read_to_string("/proc/uptime").expect("is there on Linux");
+        let uptime = std::fs::read_to_string("/proc/uptime").expect("exists on Linux");
         let seconds: f64 = uptime.split(' ').next().expect("has two numbers").parse().expect("is a number");
         assert!((BootInstant::now().0.as_secs_f64() - seconds).abs() < 5.0);
     }
 
     #[test]
-    fn there_is_no_negative_time() {
+    fn elapsed_time_saturates_at_zero() {
         let now = BootInstant::now();
         assert_eq!(now.since(now + Duration::from_secs(1)), Duration::ZERO);
     }

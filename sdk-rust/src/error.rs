@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn c_8_an_error_says_what_to_do_next() {
+    fn c_8_an_error_reports_its_code_endpoint_and_retry_safety() {
         let error = Error::new(ErrorKind::Ambiguous, "the answer was lost").at("http://n1:2379");
         assert_eq!(error.code(), "AMBIGUOUS");
         assert!(!error.is_retryable());

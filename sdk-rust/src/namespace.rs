@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn the_end_of_a_prefix_is_its_successor() {
         assert_eq!(prefix_end(b"a/"), "a0");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn no_namespace_changes_nothing() {
+    fn an_empty_namespace_leaves_keys_unchanged() {
         let namespace = Namespace::default();
         assert_eq!(namespace.key(b"k"), "k");
         assert_eq!(namespace.end(b"\0"), "\0");

@@ -122,7 +122,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn timers_work_without_a_runtime_of_the_caller() {
+    fn timers_work_when_the_caller_has_no_runtime() {
         let handle = private().expect("threads can be started");
         let slept = within(&handle, async { tokio::time::sleep(Duration::from_millis(1)).await });
         crate::test_support::block_on(slept);
@@ -130,11 +130,11 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn signals_are_left_to_the_threads_of_the_host() {
+    fn runtime_threads_block_the_signals_of_the_application() {
         let status = private()
             .expect("threads can be started")
-            .spawn(async { std::fs::read_to_string("/proc/thread-self/status").expect("the kernel tells") });
-        let status = crate::test_support::block_on(status).expect("it was read");
+            .spawn(async { std::fs::read_to_string("/proc/thread-self/status").expect("procfs is usable") });
+        let status = crate::test_support::block_on(status).expect("the task completes");
         let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:")).expect("a mask");
         let mask = u64::from_str_radix(mask.trim(), 16).expect("hexadecimal");
         let blocked = |signal: i32| mask & 1 << (signal - 1) != 0;

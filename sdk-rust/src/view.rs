@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn w_6_a_fresh_snapshot_tells_the_difference() {
+    fn w_6_a_new_snapshot_is_reported_as_a_diff() {
         let mut table = Table::default();
         table.replace(5, vec![kv("a", "1", 1), kv("b", "1", 2), kv("c", "1", 3)]);
         let change = table.replace(9, vec![kv("a", "1", 1), kv("b", "2", 8), kv("d", "1", 9)]);

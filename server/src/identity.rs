@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_alone_is_a_cluster_of_one() {
+    fn a_lone_member_forms_a_single_member_cluster() {
         let cluster = InitialCluster { members: vec![member("default", &["http://localhost:2380"])] };
         let new = of_new_cluster(&cluster, "default", "etcd-cluster").unwrap();
         assert_eq!(new.identity, alone(&["http://localhost:2380".to_owned()], "etcd-cluster"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn two_members_with_one_id_and_a_name_that_is_missing_are_refused() {
+    fn duplicate_member_ids_and_a_missing_local_name_are_refused() {
         let members = vec![member("a", &["http://h:1"]), member("b", &["http://h:1"])];
         let cluster = InitialCluster { members };
         let refusal = of_new_cluster(&cluster, "a", "t").expect_err("is refused").0;

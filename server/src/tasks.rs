@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_of_a_thread_is_the_servers_failure() {
+    async fn a_thread_panic_fails_the_server() {
         let fatal_handler = FatalHandler::default();
         let (sender, receiver) = std::sync::mpsc::channel();
         let thread = spawn_thread(

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_seeds_find_nothing_and_give_the_same_trace_again() {
+    fn a_few_seeds_pass_and_are_deterministic() {
         let batch = Batch {
             start: 7,
             seeds: 6,
@@ -211,6 +211,6 @@ mod tests {
         assert!(outcome.is_ok(), "{findings:?} {:?}", outcome.not_repeatable);
         assert!(outcome.twice >= 3 && outcome.judged.operations > 1000, "{}", outcome.summary());
         let outcome = run(&Batch { longest: Some(Duration::ZERO), ..batch }, &|_| {});
-        assert_eq!(outcome.seeds, 0, "the time limit allows none");
+        assert_eq!(outcome.seeds, 0, "no seed runs with a time limit of zero");
     }
 }

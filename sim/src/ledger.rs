@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_replaces_what_followed_it() {
+    fn an_entry_at_an_existing_index_replaces_the_log_suffix() {
         let mut view = log(&[stamp(1, 1), stamp(1, 2), stamp(1, 3)]);
         view.follow(LogChange::Entry(LogIndex(2), stamp(2, 9)));
         assert_eq!((view.last(), view.get(2)), (2, Some(stamp(2, 9))));

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_cut_lets_the_other_way_pass_and_delivers_some_late() {
+    fn a_one_way_partition_blocks_one_direction_and_delivers_some_late() {
         let mut network = Network::new(Random::new(1, "net", 0), (100 * US, 10 * MS));
         network.begin(7, NetFault::Cut([(0, 1)].into()));
         assert!(arrivals(&mut network, 0, 1, 100).is_empty());

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_things_come_first_and_equal_times_in_order() {
+    fn events_pop_in_time_order_and_ties_in_insertion_order() {
         let mut queue = Queue::default();
         for (at, name) in [(5, "c"), (1, "a"), (5, "d"), (1, "b")] {
             queue.push(at, name);

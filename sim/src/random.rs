@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_of_one_seed_differ_by_purpose_and_number_and_repeat() {
+    fn random_streams_are_repeatable_and_differ_by_purpose_and_number() {
         let first = |purpose: &str, number| Random::new(7, purpose, number).number();
         assert_eq!(first("disk", 1), first("disk", 1));
         assert_ne!(first("disk", 1), first("disk", 2));

@@ -193,12 +193,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_seeds_that_never_meet_a_situation_have_missed_it() {
+    fn a_situation_is_reported_missed_only_after_enough_seeds() {
         let mut sometimes = Sometimes::default();
         let never = [Situation::DiskFull, Situation::SnapshotNoRoom];
         Situation::ALL.iter().filter(|one| !never.contains(one)).for_each(|one| sometimes.met(*one));
         let missed = |profile, seeds| sometimes.missed(profile, seeds).collect::<Vec<_>>();
-        assert_eq!(missed(Profile::Default, 200), [Situation::DiskFull], "the other one is rare");
+        assert_eq!(missed(Profile::Default, 200), [Situation::DiskFull], "SnapshotNoRoom is rare");
         assert_eq!(missed(Profile::Default, 199), []);
         assert_eq!(missed(Profile::Small, 200), []);
         assert_eq!(missed(Profile::Operators, 200), []);

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_runs_fast_reaches_its_times_early_and_never_goes_back() {
+    fn a_fast_clock_reaches_deadlines_early_and_is_monotonic() {
         let mut clock = Clock::new(500);
         assert_eq!(clock.local(SEC), Instant64(500 + SEC));
         clock.set_drift(SEC, 100_000);

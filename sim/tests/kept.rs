@@ -9,7 +9,7 @@ use folkmoot_sim::shrink::KeptSeed;
 
 // The reintroduced bug is a process-wide setting, so all seeds run in a single test.
 #[test]
-fn kept_seeds_find_their_bug_and_nothing_else() {
+fn saved_seeds_fail_with_their_bug_and_pass_without_it() {
     let dir = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("seeds");
     let mut count = 0;
     for file in std::fs::read_dir(dir).expect("there are kept seeds") {

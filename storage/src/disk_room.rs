@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_held_while_a_disk_fills_and_given_back_when_it_is_full_or_has_room_again() {
+    fn ballast_is_claimed_on_a_low_disk_and_released_when_full_or_recovered() {
         const MIB: u64 = 1 << 20;
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("room");
@@ -154,12 +154,12 @@ mod tests {
         assert_eq!(held_at(15), (false, 4));
         assert_eq!(held_at(1), (false, 4));
         assert_eq!(held_at(0), (true, 1));
-        assert_eq!(held_at(0), (false, 1), "the next start needs it");
+        assert_eq!(held_at(0), (false, 1), "a quarter is kept for the next startup");
         assert_eq!(held_at(24), (false, 0));
-        assert_eq!(held_at(6), (false, 3), "log and engine keep as much");
-        assert_eq!(held_if(6, true), (true, 0), "three quarters");
+        assert_eq!(held_at(6), (false, 3), "at most half of the free space is claimed");
+        assert_eq!(held_if(6, true), (true, 0), "a stalled engine gets three quarters back");
         assert_eq!(held_if(24, true), (false, 0));
-        assert_eq!(held_if(6, true), (false, 0), "nothing is taken from an engine that waits");
+        assert_eq!(held_if(6, true), (false, 0), "no space is claimed while the engine is stalled");
     }
 
     #[test]

@@ -106,12 +106,12 @@ fn a_checkpoint_that_does_not_fit_leaves_the_engine_working() {
         fs::remove_file(ballast).expect("remove");
     }
     write_entry(&engine, 2);
-    engine.flush().expect("the engine never knew");
+    engine.flush().expect("the engine is unaffected");
     assert_eq!(make(&engine, &target).expect("room again").applied, applied(2));
 }
 
 #[test]
-fn a_mark_that_does_not_fit_leaves_the_old_engine_in_use() {
+fn a_full_disk_while_marking_a_snapshot_leaves_the_old_engine_in_use() {
     let Some(disk) = Disk::mount() else { return };
     let data = DataDir::open(&disk.data(), OPTIONS).expect("create");
     let engine = make_engine(&data.db_dir(), 1);
@@ -129,7 +129,7 @@ fn a_mark_that_does_not_fit_leaves_the_old_engine_in_use() {
 }
 
 #[test]
-fn a_pointer_that_does_not_fit_leaves_the_old_engine_in_use() {
+fn a_full_disk_while_switching_engines_leaves_the_old_engine_in_use() {
     let Some(disk) = Disk::mount() else { return };
     let data = DataDir::open(&disk.data(), OPTIONS).expect("create");
     let old = data.db_dir();
@@ -139,7 +139,7 @@ fn a_pointer_that_does_not_fit_leaves_the_old_engine_in_use() {
     let ballast = disk.fill(0);
     assert_no_space(data.install_engine(&staged));
     assert_eq!(data.db_dir(), old);
-    assert!(!staged.exists(), "its space is given back");
+    assert!(!staged.exists(), "the staged snapshot is removed");
     fs::remove_file(ballast).expect("remove");
     write_entry(&engine, 3);
     engine.flush().expect("flush");

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smallest_limit_around_the_process_counts() {
+    fn the_memory_limit_is_the_smallest_of_ram_and_cgroup_limits() {
         let root = tempfile::tempdir().expect("temp dir");
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priorities_hold_for_one_thread_only() {
+    fn a_priority_change_affects_only_the_calling_thread() {
         let nice_of_this_thread = || {
             // The nice value is field 19 of the stat line, which is the 17th field after the parenthesized thread name.
             let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("linux");

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_versions_and_suites_are_refused_in_etcds_words() {
+    fn invalid_versions_and_suites_are_refused_with_etcds_messages() {
         assert_eq!(
             refusal("TLS1.1", "", &[]),
             "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_follows_its_file_and_survives_an_unusable_one() {
+    fn a_value_is_reloaded_on_change_and_kept_if_its_file_is_unusable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("number");
         fs::write(&file, "1").unwrap();
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(changes.recv().unwrap(), 3);
 
         drop(number);
-        assert!(changes.recv().is_err(), "the thread ends with the value");
+        assert!(changes.recv().is_err(), "dropping the value stops the thread");
     }
 
     #[test]

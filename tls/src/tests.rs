@@ -95,7 +95,7 @@ async fn echoes(server: &mut Stream, client: &mut Stream) {
 }
 
 #[tokio::test]
-async fn both_sides_see_the_verified_certificate_of_the_other_one() {
+async fn client_and_server_see_each_others_verified_certificate() {
     let world = World::new();
     let (server, client) = shake(&acceptor(&world.server()), &connector(&world.client())).await;
     let (mut server, mut client) = (server.unwrap(), client.unwrap());
@@ -108,7 +108,7 @@ async fn both_sides_see_the_verified_certificate_of_the_other_one() {
 }
 
 #[tokio::test]
-async fn a_client_whose_certificate_is_not_valid_is_refused_and_named() {
+async fn an_invalid_client_certificate_is_refused_with_its_subject() {
     let world = World::new();
     let other = Authority::create(world.folder.path(), "other");
     let trusting = |issued: &Issued| {
@@ -175,7 +175,7 @@ async fn only_allowed_names_may_connect() {
 }
 
 #[tokio::test]
-async fn a_port_can_accept_both_kinds_of_connections() {
+async fn a_port_can_accept_both_tls_and_plaintext() {
     let world = World::new();
     let options = identity(&world.server);
     let both = acceptor(&options).or_plain();
@@ -212,23 +212,23 @@ async fn silent_clients_delay_no_others() {
         silent.push((theirs, tokio::spawn(async move { acceptor.accept(ours).await })));
     }
     shake(&acceptor, &connector(&world.client())).await.0.unwrap();
-    assert!(silent.iter().all(|(_, accepted)| !accepted.is_finished()), "they still wait");
+    assert!(silent.iter().all(|(_, accepted)| !accepted.is_finished()), "handshakes are still pending");
 }
 
 #[tokio::test]
 async fn a_client_has_a_limited_time_for_the_handshake() {
     let world = World::new();
     let (ours, _theirs) = UnixStream::pair().unwrap();
-    let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("nothing comes");
+    let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("no handshake");
     assert!(matches!(error, AcceptError::TimedOut(_)) && !error.is_notable());
     let (ours, theirs) = UnixStream::pair().unwrap();
     drop(theirs);
-    let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("nothing comes");
+    let error = acceptor(&identity(&world.server)).accept(ours).await.expect_err("no handshake");
     assert!(matches!(error, AcceptError::Closed));
 }
 
 #[tokio::test]
-async fn new_connections_get_a_replaced_certificate_and_old_ones_go_on() {
+async fn a_replaced_certificate_applies_to_new_connections_only() {
     let world = World::new();
     let (acceptor, connector) = (acceptor(&world.server()), connector(&world.client()));
     let (server, client) = shake(&acceptor, &connector).await;
@@ -270,7 +270,7 @@ async fn a_connection_ends_when_a_certificate_of_its_chain_is_revoked() {
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named_at_the_start() {
+fn unusable_files_are_reported_at_startup() {
     let world = World::new();
     let good = world.server();
     let path = |name: &str, text: &str| {
@@ -309,7 +309,7 @@ fn self_signed(dir: &Path, hosts: &[&str], years: u32) -> Result<TlsOptions, Tls
 }
 
 #[tokio::test]
-async fn a_server_signs_its_own_certificate_and_keeps_it_while_it_fits() {
+async fn a_self_signed_certificate_is_reused_while_it_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("tls/client");
     let options = self_signed(&dir, &[HOST], 1).unwrap();

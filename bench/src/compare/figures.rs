@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_of_medians_and_is_held_against_its_target() {
+    fn the_ratio_of_medians_is_compared_with_the_target() {
         let slow = row("put.ops", &[100.0, 110.0, 900.0], &[150.0, 180.0, 190.0]);
         assert_eq!(slow.ratio, Some(180.0 / 110.0));
         assert_eq!(slow.met, Some(false));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_was_not_measured_is_neither_met_nor_missed() {
+    fn a_row_with_an_unmeasured_side_has_no_verdict() {
         let row = row("put.ops", &[100.0], &[]);
         assert_eq!((row.ratio, row.met), (None, None));
     }
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_rows_of_the_asked_groups_are_given() {
+    fn only_rows_of_the_selected_groups_are_returned() {
         let rows = Values::default().rows(&[Group::PutSingle], 1);
         let ids: Vec<_> = rows.iter().map(|row| row.figure.id).collect();
         assert_eq!(ids, ["put_single.p50", "put_single.p99"]);

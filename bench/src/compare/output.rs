@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_described_with_the_way_its_clients_connect() {
+    fn the_report_states_cluster_size_and_how_clients_connect() {
         let mut comparison = comparison();
         assert!(!comparison.markdown().contains("Clusters of"));
         (comparison.setting.members, comparison.setting.spread) = (3, true);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn days_become_dates_also_around_leap_days() {
+    fn day_numbers_convert_to_dates_across_leap_days() {
         assert_eq!(date_of_day(0), "1970-01-01");
         assert_eq!(date_of_day(11_016), "2000-02-29");
         assert_eq!(date_of_day(11_017), "2000-03-01");

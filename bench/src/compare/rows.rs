@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_ids_of_their_own_and_every_group_has_one() {
+    fn figure_ids_are_unique_and_every_group_has_a_figure() {
         for members in [1, 3] {
             assert_eq!(ids(members).len(), figures(members).len());
             for group in Group::ALL.into_iter().filter(|group| members == 1 || group.suits_cluster()) {

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_with_another_number_of_keys_is_invalid() {
+    fn a_response_with_the_wrong_key_count_is_invalid() {
         let one = pb::RangeResponse { kvs: vec![Default::default()], ..Default::default() };
         let answer = Bytes::from(one.encode_to_vec());
         assert!(Expect::Keys(1).check(answer.clone()).is_ok());
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_took_its_else_branch_is_wrong() {
+    fn a_transaction_that_took_its_else_branch_is_invalid() {
         let answer = |succeeded| {
             let response = pb::TxnResponse { succeeded, ..Default::default() };
             Bytes::from(response.encode_to_vec())

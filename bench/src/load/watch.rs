@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_carries_the_start_of_its_put() {
+    fn a_value_carries_the_start_time_of_its_put() {
         let stamp = Duration::from_nanos(1_234_567_890_123);
         let stamped = stamped(&value(256), stamp);
         assert_eq!(stamped.len(), 256);

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_as_big_as_its_files() {
+    fn directory_size_is_the_sum_of_its_files() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("wal")).unwrap();
         std::fs::write(dir.path().join("meta"), [0; 10]).unwrap();

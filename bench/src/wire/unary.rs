@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_calls_at_once_get_their_own_answers() {
+    async fn concurrent_calls_get_their_own_responses() {
         let channel = connect(Manner::Echo).await;
         for round in 0..20 {
             let calls = (0..50).map(|call| {
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_larger_than_every_window_is_sent_and_received() {
+    async fn a_message_larger_than_the_flow_control_window_round_trips() {
         let channel = connect(Manner::Echo).await;
         let request = frame(&"x".repeat(3 << 20));
         let small = frame(&"y".to_owned());
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_a_status_and_the_connection_lives_on() {
+    async fn an_error_status_keeps_the_connection_open() {
         let channel = connect(Manner::Refuse).await;
         for _ in 0..2 {
             let error = channel.call(frame(&"hello".to_owned())).await.unwrap_err();
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_connection_ends_calls_that_wait_and_those_after_them() {
+    async fn a_broken_connection_fails_pending_and_later_calls() {
         let channel = connect(Manner::HangUpAfter(1)).await;
         channel.call(frame(&"one".to_owned())).await.unwrap();
         for text in ["two", "three"] {
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_was_given_up_disturbs_no_other() {
+    async fn a_cancelled_call_does_not_affect_other_calls() {
         let channel = connect(Manner::Echo).await;
         for _ in 0..50 {
             let request = frame(&"given up".to_owned());
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn something_that_does_not_speak_http2_is_a_transport_failure() {
+    async fn a_non_http2_server_is_a_transport_failure() {
         for words in ["HTTP/1.1 400 Bad Request\r\n\r\n", "\0\0\0\x09\x04\0\0\0\x01", ""] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = listener.local_addr().unwrap().to_string();

@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_come_back_from_the_wire_as_they_were() {
+    fn ranges_round_trip_through_the_wire_format() {
         for range in [h::KeyRange::one("a"), h::KeyRange::prefix("a/"), h::KeyRange::From("b".into())] {
             let (key, end) = range_to_wire(&range);
             assert_eq!(h::KeyRange::from_wire(key, end), range);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_asked_for_by_the_smallest_one() {
+    fn the_range_of_all_keys_is_encoded_as_zero_bytes() {
         let (key, end) = range_to_wire(&h::KeyRange::all());
         assert_eq!((key.as_ref(), end.as_ref()), (&b"\0"[..], &b"\0"[..]));
     }

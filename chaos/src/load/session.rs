@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_certain_refusals_count_as_refusals() {
+    fn only_definite_errors_count_as_refusals() {
         let refused = |code, text: &str| match outcome_of(&Status::new(code, text)) {
             h::Outcome::Refused(refusal) => Some(refusal),
             _ => None,

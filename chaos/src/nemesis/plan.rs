@@ -209,13 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_a_plan() {
+    fn the_seed_determines_the_plan() {
         assert_eq!(plan(7), plan(7));
         assert_ne!(plan(7), plan(8));
     }
 
     #[test]
-    fn every_kind_of_fault_has_its_turn() {
+    fn plans_cover_every_kind_of_fault() {
         let name =
             |fault: Fault| format!("{fault:?}").split(['(', ' ']).next().unwrap_or_default().to_owned();
         let names: BTreeSet<String> = (0..200).flat_map(plan).map(|planned| name(planned.fault)).collect();

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_request_for_a_device_has_the_kernel_s_layout() {
+    fn the_interface_request_matches_the_kernel_layout() {
         assert_eq!(std::mem::size_of::<InterfaceRequest>(), 40);
         assert_eq!(std::mem::offset_of!(InterfaceRequest, flags), 16);
         assert_eq!(TUNSETIFF, 0x4004_54ca);

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_troubles_add_up_and_end_one_by_one() {
+    fn overlapping_faults_add_up_and_end_independently() {
         let links = Links::new(3);
         let ms = Duration::from_millis;
         let slow = links.impose(one_way(&[0], &[1, 2]), Trouble::Delay { base: ms(10), jitter: ms(5) });
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_loss_and_the_least_rate_count() {
+    fn the_highest_loss_and_the_lowest_rate_apply() {
         let links = Links::new(2);
         let pairs = || one_way(&[0], &[1]);
         let _a = links.impose(pairs(), Trouble::Loss(0.1));

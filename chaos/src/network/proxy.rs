@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_dialler_is_known_and_its_bytes_are_carried() {
+    async fn the_proxy_identifies_the_dialing_member_and_forwards_its_bytes() {
         let (proxy, links) = echo().await;
         let mut connection = TcpStream::connect(proxy.address).await.expect("a connection");
         assert_eq!(ask(&mut connection).await.expect("an echo"), b'x');
@@ -239,7 +239,7 @@ mod tests {
         let mut connection = TcpStream::connect(proxy.address).await.expect("a connection");
         ask(&mut connection).await.expect("an echo");
         let hold = links.impose(one_way(&[1], &[0]), Trouble::Blocked);
-        connection.write_all(b"y").await.expect("the proxy accepts it");
+        connection.write_all(b"y").await.expect("the write succeeds");
         let answer = connection.read_u8();
         tokio::pin!(answer);
         // The link to the server is not blocked: the server receives the byte, and one more chunk counts as carried.

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_reach_the_node_they_are_for() {
+    fn packets_reach_their_destination() {
         let (_switch, nodes) = nodes(&Links::new(3));
         nodes[0].send(&packet(0, 2, 7)).expect("the switch accepts it");
         nodes[0].send(&packet(0, 1, 8)).expect("the switch accepts it");

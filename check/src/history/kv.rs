@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wire_pair_is_read_as_etcd_reads_it() {
+    fn key_and_range_end_are_interpreted_as_in_etcd() {
         let from = KeyRange::from_wire("b".into(), Bytes::from_static(b"\0"));
         assert!(from.contains(b"b") && from.contains(b"\xff") && !from.contains(b"a"));
         assert!(KeyRange::from_wire("b".into(), Bytes::new()).contains(b"b"));

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_gives_its_operation_away_if_it_can_take_another() {
+    fn a_change_is_rematched_to_free_its_operation_for_another() {
         assert_eq!(solve(&[(2, &[1, 2]), (3, &[1])]), [Some(2), Some(1)]);
         assert_eq!(solve(&[(2, &[1, 2]), (3, &[1, 3]), (4, &[1])]), [Some(2), Some(3), Some(1)]);
         assert_eq!(solve(&[(2, &[1, 2]), (3, &[2, 3]), (4, &[1])]), [Some(2), Some(3), Some(1)]);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_matching_is_as_large_as_the_slow_way_finds() {
+    fn the_matching_is_as_large_as_the_brute_force_maximum() {
         // All bipartite graphs of three changes and three operations.
         for edges in 0u32..512 {
             let of =

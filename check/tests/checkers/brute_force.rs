@@ -178,11 +178,11 @@ fn the_witness_agrees_with_a_search_over_all_orders() {
             if report.is_ok() {
                 missed += 1;
                 let unknown = report.counts.unknown > 0;
-                assert!(unknown, "seed {seed}: not told\n{:#?}", history.operations);
+                assert!(unknown, "seed {seed}: violation missed\n{:#?}", history.operations);
             }
         }
     }
-    println!("{legal} legal, {illegal} illegal, of these {missed} not told because of unknown outcomes");
+    println!("{legal} legal, {illegal} illegal, of these {missed} missed because of unknown outcomes");
     assert!(legal > 1000 && illegal > 1000);
-    assert!(missed * 20 < illegal, "{missed} of {illegal} not told");
+    assert!(missed * 20 < illegal, "{missed} of {illegal} violations missed");
 }

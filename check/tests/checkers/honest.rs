@@ -14,7 +14,7 @@ fn run(config: &Config) -> Report {
 }
 
 #[test]
-fn no_checker_objects_to_an_honest_store_with_ground_truth() {
+fn a_correct_store_passes_all_checkers_with_ground_truth() {
     let mut counts = Counts::default();
     for seed in 0..300 {
         counts.add(&run(&Config::new(seed)).counts);
@@ -26,7 +26,7 @@ fn no_checker_objects_to_an_honest_store_with_ground_truth() {
 }
 
 #[test]
-fn no_checker_objects_to_an_honest_store_without_ground_truth() {
+fn a_correct_store_passes_all_checkers_without_ground_truth() {
     let mut counts = Counts::default();
     for seed in 0..300 {
         let mut config = Config::new(seed);

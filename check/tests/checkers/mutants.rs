@@ -41,36 +41,36 @@ macro_rules! mutant {
 
 mutant! {
     a_lost_write_is_reported: LostWrite, 90, [LostWrite];
-    a_stale_read_is_told: StaleRead, 90, [StaleRevision];
-    old_content_is_told: OldContent, 90, [WrongReply];
-    a_missing_key_is_told: MissingKey, 90, [WrongReply];
+    a_stale_read_is_reported: StaleRead, 90, [StaleRevision];
+    a_read_of_an_old_version_is_reported: OldContent, 90, [WrongReply];
+    a_missing_key_is_reported: MissingKey, 90, [WrongReply];
     a_torn_transaction_is_reported: TornTxn, 90, [TornChange];
-    a_write_that_happens_twice_is_told: AppliedTwice, 90, [UnexplainedChange, TornChange];
-    a_refused_write_that_happens_is_told: RefusedApplied, 90, [RefusedTookEffect];
-    a_wrong_branch_is_told: WrongBranch, 90, [WrongReply, TornChange, LostWrite];
-    two_writes_of_one_revision_are_told: SameRevision, 90, [RevisionClaimedTwice];
-    a_skipped_revision_is_told: SkippedRevision, 90, [RevisionSequence];
-    a_wrong_header_is_told: WrongHeader, 90, [RevisionClaimedTwice, LostWrite];
+    a_write_applied_twice_is_reported: AppliedTwice, 90, [UnexplainedChange, TornChange];
+    an_applied_but_refused_write_is_reported: RefusedApplied, 90, [RefusedTookEffect];
+    a_wrong_branch_is_reported: WrongBranch, 90, [WrongReply, TornChange, LostWrite];
+    two_writes_with_one_revision_are_reported: SameRevision, 90, [RevisionClaimedTwice];
+    a_skipped_revision_is_reported: SkippedRevision, 90, [RevisionSequence];
+    a_wrong_header_is_reported: WrongHeader, 90, [RevisionClaimedTwice, LostWrite];
     a_lease_that_ends_early_is_reported: LeaseEarly, 90, [LeaseEarly];
-    a_lease_that_ends_late_is_told: LeaseLate, 50, [LeaseLate];
-    a_renewal_after_the_end_is_told: RenewAfterEnd, 50, [LeaseAfterEnd];
-    a_put_on_an_ended_lease_is_told: PutAfterEnd, 50, [LeaseAfterEnd];
-    an_event_delivered_twice_is_told: WatchDuplicate, 90, [WatchDuplicate];
-    an_event_left_out_is_told: WatchDrop, 90, [WatchGap, WatchTorn, WatchProgress];
-    events_out_of_order_are_told: WatchReorder, 90, [WatchOrder];
-    a_torn_revision_in_a_watch_is_told: WatchTorn, 50, [WatchTorn];
+    a_lease_that_ends_late_is_reported: LeaseLate, 50, [LeaseLate];
+    a_renewal_of_an_ended_lease_is_reported: RenewAfterEnd, 50, [LeaseAfterEnd];
+    a_put_on_an_ended_lease_is_reported: PutAfterEnd, 50, [LeaseAfterEnd];
+    a_duplicate_event_is_reported: WatchDuplicate, 90, [WatchDuplicate];
+    a_dropped_event_is_reported: WatchDrop, 90, [WatchGap, WatchTorn, WatchProgress];
+    events_out_of_order_are_reported: WatchReorder, 90, [WatchOrder];
+    a_torn_revision_in_a_watch_is_reported: WatchTorn, 50, [WatchTorn];
     a_wrong_previous_key_is_reported: WatchPrevKv, 90, [WatchPrevKv];
     progress_ahead_of_events_is_reported: WatchProgressAhead, 90, [WatchProgress];
-    an_event_of_another_key_is_told: WatchForeignKey, 50, [WatchWrongEvent];
-    a_silent_skip_over_compaction_is_told: WatchSkipsCompacted, 80, [WatchGap, WatchProgress];
-    a_false_compaction_of_a_watch_is_told: WatchFalseCompaction, 90, [WatchCompaction];
-    an_event_lost_on_resuming_is_told: WatchDropsOnResume, 90, [WatchGap, WatchProgress];
-    a_read_refused_as_compacted_without_reason_is_told: FalseCompacted, 50, [WrongRefusal];
-    a_blind_lock_is_told: LockBlind, 50, [LockExclusion];
+    an_event_of_another_key_is_reported: WatchForeignKey, 50, [WatchWrongEvent];
+    a_skip_of_compacted_events_is_reported: WatchSkipsCompacted, 80, [WatchGap, WatchProgress];
+    a_false_compaction_of_a_watch_is_reported: WatchFalseCompaction, 90, [WatchCompaction];
+    an_event_lost_on_resume_is_reported: WatchDropsOnResume, 90, [WatchGap, WatchProgress];
+    a_read_wrongly_refused_as_compacted_is_reported: FalseCompacted, 50, [WrongRefusal];
+    a_lock_granted_out_of_turn_is_reported: LockBlind, 50, [LockExclusion];
 }
 
 #[test]
-fn a_blind_fence_is_reported() {
+fn an_ignored_fencing_token_is_reported() {
     caught(Bug::FenceBlind, 50, &[Rule::FenceOrder], |config| {
         (config.operations, config.clients, config.lockers, config.lost) = (1500, 1, 6, 1);
     });

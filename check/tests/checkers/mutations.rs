@@ -17,15 +17,15 @@ const MUTATIONS: [(&str, Mutation); 21] = [
     ("key left out of an answer", key_left_out),
     ("count", count),
     ("revision of a write", write_revision),
-    ("revision of a read before what was known", stale_read),
-    ("revision of an answer beyond the last", future),
+    ("stale revision of a read", stale_read),
+    ("future revision in a reply", future),
     ("change left out", change_left_out),
     ("change repeated", change_repeated),
     ("changes swapped", changes_swapped),
     ("last write forgotten", last_forgotten),
     ("part of a change forgotten", change_torn),
     ("condition's outcome", succeeded),
-    ("refused, but it happened", refused),
+    ("applied write marked as refused", refused),
     ("writes against real time", against_time),
     ("event left out", event_left_out),
     ("event repeated", event_repeated),
@@ -33,7 +33,7 @@ const MUTATIONS: [(&str, Mutation); 21] = [
     ("event's value", event_value),
     ("event's previous key", event_prev),
     ("progress ahead", progress_ahead),
-    ("lease gone before its time", lease_gone),
+    ("lease expired early", lease_gone),
 ];
 
 fn pick<T>(mut items: Vec<T>, rng: &mut ChaCha8Rng) -> Option<T> {
@@ -293,7 +293,7 @@ fn lease_gone(history: &mut History, rng: &mut ChaCha8Rng) -> Option<()> {
 }
 
 #[test]
-fn a_changed_detail_of_an_honest_history_is_reported() {
+fn every_mutation_of_a_correct_history_is_reported() {
     let mut made = [0; MUTATIONS.len()];
     for seed in 0..40 {
         let config = Config { operations: 250, ..Config::new(seed) };
@@ -306,7 +306,7 @@ fn a_changed_detail_of_an_honest_history_is_reported() {
                     continue;
                 }
                 let report = check(&history, &config.settings());
-                assert!(history == honest || !report.is_ok(), "seed {seed}: not told: {name}");
+                assert!(history == honest || !report.is_ok(), "seed {seed}: not reported: {name}");
                 made[index] += 1;
             }
         }

@@ -22,7 +22,7 @@ fn a_stale_read_is_reported_with_the_earlier_observation() {
 }
 
 #[test]
-fn a_read_that_is_not_the_stores_at_its_revision_is_reported() {
+fn a_read_that_differs_from_the_state_at_its_revision_is_reported() {
     let puts = [put((0, 10), "a", "1", 2), put((20, 30), "a", "2", 3)];
     let wrong = get((40, 50), "a", &[kv("a", "1", 2, 2, 1)], 3);
     reports(
@@ -93,7 +93,7 @@ fn two_writes_of_one_revision_and_a_gap_are_reported() {
 }
 
 #[test]
-fn a_delete_of_nothing_that_moves_the_revision_is_reported() {
+fn an_empty_delete_that_creates_a_revision_is_reported() {
     fine(&history(vec![put((0, 10), "a", "1", 2), delete((20, 30), "b", 0, 2)]));
     let truth = vec![change(2, vec![put_event(kv("a", "1", 2, 2, 1))]), change(3, vec![])];
     let moved = History {
@@ -168,7 +168,7 @@ fn one_unknown_operation_cannot_explain_two_changes() {
 }
 
 #[test]
-fn an_unknown_delete_of_a_prefix_is_kept_for_the_change_that_only_it_explains() {
+fn an_unknown_prefix_delete_is_matched_to_the_change_that_needs_it() {
     let lost = |range| {
         operation((50, 60), Request::Delete(DeleteRequest { range, prev_kv: false }), Outcome::Unknown)
     };
@@ -190,7 +190,7 @@ fn an_unknown_delete_of_a_prefix_is_kept_for_the_change_that_only_it_explains() 
 }
 
 #[test]
-fn a_refusal_that_is_untrue_is_reported() {
+fn an_unjustified_refusal_is_reported() {
     let refused = |refusal| {
         let mut read = at_revision(get((40, 50), "a", &[], 3), 2);
         read.outcome = Outcome::Refused(refusal);
@@ -216,7 +216,7 @@ fn a_change_seen_before_it_was_committed_is_reported() {
 }
 
 #[test]
-fn a_session_that_goes_back_and_two_contents_of_one_revision_are_reported() {
+fn a_revision_regression_and_conflicting_reads_are_reported() {
     let puts = [put((0, 10), "a", "1", 2), put((20, 30), "a", "2", 3)];
     let back = get((40, 50), "a", &[kv("a", "1", 2, 2, 1)], 2);
     reports(

@@ -60,7 +60,7 @@ fn a_lease_renewed_or_used_after_its_end_is_reported() {
 }
 
 #[test]
-fn a_lease_that_stays_too_long_is_reported_in_live_periods_only() {
+fn a_late_lease_expiry_is_reported_only_in_live_periods() {
     let settings = |from, to| Settings {
         lease: LeaseSettings {
             live: vec![LivePeriod { from, to }],
@@ -134,7 +134,7 @@ fn a_holder_that_is_not_the_oldest_contender_is_reported() {
 }
 
 #[test]
-fn an_older_token_taken_after_a_newer_one_is_reported() {
+fn a_stale_fencing_token_that_is_accepted_is_reported() {
     let used = |client, token, accepted| FenceUse { resource: "disk".into(), client, token, at: 1, accepted };
     let with = |fence_uses| History { fence_uses, ..History::default() };
     fine(&with(vec![used(1, 5, true), used(1, 5, true), used(2, 7, true), used(1, 5, false)]));

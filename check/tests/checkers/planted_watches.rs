@@ -46,7 +46,7 @@ fn progress(revision: Revision) -> WatchMessage {
 fn as_asked(_: &mut WatchRequest) {}
 
 #[test]
-fn a_whole_watch_is_fine_in_one_message_or_many() {
+fn a_complete_watch_passes_in_one_message_or_many() {
     let all = all_events();
     fine(&watched(vec![events(&all), progress(5)], as_asked));
     fine(&watched(vec![events(&all[..2]), progress(3), events(&all[2..4]), events(&all[4..])], as_asked));
@@ -74,7 +74,7 @@ fn a_duplicate_a_gap_and_a_wrong_order_are_reported() {
 }
 
 #[test]
-fn a_torn_revision_is_reported_unless_it_is_a_fragment_that_was_asked_for() {
+fn a_torn_revision_is_reported_unless_fragments_were_requested() {
     let all = all_events();
     let torn = vec![events(&all[..3]), events(&all[3..])];
     reports(&watched(torn, as_asked), Rule::WatchTorn, &["a part of a revision"]);
@@ -177,7 +177,7 @@ fn a_resumed_watch_misses_nothing() {
 }
 
 #[test]
-fn a_watch_from_now_begins_after_its_creation() {
+fn a_watch_without_a_start_revision_begins_after_its_creation() {
     let all = all_events();
     let created = WatchMessage::Created { at: 10, revision: 3 };
     let now = |request: &mut WatchRequest| request.start_revision = 0;

@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_fits_into_a_transaction() {
+    fn changes_are_split_to_fit_transaction_limits() {
         let put =
             |bytes: usize| Change::Put(KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() });
         let sizes = |changes, max| steps(changes, max).iter().map(Vec::len).collect::<Vec<_>>();

@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(lease_id("390da2025f938412"), Ok(0x390d_a202_5f93_8412));
         assert_eq!(lease_id("-1"), Ok(-1));
         assert_eq!(member_id("bdae9bbc11dd390d"), Ok(0xbdae_9bbc_11dd_390d));
-        lease_id("lease").expect_err("is no number");
-        member_id("-1").expect_err("is no member ID");
+        lease_id("lease").expect_err("not a number");
+        member_id("-1").expect_err("not a member ID");
     }
 }

@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_is_one_line() {
+    fn an_instance_is_printed_on_one_line() {
         let instance = Instance::new("api", "[::1]:80").id("a").weight(7).zone("z").attr("colour", "green");
         assert_eq!(line(&instance), "a, [::1]:80, UP, 7, z, , colour=green");
         assert_eq!(document(&instance)["addr"], "[::1]:80");

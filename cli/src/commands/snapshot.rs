@@ -336,7 +336,7 @@ mod tests {
         check(&stream[1..], 100).expect_err("the first byte is missing");
         check(&stream[..31], 100).expect_err("is shorter than a checksum");
         stream[500] ^= 1;
-        let failure = check(&stream, 100).expect_err("a bit is wrong");
+        let failure = check(&stream, 100).expect_err("one bit is flipped");
         assert!(failure.message().contains("expected sha256"));
     }
 

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_gone_has_expired() {
+    fn a_missing_lease_is_printed_as_expired() {
         let response = LeaseTimeToLiveResponse { id: 0x123, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         let text = lease_time_to_live(&response, true);
         assert_eq!(text, b"lease 0000000000000123 already expired\n");

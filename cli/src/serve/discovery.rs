@@ -302,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn this_member_has_its_own_name_among_those_of_dns() {
+    fn the_local_member_keeps_its_name_in_dns_discovery() {
         let config = Config {
             name: "infra0".into(),
             initial_advertise_peer_urls: vec!["http://10.0.0.1:2380".into()],
             ..Config::default()
         };
-        let settings = config.validate().expect("is good");
+        let settings = config.validate().expect("is valid");
         let mut members = Members { cluster: Vec::new(), own_urls: Vec::new() };
         members.add(&settings, "https", "infra0.example.com:2380", true);
         members.add(&settings, "http", "infra0.example.com:2380", true);
@@ -324,12 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn the_store_is_reached_as_the_flags_say() {
+    fn discovery_flags_set_tls_and_credentials() {
         let mut discovery = Discovery { endpoints: vec!["a:1".into()], ..Discovery::default() };
-        let options = connect_options(&discovery).expect("is good");
+        let options = connect_options(&discovery).expect("is valid");
         assert!(options.tls.is_none() && options.credentials.is_none());
         (discovery.user, discovery.insecure_transport) = ("kim:secret".into(), false);
-        let options = connect_options(&discovery).expect("is good");
+        let options = connect_options(&discovery).expect("is valid");
         assert!(options.tls.is_some());
         assert_eq!(options.credentials, Some(("kim".into(), "secret".into())));
     }

@@ -121,7 +121,7 @@ mod tests {
             flags("--client-cert-auth --pre-vote=false"),
             [("client-cert-auth", "true".into()), ("pre-vote", "false".into())]
         );
-        let failure = parsed("--pre-vote false").expect_err("is no value");
+        let failure = parsed("--pre-vote false").expect_err("stray argument");
         assert_eq!((failure.message(), failure.is_usage()), ("\"false\" is not a valid flag", false));
     }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_from_before_etcd_3_6_have_their_present_names() {
+    fn flags_from_before_etcd_3_6_map_to_their_current_names() {
         assert_eq!(
             flags("--experimental-watch-progress-notify-interval=5s"),
             [("watch-progress-notify-interval", "5s".into())]
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_flags_of_a_server_start_one() {
+    fn only_server_flags_start_a_server() {
         assert!(is_flag("-listen-client-urls") && is_flag("--data-dir=/d"));
         for word in ["--endpoints", "-w", "--help", "--version", "get", "-", ""] {
             assert!(!is_flag(word), "{word}");

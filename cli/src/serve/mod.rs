@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greeting_names_address_data_and_a_command_that_works() {
+    fn the_greeting_shows_address_data_dir_and_a_working_command() {
         let mut config = Config { data_dir: "/data".into(), ..Config::default() };
         let text = greeting("http://0.0.0.0:4000", &config, Path::new("bin/folkmoot"));
         assert!(text.contains("clients at 127.0.0.1:4000. Its data is in /data."), "{text}");

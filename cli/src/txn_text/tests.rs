@@ -35,7 +35,7 @@ fn every_list_may_be_empty() {
 }
 
 #[test]
-fn the_last_list_may_end_with_the_text() {
+fn the_last_list_needs_no_trailing_newline() {
     assert_eq!(parse(b"\n\ndel a"), Ok(Txn::new().or_else(Delete::new("a"))));
 }
 
@@ -52,7 +52,7 @@ fn a_fourth_list_is_rejected() {
 }
 
 #[test]
-fn windows_line_ends_are_blanks() {
+fn crlf_line_endings_are_accepted() {
     assert_eq!(parse(b"\r\nput a 1\r\n\r\n"), Ok(Txn::new().and_then(Put::new("a", "1"))));
 }
 

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_text_is_parsed_back() {
+    fn quoted_text_round_trips() {
         assert_eq!(quote(b"a\"b\n\x01\xc3\xa9\xff"), r#""a\"b\n\x01é\xff""#);
         let all: Vec<u8> = (0..=255).chain("\u{a0}\u{2028}\u{1f511}\\ ".bytes()).collect();
         assert_eq!(quoted(quote(&all).as_bytes()), Ok(Some((all, &b""[..]))));

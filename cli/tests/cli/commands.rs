@@ -158,7 +158,7 @@ fn a_revoked_lease_deletes_its_keys() {
 }
 
 #[test]
-fn a_lease_is_kept_alive_over_a_restart_of_the_store_until_it_is_gone() {
+fn keep_alive_survives_a_server_restart_and_ends_with_the_lease() {
     let mut server = Server::start();
     let lease = server.text(["lease", "grant", "3"]).split(' ').nth(1).expect("names the lease").to_owned();
     let mut keeper = server.spawn(["lease", "keep-alive", &lease]);
@@ -178,7 +178,7 @@ fn a_lease_is_kept_alive_over_a_restart_of_the_store_until_it_is_gone() {
 }
 
 #[test]
-fn a_locked_command_gets_a_fencing_token_that_grows() {
+fn the_command_run_under_a_lock_gets_an_increasing_fencing_token() {
     let server = Server::start();
     let token = || server.text(["lock", "l", "sh", "-c", "echo $FOLKMOOT_LOCK_KEY $FOLKMOOT_LOCK_REV"]);
     let read = |line: String| {
@@ -195,7 +195,7 @@ fn a_locked_command_gets_a_fencing_token_that_grows() {
 }
 
 #[test]
-fn a_lock_is_held_by_one_at_a_time() {
+fn a_lock_has_one_holder_at_a_time() {
     let server = Server::start();
     let mut first = server.spawn(["lock", "l"]);
     let held = first.lines().next();
@@ -272,7 +272,7 @@ fn member_commands_can_print_a_table() {
 }
 
 #[test]
-fn a_mirror_copies_keys_and_then_changes() {
+fn a_mirror_copies_existing_keys_and_then_follows_changes() {
     let (source, destination) = (Server::start(), Server::start());
     // More keys than one read returns or one transaction holds.
     for hundred in 0..3 {
@@ -292,7 +292,7 @@ fn a_mirror_copies_keys_and_then_changes() {
     text(&source.run_with(["txn"], "\nput c/000 new\ndel c/001\n\n\n"));
     source.text(["put", "other", "y"]);
     eventually("the change", || destination.text(["get", "m/000", "--print-value-only"]) == "new\n");
-    assert_eq!(destination.text(["get", "m/001"]), "", "both came as one step");
+    assert_eq!(destination.text(["get", "m/001"]), "", "the put and delete were mirrored atomically");
     running.signal(Signal::INT);
     assert_eq!(lines.next(), "complete up to revision 6");
     assert!(running.wait().success());
@@ -300,7 +300,7 @@ fn a_mirror_copies_keys_and_then_changes() {
     source.text(["put", "c/000", "newer"]);
     let go_on = ["make-mirror", to, "--prefix", "c/", "--no-dest-prefix", "--rev", "7"];
     let mut running = source.spawn(go_on);
-    eventually("what came meanwhile", || destination.text(["get", "000"]) == "000\nnewer\n");
+    eventually("the missed changes", || destination.text(["get", "000"]) == "000\nnewer\n");
     running.signal(Signal::TERM);
     assert!(running.wait().success());
     let itself = source.run(["make-mirror", source.endpoint()]);
@@ -317,7 +317,7 @@ fn a_check_leaves_no_keys_behind() {
     assert!(lines.contains(": Throughput is ") && lines.contains(": Stddev is "), "{lines}");
     assert_eq!(server.text(["get", "", "--prefix", "--count-only"]), "0\n");
     let revision = server.json(["get", "a"])["header"]["revision"].as_i64().expect("is a number");
-    assert!(revision > 10, "it has written something");
+    assert!(revision > 10, "the check wrote keys");
     server.text(["put", "mine", "1"]);
     failure(&server.run(["check", "perf", "--prefix", "m"]), 2);
     failure(&server.run(["check", "perf", "--prefix", ""]), 2);
@@ -328,7 +328,7 @@ fn a_check_leaves_no_keys_behind() {
 fn a_saved_snapshot_is_complete() {
     let server = Server::start();
     server.text(["put", "a", "1"]);
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("backup.db");
     let name = file.to_str().expect("is text");
     let saved = server.json(["snapshot", "save", name]);
@@ -336,16 +336,16 @@ fn a_saved_snapshot_is_complete() {
     assert_eq!(saved["size"], size_bytes);
     // etcd's tools expect a snapshot's size to be a multiple of 512 bytes plus the 32-byte hash.
     assert_eq!(size_bytes % 512, 32);
-    assert_eq!(fs::metadata(&file).expect("was written").mode() & 0o777, 0o600, "its owner alone reads it");
+    assert_eq!(fs::metadata(&file).expect("was written").mode() & 0o777, 0o600, "owner-only permissions");
     assert_eq!(fs::read_dir(folder.path()).expect("is there").count(), 1, "no incomplete file is left");
 }
 
 #[test]
 fn a_snapshot_replaces_only_regular_files() {
     let server = Server::start();
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let socket = folder.path().join("backup.db");
-    let _held = UnixListener::bind(&socket).expect("there is room for a socket");
+    let _held = UnixListener::bind(&socket).expect("the socket is bound");
     let name = socket.to_str().expect("is text");
     assert!(failure(&server.run(["snapshot", "save", name]), 1).contains(name));
     assert!(fs::metadata(&socket).expect("is still there").file_type().is_socket());
@@ -354,7 +354,7 @@ fn a_snapshot_replaces_only_regular_files() {
 
 #[test]
 fn a_restored_member_continues_at_the_revision_of_the_snapshot() {
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
     let (file, data) = (file.to_str().expect("is text"), data.to_str().expect("is text"));
     let old = Server::start();
@@ -381,7 +381,7 @@ fn a_restored_member_continues_at_the_revision_of_the_snapshot() {
         )
     };
     assert!(text(&restore()).contains(data));
-    assert!(failure(&restore(), 1).contains(data), "what is there is never overwritten");
+    assert!(failure(&restore(), 1).contains(data), "existing data is never overwritten");
 
     let new = Server::start_in(folder);
     let after = new.json(["get", "", "--prefix"]);
@@ -402,7 +402,7 @@ fn a_restored_member_continues_at_the_revision_of_the_snapshot() {
 fn a_damaged_snapshot_is_not_restored() {
     let server = Server::start();
     server.text(["put", "a", "1"]);
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
     let name = file.to_str().expect("is text");
     server.text(["snapshot", "save", name]);
@@ -416,7 +416,7 @@ fn a_damaged_snapshot_is_not_restored() {
 }
 
 #[test]
-fn failures_are_one_line_and_an_exit_code() {
+fn a_failure_prints_one_line_and_sets_the_exit_code() {
     let server = Server::start();
     assert_eq!(failure(&server.run(["get", ""]), 1), "Error: etcdserver: key is not provided");
     let unknown = server.run(["lease", "revoke", "123"]);
@@ -447,7 +447,7 @@ fn an_unreachable_endpoint_is_skipped() {
 }
 
 #[test]
-fn an_endpoint_can_be_a_name_for_several() {
+fn an_endpoint_can_be_a_dns_target() {
     let server = Server::start();
     let (_, port) = server.endpoint().rsplit_once(':').expect("has a port");
     let name = format!("dns:///localhost:{port}");
@@ -477,7 +477,7 @@ fn a_server_with_invalid_settings_does_not_start() {
 }
 
 #[test]
-fn commands_that_need_no_member_work_without_one() {
+fn offline_commands_work_without_a_server() {
     assert!(text(&run(&mut folkmoot(["version"]), "")).starts_with("folkmoot version: "));
     assert!(text(&run(&mut folkmoot(["completion", "bash"]), "")).contains("folkmoot"));
     assert!(text(&run(&mut folkmoot(["watch", "--help"]), "")).contains("Examples:"));

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use crate::support::{Server, etcdctl, failure, folkmoot, has_etcd, run, text};
 
 #[test]
-fn both_tools_print_the_same_in_hexadecimal_and_as_fields() {
+fn hex_and_fields_output_matches_etcdctl() {
     if !has_etcd() {
         return;
     }
@@ -67,7 +67,7 @@ fn lines_of_standard_input_start_watches() {
     assert_eq!(next(), ["PUT", "a", "3"]);
     // Closing standard input makes the command exit.
     drop(input);
-    let output = running.wait_with_output().expect("is ours");
+    let output = running.wait_with_output().expect("exits");
     assert!(output.status.success(), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.starts_with("Error: invalid command: frob a: "), "{errors}");
@@ -97,7 +97,7 @@ fn a_check_can_compact_and_defragment_afterwards() {
 fn a_snapshot_has_the_status_and_the_flags_of_etcdctl() {
     let server = Server::start();
     server.text(["put", "a", "1"]);
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (file, data) = (folder.path().join("backup.db"), folder.path().join("data"));
     let (file, data) = (file.to_str().expect("is text"), data.to_str().expect("is text"));
     server.text(["snapshot", "save", file]);

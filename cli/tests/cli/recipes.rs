@@ -195,10 +195,10 @@ fn queue_with_etcdctl(server: &Server, name: &str, ours: &[&str], theirs: &[&str
         let held = lines.next();
         assert!(held.starts_with(&prefix), "{held}");
         waiting = start(is_ours);
-        eventually("the next one in the line", || keys(server, &prefix) == 2);
+        eventually("the next waiter's key", || keys(server, &prefix) == 2);
         let first =
             server.text(["get", &prefix, "--prefix", "--keys-only", "--sort-by", "create", "--limit", "1"]);
-        assert_eq!(first.trim_end(), held, "the line is in the order of arrival");
+        assert_eq!(first.trim_end(), held, "the queue is in arrival order");
         holder.signal(Signal::INT);
         let end = holder.wait();
         assert!(end.success(), "{end} is_ours={}: {}", !is_ours, holder.errors());
@@ -310,7 +310,7 @@ fn instances_of_other_clients_can_be_drained_and_restored() {
 }
 
 #[test]
-fn records_of_other_clients_are_read_or_counted() {
+fn foreign_records_are_listed_and_invalid_ones_counted() {
     let server = Server::start();
     server.text(["put", "services/default/api/go", r#"{"Op":0,"Addr":"h:9","Metadata":"blue"}"#]);
     server.text(["put", "services/default/api/odd", "no instance"]);
@@ -366,7 +366,7 @@ fn configuration_is_watched_and_invalid_items_are_rejected() {
     let mut next = || serde_json::from_str::<Value>(&lines.next()).expect("is a document");
     assert_eq!(next()["config"]["a"], 1);
     server.text(["put", "config/gw/items/b.json", "{"]);
-    assert!(next()["refused"].as_str().expect("says why").contains("b.json"));
+    assert!(next()["refused"].as_str().expect("a reason").contains("b.json"));
     server.text(["config", "set", "gw", "b.json", "{\"c\":2}"]);
     let change = next();
     assert_eq!(change["changed"].to_string(), r#"["b"]"#);
@@ -378,7 +378,7 @@ fn configuration_is_watched_and_invalid_items_are_rejected() {
 #[test]
 fn a_file_is_compared_with_an_item() {
     let server = Server::start();
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("limits.yaml");
     let name = file.to_str().expect("is text");
     fs::write(&file, "rps: 10\nburst: 20\n").expect("there is room");

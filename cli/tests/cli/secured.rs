@@ -18,7 +18,7 @@ struct Secured {
 impl Secured {
     /// Returns `None` if etcd is not installed.
     fn start(kind: Kind) -> Option<Self> {
-        let folder = tempfile::tempdir().expect("there is room for a folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut member = member_as(kind, folder.path().join("data"))?;
         let authority = Authority::create(folder.path(), "ca");
         Authority::create(folder.path(), "other");
@@ -50,7 +50,7 @@ impl Secured {
 }
 
 #[test]
-fn commands_are_encrypted_and_show_a_certificate() {
+fn commands_use_tls_and_present_a_client_certificate() {
     for kind in STORES {
         let Some(store) = Secured::start(kind) else { continue };
         let (ca, cert, key) = (store.file("ca.pem"), store.file("client.pem"), store.file("client.key"));
@@ -106,7 +106,7 @@ fn commands_log_in_with_a_name_and_a_password() {
 }
 
 #[test]
-fn proxies_forward_to_a_reachable_member_and_lend_no_identity() {
+fn proxies_forward_to_a_reachable_member_without_granting_an_identity() {
     let store = Secured::start(Kind::Folkmoot).expect("is built");
     let [down, gateway, proxy] =
         [(); 3].map(|()| format!("127.0.0.1:{}", Port::reserve().expect("a port").keep()));

@@ -120,7 +120,7 @@ const WITH_AUTHENTICATION: &[&str] = &[
 ];
 
 #[test]
-fn both_tools_print_the_same_about_users_and_roles() {
+fn user_and_role_output_matches_etcdctl() {
     if !has_etcd() {
         return;
     }
@@ -172,14 +172,14 @@ struct Terminal {
 
 impl Terminal {
     fn open() -> Self {
-        let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("there are terminals");
-        grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("is ours");
+        let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a pty is available");
+        grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("the pty is unlocked");
         let path = ptsname(&screen, Vec::<u8>::new()).expect("has a name");
         let path = std::ffi::OsStr::from_bytes(path.as_bytes()).to_owned();
         let device = File::options().read(true).write(true).open(path).expect("was unlocked");
         let screen = File::from(screen);
         let (sender, shown) = mpsc::channel();
-        let output = screen.try_clone().expect("there are files");
+        let output = screen.try_clone().expect("a free file descriptor");
         thread::spawn(move || {
             BufReader::new(output).bytes().map_while(Result::ok).try_for_each(|byte| sender.send(byte))
         });
@@ -187,7 +187,7 @@ impl Terminal {
     }
 
     fn input(&self) -> Stdio {
-        self.device.try_clone().expect("there are files").into()
+        self.device.try_clone().expect("a free file descriptor").into()
     }
 
     /// Reads until the terminal's output ends with `text`.
@@ -222,7 +222,7 @@ fn a_password_is_not_shown_on_the_terminal() {
         let shown = terminal.wait_for("Type password of kim again for confirmation: ");
         assert!(!shown.contains("secret"), "{shown}");
         terminal.enter("secret");
-        assert_eq!(text(&running.wait_with_output().expect("is ours")), "User kim created\n");
+        assert_eq!(text(&running.wait_with_output().expect("exits")), "User kim created\n");
         assert!(terminal.shows_input());
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_sets_are_fine_and_others_are_not() {
+    fn all_languages_must_pass_the_same_scenarios() {
         let rust = report("rust", &[("a/b", "passed", None), ("a/c", "skipped", Some("no users"))]);
         let python = report("python", &[("a/b", "passed", None), ("a/c", "skipped", Some("no users"))]);
         assert_eq!(compare(&[rust.clone(), python], &there(&["rust", "python"]), &[]), Vec::<String>::new());
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_language_that_does_not_play_has_to_be_named() {
+    fn a_language_without_a_report_must_be_listed_as_unplayed() {
         let rust = report("rust", &[("a/b", "passed", None)]);
         let unplayed = ["node".to_owned()];
         let both = there(&["rust", "node"]);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_need_a_reason_and_failures_have_none() {
+    fn failures_and_skips_without_a_reason_are_reported() {
         let rust = report("rust", &[("a/b", "skipped", Some(" ")), ("a/c", "failed", Some("step 1"))]);
         let wrong = compare(&[rust], &there(&["rust"]), &[]);
         assert_eq!(
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn no_report_is_not_silently_fine() {
+    fn a_missing_or_empty_report_is_an_error() {
         assert_eq!(compare(&[], &there(&["rust"]), &[]).len(), 1);
         let mut mute = report("rust", &[]);
         mute.must_fail.clear();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scenario_that_was_not_played_is_missed() {
+    fn a_scenario_missing_from_a_report_is_an_error() {
         let scenario =
             |id: &str| Scenario { id: id.into(), about: String::new(), clauses: Vec::new(), ops: Vec::new() };
         let wrong =

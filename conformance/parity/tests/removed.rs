@@ -50,7 +50,7 @@ fn check(project: &str, manifest: &str, auth: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_removed_method_is_missed() {
+fn a_removed_method_is_reported() {
     assert_eq!(check("whole", OPERATIONS, AUTH), Vec::<String>::new());
     let without = AUTH.replace("roleGrant(role: string): Promise<void>;", "");
     let wanted = ["node: operation auth.role_grant is missing: Auth.roleGrant"];

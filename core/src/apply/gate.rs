@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_cluster_refuses_writes_but_not_the_alarm_that_ends_it() {
+    fn a_corrupt_cluster_refuses_writes_but_accepts_alarm_requests() {
         let corrupt = with(AlarmKind::Corrupt);
         assert_eq!(pass(&corrupt, Kind::DeleteRange, false), Err(Error::Corrupt));
         assert_eq!(pass(&corrupt, Kind::Alarm, false), Ok(()));

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_newer_row_is_refused() {
+    fn a_truncated_or_newer_row_is_refused() {
         let engine = MemoryEngine::new();
         let mut rows = WriteBatch::new();
         applied().write(&mut rows);

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_needs_everything_in_both_branches_at_any_depth() {
+    fn a_txn_needs_permissions_for_both_branches_at_any_depth() {
         let range = RangeRequest { key: key("k1"), range_end: key("\0"), ..RangeRequest::default() };
         let delete = DeleteRangeRequest { key: key("k2"), range_end: key("k3"), prev_kv: true };
         let compare = Compare { key: key("k4"), range_end: key("k5"), ..Compare::default() };
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn each_call_needs_what_the_table_of_etcd_says() {
+    fn each_call_needs_the_same_permissions_as_in_etcd() {
         let auth = auth();
         let (id, none) = (LeaseId::from_wire(7).unwrap(), TxnRequest::default());
         let delete = DeleteRangeRequest { key: key("b"), ..DeleteRangeRequest::default() };
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_ends_with_the_password_and_with_the_user_but_not_with_other_changes() {
+    fn a_login_is_invalidated_by_changes_to_its_password_or_user() {
         let auth = auth();
         let ann = by(&auth, "ann");
         let check = |auth: &Auth, call: Call<'_>| auth.check(&ann, &call);

@@ -64,7 +64,7 @@ fn enabled() -> Auth {
 }
 
 #[test]
-fn authentication_is_enabled_only_with_a_root_that_has_its_role() {
+fn enabling_auth_requires_a_root_user_with_the_root_role() {
     let auth = Auth::default();
     assert_eq!(auth.after(&Change::Enable), Err(Error::RootUserNotExist));
     let auth = after(&auth, &[add_user("root")]);
@@ -76,7 +76,7 @@ fn authentication_is_enabled_only_with_a_root_that_has_its_role() {
 }
 
 #[test]
-fn each_change_checks_in_the_order_of_etcd() {
+fn auth_changes_have_the_same_error_precedence_as_in_etcd() {
     let auth = enabled();
     let off = after(&auth, &[Change::Disable]);
     let no_hash = |name: &str| Change::AddUser { name: name.into(), password: None, no_password: false };
@@ -167,14 +167,14 @@ fn a_permission_with_the_same_range_is_replaced_and_others_coexist() {
 #[test]
 fn the_role_root_shows_one_permission_for_all_keys() {
     let auth = enabled();
-    assert_eq!(auth.permissions("root"), Err(Error::RoleNotFound), "it was never added");
+    assert_eq!(auth.permissions("root"), Err(Error::RoleNotFound), "the role was never added");
     let auth = after(&auth, &[add_role("root"), permit("root", permission_type::READ, "a", "")]);
     let all = Permission { kind: permission_type::READ_WRITE, key: "".into(), range_end: "\0".into() };
     assert_eq!(auth.permissions("root"), Ok(vec![all]));
 }
 
 #[test]
-fn a_login_fails_in_the_order_of_etcd() {
+fn logins_have_the_same_error_precedence_as_in_etcd() {
     let without = Change::AddUser { name: "bob".into(), password: None, no_password: true };
     let auth = after(&enabled(), &[without]);
     assert_eq!(Auth::default().password("ann"), Err(Error::AuthNotEnabled));
@@ -205,7 +205,7 @@ fn any_change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #[test]
-    fn after_any_changes_the_rows_give_the_same_state(changes in prop::collection::vec(any_change(), 0..60)) {
+    fn the_auth_state_reloads_from_its_rows(changes in prop::collection::vec(any_change(), 0..60)) {
         let engine = MemoryEngine::new();
         let mut auth = Auth::default();
         for change in changes {

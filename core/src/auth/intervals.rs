@@ -130,7 +130,7 @@ mod tests {
         }
 
         #[test]
-        fn many_keys_are_covered_if_each_is(
+        fn a_key_set_is_covered_if_each_key_is_covered(
             permitted in prop::collection::vec(any_range(), 0..8),
             attached in prop::collection::btree_set(prop::sample::select(keys()), 0..9),
         ) {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_ranges_count_as_one_and_a_gap_of_one_key_does_not() {
+    fn adjacent_ranges_merge_but_not_across_a_gap_of_one_key() {
         let key = |text: &'static str| Bytes::from_static(text.as_bytes());
         let span = |from, to| KeyRange::Span(key(from), key(to));
         let union = Intervals::union([span("b", "c"), span("a", "b"), KeyRange::One(key("c"))].into_iter());

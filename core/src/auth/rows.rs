@@ -176,7 +176,7 @@ mod tests {
     use crate::env::MemoryEngine;
 
     #[test]
-    fn a_cut_row_is_refused() {
+    fn a_truncated_row_is_refused() {
         let permission = Permission { kind: -3, key: "a".into(), range_end: "b".into() };
         let user = User {
             password: PasswordHash("hash".into()),
@@ -211,7 +211,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(value in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_arbitrary_bytes_never_panics(value in prop::collection::vec(any::<u8>(), 0..60)) {
             for key in [b"user/a".as_slice(), b"role/a", b"auth"] {
                 let _ = read_row(key, value.clone().into(), &mut Auth::default());
             }

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_be_added_while_another_is_down_as_long_as_the_larger_quorum_is_up() {
+    fn an_add_is_allowed_with_a_member_down_if_the_new_quorum_is_up() {
         // etcd issues 21640 and 21667: etcd rejects this change although a quorum is up.
         assert_eq!(check_add(&voters(4, 4, 3, 3), false), Ok(()));
         assert_eq!(check_add(&voters(3, 3, 2, 2), false), Err(Error::Unhealthy));
@@ -122,15 +122,15 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_came_back_a_moment_ago_is_not_gone() {
+    fn a_just_reconnected_member_is_not_treated_as_down() {
         // Of three voters, the second has just reconnected and the third is down.
         let voters = voters(3, 3, 2, 1);
         assert_eq!(check_remove(&voters, MemberId(2)), Err(Error::Unhealthy));
-        assert_eq!(check_remove(&voters, MemberId(3)), Ok(()), "the dead one may go");
+        assert_eq!(check_remove(&voters, MemberId(3)), Ok(()), "the dead member may be removed");
     }
 
     #[test]
-    fn a_member_that_came_back_may_be_removed_if_the_others_are_steady() {
+    fn a_reconnected_member_may_be_removed_if_the_others_are_steady() {
         let mut voters = voters(3, 3, 3, 3);
         voters[2].steady = false;
         assert_eq!(check_remove(&voters, MemberId(3)), Ok(()));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn every_allowed_change_leaves_a_quorum_that_is_in_touch_up_to_seven() {
+    fn every_allowed_change_leaves_a_reachable_quorum() {
         for size in 1..=7 {
             for (started_count, in_touch) in (1..=size).flat_map(|s| (1..=size).map(move |t| (s, t))) {
                 for steady in 1..=in_touch {

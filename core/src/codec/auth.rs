@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_reads_back_and_a_cut_one_is_refused() {
+    fn a_login_round_trips_and_a_truncated_login_is_refused() {
         let written = Login { user: "ann".into(), checked_at: 300, token_hash: [7; 32] };
         let body = login(&written).body;
         assert_eq!(decode_login(body.clone()).unwrap(), written);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_message_are_refused() {
+    fn invalid_protobuf_is_refused() {
         for number in Kind::UserAdd as u8..=Kind::RoleRevokePermission as u8 {
             let kind = Kind::from_number(number).unwrap();
             assert!(decode_change(kind, Bytes::from_static(b"\xff\xff")).is_err(), "{kind:?}");

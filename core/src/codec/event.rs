@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_from_the_wire_as_it_was() {
+    fn a_record_round_trips_through_the_wire_format() {
         assert_eq!(key_value_from_wire(key_value_to_wire(record())), record());
     }
 

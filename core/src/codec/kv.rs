@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_do_not_exist_survive_the_conversion() {
+    fn unknown_enum_values_survive_the_conversion() {
         let range = pb::RangeRequest { sort_order: 9, sort_target: -1, ..pb::RangeRequest::default() };
         let read = range_from_wire(range);
         assert_eq!((read.sort_order, read.sort_target), (9, -1));
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_message_are_refused() {
+    fn invalid_protobuf_is_refused() {
         let body = Bytes::from_static(b"\xff\xff\xff");
         assert!(decode_put(body.clone()).is_err());
         assert!(decode_delete_range(body.clone()).is_err());
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn inner_answers_have_only_a_revision_in_their_header() {
+    fn nested_responses_have_only_a_revision_in_their_header() {
         let header = pb::ResponseHeader { cluster_id: 1, member_id: 2, revision: 0, raft_term: 3 };
         let inner = TxnResponse { revision: 0, succeeded: true, responses: Vec::new() };
         let put = PutResponse { revision: 8, prev_kv: None };

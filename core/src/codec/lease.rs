@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expiries_read_back_and_torn_ones_are_refused() {
+    fn expiry_commands_round_trip_and_are_refused_if_truncated() {
         let ids = [5, -7].into_iter().filter_map(LeaseId::from_wire);
         let leases: Vec<_> = ids.map(|id| (id, LogIndex(3))).collect();
         let command = expire(Term(9), &leases);

@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_of_a_lease_are_a_sorted_set_however_many_there_are(
+        fn lease_keys_behave_like_a_sorted_set_at_any_size(
             steps in prop::collection::vec((any::<bool>(), 0u8..40), 0..200)
         ) {
             let mut keys = LeaseKeys::default();

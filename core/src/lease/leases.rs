@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_lease_is_raised_to_the_minimum_and_a_huge_one_is_refused() {
+    fn a_short_ttl_is_raised_to_the_minimum_and_a_huge_ttl_is_refused() {
         let mut leases = Leases::new();
         assert_eq!(leases.grant(id(1), 0, 2), Ok(2));
         assert_eq!(leases.grant(id(2), -5, 2), Ok(2));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revoke_hands_out_the_keys_in_byte_order() {
+    fn a_revoke_returns_the_keys_in_byte_order() {
         let mut leases = Leases::new();
         leases.grant(id(1), 10, 2).unwrap();
         for text in ["b", "a\u{0}", "a", "c", "b"] {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_where_a_new_leader_counts_from_until_it_is_cleared() {
+    fn a_checkpoint_sets_the_ttl_after_promotion_until_cleared() {
         let mut leases = Leases::new();
         leases.grant(id(1), 600, 2).unwrap();
         assert_eq!(leases.get(id(1)).unwrap().ttl_after_promotion(), 600);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_come_back_from_their_rows() {
+    fn leases_reload_from_their_rows() {
         let engine = MemoryEngine::new();
         let mut leases = Leases::new();
         for number in [-3, 1, 99, i64::MIN, i64::MAX] {

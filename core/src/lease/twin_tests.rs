@@ -69,7 +69,7 @@ fn run(seed: u64) {
                     (None, _) => RenewOutcome::NotLeader,
                     (Some(_), None) => RenewOutcome::NotFound,
                     (Some(twin), Some(lease)) => {
-                        let known = twin.get_mut(&some_id).expect("the twin knows every lease");
+                        let known = twin.get_mut(&some_id).expect("the model has every lease");
                         if known.1 || known.0 <= now {
                             RenewOutcome::Expiring
                         } else {
@@ -153,9 +153,9 @@ fn run(seed: u64) {
             let ids_max = rng.random_range(1..5);
             for id in drain(&mut deadlines, now, &leases, ids_max) {
                 let known = twin.leases.as_mut().and_then(|twin| twin.get_mut(&id));
-                let known = known.unwrap_or_else(|| panic!("{id} is unknown and came out"));
-                assert!(known.0 <= now, "{id} came out early seed={seed} step={step}");
-                assert!(!known.1, "{id} came out twice seed={seed} step={step}");
+                let known = known.unwrap_or_else(|| panic!("unknown lease {id} is due"));
+                assert!(known.0 <= now, "{id} is due early seed={seed} step={step}");
+                assert!(!known.1, "{id} is due twice seed={seed} step={step}");
                 known.1 = true;
                 handed_out.push(id);
             }
@@ -166,7 +166,7 @@ fn run(seed: u64) {
             let wakeup = deadlines.next_wakeup(now);
             let first = twin.leases.iter().flatten().filter(|(_, known)| !known.1);
             if let Some(first) = first.map(|(_, known)| known.0.max(known.2)).min() {
-                let wakeup = wakeup.expect("something waits");
+                let wakeup = wakeup.expect("a deadline is pending");
                 assert!(wakeup > now && wakeup <= first.after(SLOT_TIME).max(now.after(SLOT_TIME)));
             }
         }
@@ -174,7 +174,7 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn deadlines_keep_the_promises_of_their_slow_twin() {
+fn deadlines_match_the_reference_model() {
     for seed in 0..300 {
         run(seed);
     }
@@ -187,7 +187,7 @@ fn one_lease(ttl: i64) -> Leases {
 }
 
 #[test]
-fn a_new_leader_grants_the_full_time() {
+fn a_new_leader_resets_leases_to_their_full_ttl() {
     let leases = one_lease(10);
     let mut deadlines = Deadlines::new();
     deadlines.promote(at(5_000), Term(3), ELECTION);
@@ -198,7 +198,7 @@ fn a_new_leader_grants_the_full_time() {
 }
 
 #[test]
-fn a_new_leader_counts_from_the_checkpoint_and_a_renewal_requests_to_clear_it() {
+fn a_new_leader_resumes_from_the_checkpoint_and_a_renewal_clears_it() {
     let mut leases = one_lease(600);
     leases.checkpoint(id(1), 200).unwrap();
     let mut deadlines = Deadlines::new();
@@ -212,7 +212,7 @@ fn a_new_leader_counts_from_the_checkpoint_and_a_renewal_requests_to_clear_it() 
 }
 
 #[test]
-fn a_lease_that_ran_out_cannot_be_renewed_before_or_after_its_revoke_is_proposed() {
+fn an_expired_lease_cannot_be_renewed() {
     let mut leases = one_lease(5);
     let mut deadlines = Deadlines::new();
     deadlines.promote(at(0), Term(1), ELECTION);
@@ -226,7 +226,7 @@ fn a_lease_that_ran_out_cannot_be_renewed_before_or_after_its_revoke_is_proposed
 }
 
 #[test]
-fn an_expired_lease_comes_out_once_and_again_when_its_proposal_was_dropped() {
+fn an_expired_lease_is_due_again_only_if_its_proposal_was_dropped() {
     let leases = one_lease(5);
     let mut deadlines = Deadlines::new();
     deadlines.promote(at(0), Term(1), ELECTION);
@@ -239,7 +239,7 @@ fn an_expired_lease_comes_out_once_and_again_when_its_proposal_was_dropped() {
 }
 
 #[test]
-fn a_member_that_does_not_lead_lets_nothing_run_out() {
+fn a_follower_expires_no_leases() {
     let leases = one_lease(5);
     let mut deadlines = Deadlines::new();
     deadlines.promote(at(0), Term(1), ELECTION);
@@ -251,7 +251,7 @@ fn a_member_that_does_not_lead_lets_nothing_run_out() {
 }
 
 #[test]
-fn a_stored_lease_shorter_than_the_minimum_of_this_member_lives_for_the_minimum() {
+fn a_stored_ttl_is_raised_to_the_minimum_of_the_new_leader() {
     let leases = one_lease(2);
     let mut deadlines = Deadlines::new();
     deadlines.promote(at(0), Term(1), Duration::from_secs(10));
@@ -300,7 +300,7 @@ fn the_largest_ttl_does_not_overflow_the_clock() {
 }
 
 #[test]
-fn a_promotion_over_many_leases_goes_on_the_wheel_in_slices() {
+fn a_new_leader_fills_the_timer_wheel_in_batches() {
     let mut leases = Leases::new();
     for number in 1..=25_000 {
         leases.grant(id(number), 5, 2).unwrap();
@@ -319,7 +319,7 @@ fn a_promotion_over_many_leases_goes_on_the_wheel_in_slices() {
 }
 
 #[test]
-fn only_a_lease_left_alone_for_five_minutes_is_checkpointed() {
+fn only_a_lease_not_renewed_for_five_minutes_is_checkpointed() {
     let mut leases = Leases::new();
     for (number, ttl) in [(1, 3600), (2, 3600), (3, 500), (4, 100_000)] {
         leases.grant(id(number), ttl, 2).unwrap();

@@ -107,7 +107,7 @@ mod tests {
     use crate::mvcc::request::{DeleteRangeRequest, PutRequest};
 
     #[test]
-    fn a_few_single_keys_are_little_and_any_interval_is_not() {
+    fn reads_little_accepts_a_few_single_keys_but_no_range() {
         let get = |range_end: &'static str| {
             RequestOp::Range(RangeRequest { range_end: range_end.into(), ..RangeRequest::default() })
         };

@@ -188,15 +188,15 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_walk_starts_where_the_last_one_ended_and_waits_for_the_rows() {
+    fn a_gc_pass_starts_after_the_previous_pass_and_waits_for_stored_rows() {
         assert_eq!(plan(None, -1, 9), None);
         assert_eq!(plan(None, 0, 9), None, "there is no row at revision 0");
-        assert_eq!(plan(None, 7, 6), None, "rows up to 7 are not all there");
+        assert_eq!(plan(None, 7, 6), None, "revision 7 is not stored yet");
         let first = plan(None, 7, 7).unwrap();
         let state =
             |from, to| GcState { from, to, cursor: Revision::start_of(from), examined: Checksum::default() };
         assert_eq!(first, state(0, 7));
-        assert_eq!(plan(Some(first), 9, 9), Some(first), "the walk under way is finished first");
+        assert_eq!(plan(Some(first), 9, 9), Some(first), "the current pass finishes first");
         let done = GcState { cursor: Revision::start_of(8), ..first };
         assert!(done.is_done());
         assert_eq!(plan(Some(done), 7, 9), None);
@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_position_reads_back(
+        fn the_gc_state_round_trips(
             (from, length, done) in (0i64..1000, 1i64..1000, 0i64..1001),
             sub: u32,
             crc: u32,
@@ -221,7 +221,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_position_or_refused(row in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_arbitrary_bytes_never_panics(row in prop::collection::vec(any::<u8>(), 0..40)) {
             let _ = decode(&row);
         }
     }

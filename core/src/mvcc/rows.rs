@@ -447,7 +447,7 @@ mod tests {
         }
 
         #[test]
-        fn no_row_of_one_key_lies_among_anothers(a in short_keys(), b in short_keys(), main in 0..i64::MAX) {
+        fn rows_of_two_keys_never_interleave(a in short_keys(), b in short_keys(), main in 0..i64::MAX) {
             let (mut row_a, mut row_b) = (Vec::new(), Vec::new());
             idx_key(&mut row_a, &a, Revision { main, sub: 7 });
             idx_key(&mut row_b, &b, Revision { main: 5, sub: 0 });
@@ -502,7 +502,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(
+        fn decoding_arbitrary_bytes_never_panics(
             key in prop::collection::vec(any::<u8>(), 0..30),
             row in prop::collection::vec(any::<u8>(), 0..60),
             main in 0..i64::MAX,

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use crate::raft::ConfState;
 
-    /// Restarts a member as the only one of its cluster.
+    /// Restarts a member as the only member of its cluster.
     fn force(world: &mut World, at: usize) {
         let host = &mut world.hosts[at];
         let batch = go_on_alone(host.engine.as_ref(), &host.log.recovered(), host.id).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_member_of_three_goes_on_with_everything_in_its_log() {
+    fn force_new_cluster_keeps_every_entry_in_the_log() {
         let (mut world, leader) = settled();
         let left = (leader + 1) % 3;
         let slot = world.put(leader, "a", "1", 0);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_left_becomes_the_only_voter() {
+    fn force_new_cluster_makes_a_learner_the_only_voter() {
         let (mut world, leader) = settled();
         let slot = world.command(leader, add(4, true));
         world.pass(SECOND);

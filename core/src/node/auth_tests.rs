@@ -71,7 +71,7 @@ fn protected() -> World {
 }
 
 #[test]
-fn without_credentials_only_the_members_own_commands_pass() {
+fn without_credentials_only_internal_commands_pass() {
     let mut world = protected();
     let user_empty = Err(Error::UserEmpty);
     for number in 1..=u8::MAX {
@@ -161,7 +161,7 @@ fn permissions_survive_restarts_and_reach_a_new_member_with_its_snapshot() {
 }
 
 #[test]
-fn an_old_login_is_worthless_after_its_user_was_created_again() {
+fn a_login_is_invalid_after_its_user_is_recreated() {
     let mut world = protected();
     let (root, ann) = (by(&world, 0, "root"), by(&world, 0, "ann"));
     let reader = world.hosts[0].node().auth();
@@ -251,7 +251,7 @@ fn lease_calls_need_the_permissions_for_the_attached_keys() {
 }
 
 #[test]
-fn a_membership_change_without_permission_does_not_even_move_the_leadership() {
+fn a_denied_removal_of_the_leader_does_not_transfer_leadership() {
     let (mut world, leader) = settled();
     protect(&mut world, leader);
     let (ann, id) = (by(&world, leader, "ann"), world.hosts[leader].id);

@@ -65,7 +65,7 @@ pub(super) fn add(id: u64, learner: bool) -> Command {
 pub(super) fn ok(answer: Option<&Result<Reply, Error>>) -> &Reply {
     match answer {
         Some(Ok(reply)) => reply,
-        other => panic!("not answered well: {other:?}"),
+        other => panic!("expected a successful reply: {other:?}"),
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) fn same_everywhere(world: &World) {
 }
 
 #[test]
-fn a_follower_takes_writes_and_answers_them_after_it_applied_them_itself() {
+fn a_follower_forwards_a_write_and_replies_after_applying_it() {
     let mut world = World::new(3);
     let leader = world.elect();
     let follower = (leader + 1) % 3;
@@ -110,7 +110,7 @@ fn a_write_survives_the_loss_of_the_leader_that_it_was_sent_to() {
 }
 
 #[test]
-fn a_write_without_any_leader_is_given_back_in_the_end() {
+fn requests_time_out_without_a_leader() {
     let mut world = World::new(3);
     let leader = world.elect();
     let other = (leader + 1) % 3;
@@ -130,7 +130,7 @@ fn a_write_without_any_leader_is_given_back_in_the_end() {
 }
 
 #[test]
-fn a_forward_from_an_earlier_term_is_not_taken() {
+fn a_forwarded_proposal_from_an_earlier_term_is_dropped() {
     let mut world = World::new(3);
     let leader = world.elect();
     let from = world.hosts[(leader + 1) % 3].id;
@@ -147,7 +147,7 @@ fn a_forward_from_an_earlier_term_is_not_taken() {
 }
 
 #[test]
-fn strange_messages_of_peers_are_dropped() {
+fn invalid_peer_messages_are_dropped() {
     let mut world = World::new(3);
     let leader = world.elect();
     let from = world.hosts[(leader + 1) % 3].id;
@@ -205,7 +205,7 @@ fn a_sole_voter_sends_its_learner_nothing_of_a_term_that_is_not_durable() {
 }
 
 #[test]
-fn a_new_member_joins_as_a_learner_is_promoted_and_counts() {
+fn a_new_member_joins_as_a_learner_and_votes_after_promotion() {
     let (mut world, leader) = settled();
     let slot = world.command((leader + 1) % 3, add(4, true));
     world.pass(SECOND);
@@ -218,7 +218,7 @@ fn a_new_member_joins_as_a_learner_is_promoted_and_counts() {
     assert_eq!(world.answer(leader, second), Some(&Err(Error::TooManyLearners)));
     let fourth = world.join(4);
     world.pass(3 * SECOND);
-    assert_eq!(world.hosts[fourth].installed, 1, "with nothing, only a snapshot tells who is there");
+    assert_eq!(world.hosts[fourth].installed, 1, "an empty member gets the membership from a snapshot");
     assert!(world.hosts[fourth].node().status().learner);
     let again = world.command(leader, add(4, false));
     assert_eq!(world.answer(leader, again), Some(&Err(Error::MemberExist)));
@@ -238,7 +238,7 @@ fn a_new_member_joins_as_a_learner_is_promoted_and_counts() {
 }
 
 #[test]
-fn changes_that_two_members_are_asked_for_at_once_are_both_answered() {
+fn concurrent_membership_changes_on_two_members_both_succeed() {
     let (mut world, leader) = settled();
     let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let third_id = world.hosts[third].id;
@@ -258,7 +258,7 @@ fn changes_that_two_members_are_asked_for_at_once_are_both_answered() {
 }
 
 #[test]
-fn a_member_that_is_removed_stops_and_its_id_never_comes_back() {
+fn the_id_of_a_removed_member_cannot_be_added_again() {
     let (mut world, leader) = settled();
     let gone = (leader + 1) % 3;
     let id = world.hosts[gone].id;
@@ -276,7 +276,7 @@ fn a_member_that_is_removed_stops_and_its_id_never_comes_back() {
 }
 
 #[test]
-fn a_leader_that_is_to_be_removed_hands_over_first_and_the_others_go_on_at_once() {
+fn a_leader_transfers_leadership_before_it_is_removed() {
     let (mut world, leader) = settled();
     let id = world.hosts[leader].id;
     let asked = (leader + 1) % 3;
@@ -290,7 +290,7 @@ fn a_leader_that_is_to_be_removed_hands_over_first_and_the_others_go_on_at_once(
 }
 
 #[test]
-fn a_leader_that_is_asked_to_remove_itself_does_so_too() {
+fn a_leader_serves_a_request_for_its_own_removal() {
     let (mut world, leader) = settled();
     let id = world.hosts[leader].id;
     let slot = world.command(leader, codec::cluster::member_remove(id));
@@ -301,7 +301,7 @@ fn a_leader_that_is_asked_to_remove_itself_does_so_too() {
 }
 
 #[test]
-fn the_last_voter_stays() {
+fn the_last_voter_cannot_be_removed() {
     let mut world = World::new(1);
     named(&mut world, 0);
     let slot = world.command(0, codec::cluster::member_remove(MemberId(1)));
@@ -311,12 +311,12 @@ fn the_last_voter_stays() {
 }
 
 #[test]
-fn a_member_gets_other_peer_urls_and_keeps_everything_else() {
+fn a_member_update_changes_only_the_peer_urls() {
     let (mut world, leader) = settled();
     let other = world.hosts[(leader + 1) % 3].id;
     let slot = world.command(leader, codec::cluster::member_update(other, vec!["http://new:1".into()]));
     world.pass(SECOND);
-    let Reply::Members(members) = ok(world.answer(leader, slot)) else { panic!("another answer") };
+    let Reply::Members(members) = ok(world.answer(leader, slot)) else { panic!("expected a member list") };
     let member = members.iter().find(|member| member.id == other).unwrap();
     assert_eq!((member.peer_urls[0].as_str(), member.name.is_empty()), ("http://new:1", false));
     let slot = world.command(leader, codec::cluster::member_update(MemberId(99), vec![]));
@@ -324,7 +324,7 @@ fn a_member_gets_other_peer_urls_and_keeps_everything_else() {
 }
 
 #[test]
-fn a_keepalive_at_a_follower_reaches_the_leader_and_the_lease_outlives_it() {
+fn a_lease_renewed_through_a_follower_survives_a_leader_change() {
     let mut world = World::new(3);
     let leader = world.elect();
     let follower = (leader + 1) % 3;
@@ -410,9 +410,9 @@ fn time_left(world: &mut World, at: usize) -> i64 {
 }
 
 #[test]
-fn a_checkpoint_keeps_a_lease_from_starting_anew_under_the_next_leader() {
+fn a_checkpoint_keeps_the_remaining_ttl_across_a_leader_change() {
     let (_, without) = left_after_ten_minutes(false, false);
-    assert!((880..=900).contains(&without), "{without} s left: without checkpoints it starts anew");
+    assert!((880..=900).contains(&without), "{without} s left: without checkpoints the TTL resets");
     // The last checkpoint is at most five minutes old.
     for all_restart in [false, true] {
         let (_, with) = left_after_ten_minutes(true, all_restart);
@@ -421,7 +421,7 @@ fn a_checkpoint_keeps_a_lease_from_starting_anew_under_the_next_leader() {
 }
 
 #[test]
-fn a_keepalive_after_a_checkpoint_counts_for_the_leader_after_that() {
+fn a_keepalive_clears_the_checkpoint_for_the_next_leader() {
     let (mut world, _) = left_after_ten_minutes(true, true);
     let leader = world.leader().unwrap();
     let id = LeaseId::from_wire(7).unwrap();
@@ -452,7 +452,7 @@ fn a_keepalive_is_answered_if_the_lease_is_revoked_before_its_checkpoint_is_clea
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_and_writes_go_on_within_half_a_second() {
+fn a_stopping_leader_hands_over_and_writes_resume_within_half_a_second() {
     let mut world = World::new(3);
     let leader = world.elect();
     world.pass(SECOND);
@@ -469,7 +469,7 @@ fn a_leader_that_stops_hands_over_and_writes_go_on_within_half_a_second() {
 }
 
 #[test]
-fn a_leader_that_stops_passes_over_who_does_not_take_over() {
+fn a_departing_leader_skips_a_transferee_that_does_not_take_over() {
     for consented in [false, true] {
         let (mut world, mut leader) = settled();
         // If the followers are equally good candidates, the leader tries member 0 first.
@@ -502,7 +502,7 @@ fn a_leader_that_stops_passes_over_who_does_not_take_over() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_stuck_gives_leadership_away() {
+fn a_leader_with_a_stuck_disk_transfers_leadership() {
     let mut world = World::new(3);
     let leader = world.elect();
     world.stuck = vec![world.hosts[leader].id];
@@ -513,7 +513,7 @@ fn a_leader_whose_disk_is_stuck_gives_leadership_away() {
     let other = world.put(next, "b", "1", 0);
     world.pass(SECOND);
     assert!(revision(world.answer(next, other)) > 1);
-    assert_eq!(world.answer(leader, slot), None, "it could not apply without its disk");
+    assert_eq!(world.answer(leader, slot), None, "the old leader cannot apply with a stuck disk");
     world.stuck.clear();
     world.sync(leader);
     world.pass(2 * SECOND);
@@ -522,7 +522,7 @@ fn a_leader_whose_disk_is_stuck_gives_leadership_away() {
 }
 
 #[test]
-fn the_state_does_not_depend_on_which_member_was_asked() {
+fn the_state_does_not_depend_on_which_member_served_the_request() {
     use folkmoot_proto::etcdserverpb::request_op::Request;
     use folkmoot_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 
@@ -538,7 +538,7 @@ fn the_state_does_not_depend_on_which_member_was_asked() {
         for at in 0..3 {
             let slot = world.command(at, txn.clone());
             world.pass(SECOND);
-            let Reply::Txn(answer) = ok(world.answer(at, slot)) else { panic!("a transaction's answer") };
+            let Reply::Txn(answer) = ok(world.answer(at, slot)) else { panic!("expected a txn reply") };
             let answer = answer.clone().complete();
             match complete {
                 true => assert_eq!(answer.unwrap().responses.len(), 2),
@@ -552,5 +552,5 @@ fn the_state_does_not_depend_on_which_member_was_asked() {
     world.start(other);
     world.pass(2 * SECOND);
     same_everywhere(&world);
-    assert_eq!(world.hosts[other].node().chain_hash().0, revision, "every write stands");
+    assert_eq!(world.hosts[other].node().chain_hash().0, revision, "no write is lost");
 }

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_silence_starts_the_count_again() {
+    fn a_long_silence_resets_the_contact_duration() {
         let at = |millis: u64| Instant64(millis * 1_000_000);
         let mut contacts = Contacts::default();
         let id = MemberId(1);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_sends_messages_but_does_not_answer_is_unreachable() {
+    fn a_member_that_sends_but_never_responds_is_unreachable() {
         let at = |millis: u64| Instant64(millis * 1_000_000);
         let mut contacts = Contacts::default();
         let id = MemberId(1);
@@ -172,7 +172,7 @@ mod tests {
         }
         contacts.leads(at(6500));
         assert!(contacts.reach(id, at(6600)) == Reach::Awaited);
-        assert_eq!(in_touch_for(&contacts, id, at(6600)), Duration::ZERO, "that is not known yet");
+        assert_eq!(in_touch_for(&contacts, id, at(6600)), Duration::ZERO, "no response in this term yet");
         contacts.received(id, at(8000));
         contacts.received(id, at(9500));
         assert!(!contacts.is_in_touch(id, at(9600)));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_away_is_so_since_its_last_message_or_answer() {
+    fn a_member_is_unreachable_since_its_last_message_or_response() {
         let at = |millis: u64| Instant64(millis * 1_000_000);
         let mut contacts = Contacts::default();
         let id = MemberId(1);
@@ -190,13 +190,13 @@ mod tests {
         contacts.received(id, at(2000));
         contacts.answered(id, at(2000));
         contacts.received(id, at(5000));
-        assert_eq!(contacts.reach(id, at(5000)), Reach::Away(at(2000)), "it does not answer");
+        assert_eq!(contacts.reach(id, at(5000)), Reach::Away(at(2000)), "the member sends no responses");
         contacts.lost(id);
         assert_eq!(contacts.reach(id, at(5001)), Reach::Away(at(5000)));
     }
 
     #[test]
-    fn a_new_leader_goes_on_with_the_clock_of_the_old_one() {
+    fn a_new_leader_inherits_the_contact_durations_of_the_old_leader() {
         let at = |millis: u64| Instant64(millis * 1_000_000);
         let (mut old, mut new) = (Contacts::default(), Contacts::default());
         let (early, late, silent) = (MemberId(1), MemberId(2), MemberId(3));
@@ -218,6 +218,6 @@ mod tests {
         }
         assert_eq!(new.reach(early, at(6100)), Reach::InTouch(at(1000)));
         assert_eq!(new.reach(late, at(6100)), Reach::InTouch(at(5500)));
-        assert_eq!(new.reach(silent, at(6100)), Reach::InTouch(at(6100)), "there was a silence here");
+        assert_eq!(new.reach(silent, at(6100)), Reach::InTouch(at(6100)), "a silence resets the duration");
     }
 }

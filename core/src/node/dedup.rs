@@ -105,7 +105,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_number_is_accepted_once(numbers in prop::collection::vec(0u64..60, 0..200)) {
+        fn a_request_number_is_accepted_once(numbers in prop::collection::vec(0u64..60, 0..200)) {
             let mut accepted = AcceptedRequests::default();
             let mut twin = BTreeSet::new();
             for number in numbers {

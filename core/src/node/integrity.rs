@@ -141,9 +141,9 @@ impl Integrity {
                 if self.apart.len() > APART_KEPT {
                     self.apart.pop_first();
                 }
-                // Hashes in `sent` went to all members already, so they need no reply. Only one reply per member is
-                // stored, so a redundant reply could overwrite a needed one. Under steady writes, the members might
-                // then never compare their hashes at a common index.
+                // Hashes in `sent` went to all members already, so they need no reply. Replying anyway would do harm:
+                // only one reply per member is stored, so the redundant reply could overwrite a needed one. Under
+                // steady writes, the members might then never compare their hashes at a common index.
                 if self.sent.iter().all(|sent| sent.0 != index) {
                     self.answers.insert(from, (index, own));
                 }
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_differs_from_two_that_agree_is_wrong_and_knows_it() {
+    fn a_member_outvoted_by_the_other_two_reports_itself_corrupt() {
         let mut wrong = at_ten(666);
         for id in ids(2..=3) {
             wrong.received(id, LogIndex(10), 5);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn two_of_five_that_differ_each_in_their_way_are_wrong_and_three_are_right() {
+    fn three_of_five_members_outvote_two_with_different_hashes() {
         let mut wrong = at_ten(666);
         let mut right = at_ten(5);
         for (id, hash) in [(1, 667), (3, 5), (4, 5), (5, 5)] {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agreement_from_before_the_dispute_does_not_settle_it() {
+    fn a_match_at_an_earlier_index_does_not_settle_a_mismatch() {
         let mut wrong = at_ten(666);
         // Member 3 lags: at index 9 all members have the same state.
         wrong.received(MemberId(3), LogIndex(9), 0);
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_differ_one_after_the_other_do_not_outvote_the_third() {
+    fn mismatches_at_different_indexes_do_not_form_a_quorum() {
         let mut right = at_ten(5);
         right.received(MemberId(2), LogIndex(9), 666);
         // Member 2 has been repaired but has not sent a new hash yet. Now member 3 becomes corrupt.
@@ -320,7 +320,7 @@ mod tests {
         wrong.applied(LogIndex(11), 6660);
         wrong.applied(LogIndex(12), 6661);
         wrong.catch_up();
-        assert_eq!(wrong.judge(&ids(1..=3), MemberId(1)), Judgement::Undecided, "at 11 and at 12");
+        assert_eq!(wrong.judge(&ids(1..=3), MemberId(1)), Judgement::Undecided, "no common index");
         let (index, hash) = wrong.report().unwrap().broadcast;
         second.applied(LogIndex(12), 51);
         third.received(MemberId(1), index, hash);
@@ -328,7 +328,7 @@ mod tests {
         second.received(MemberId(1), index, hash);
         let answers = second.report().unwrap().answers;
         assert_eq!(answers, BTreeMap::from([(MemberId(1), (LogIndex(12), 51))]));
-        assert!(second.report().unwrap().answers.is_empty(), "once");
+        assert!(second.report().unwrap().answers.is_empty(), "the reply is sent once");
         wrong.received(MemberId(2), LogIndex(12), 51);
         assert_eq!(wrong.judge(&ids(1..=3), MemberId(1)), Judgement::Wrong);
     }
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_state_is_found_under_steady_writes_whenever_members_speak() {
+    fn corruption_is_detected_under_steady_writes() {
         // One entry per 20 ms. Each member sends its hash once a second, at its own offset.
         for second in (0..50).step_by(7) {
             for third in (0..50).step_by(7) {
@@ -396,12 +396,12 @@ mod tests {
         right.received(MemberId(1), LogIndex(10), 666);
         assert_eq!(judge(&mut right), Judgement::Undecided);
         right.admitted(MemberId(1), LogIndex(9));
-        assert!(!right.has_admitted(MemberId(1)), "it has said more since");
+        assert!(!right.has_admitted(MemberId(1)), "a report older than the member's last hash is ignored");
         right.admitted(MemberId(1), LogIndex(10));
         assert_eq!(judge(&mut right), Judgement::Sound);
         assert!(right.has_admitted(MemberId(1)));
         right.received(MemberId(1), LogIndex(10), 666);
-        assert_eq!(judge(&mut right), Judgement::Undecided, "it was repaired, and differs again");
+        assert_eq!(judge(&mut right), Judgement::Undecided, "the repaired member differs again");
     }
 
     #[test]
@@ -409,11 +409,11 @@ mod tests {
         let mut one = at_ten(1);
         one.received(MemberId(2), LogIndex(10), 2);
         assert_eq!(one.judge(&ids(1..=2), MemberId(1)), Judgement::Undecided);
-        assert_eq!(one.judge(&ids(1..=1), MemberId(1)), Judgement::Sound, "the other left");
+        assert_eq!(one.judge(&ids(1..=1), MemberId(1)), Judgement::Sound, "the other member was removed");
     }
 
     #[test]
-    fn a_learner_can_be_wrong_and_has_no_voice() {
+    fn a_learner_can_be_found_corrupt_but_its_hash_is_not_a_vote() {
         let mut learner = at_ten(666);
         learner.received(MemberId(1), LogIndex(10), 5);
         assert_eq!(learner.judge(&ids(1..=3), MemberId(4)), Judgement::Undecided);
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_of_the_future_is_compared_when_it_is_reached_and_an_old_one_is_not_guessed() {
+    fn a_hash_is_compared_once_its_index_is_applied_and_ignored_if_too_old() {
         let mut integrity = at_ten(5);
         integrity.received(MemberId(2), LogIndex(11), 7);
         integrity.received(MemberId(3), LogIndex(11), 7);

@@ -309,9 +309,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_finds_its_slot_once_and_only_for_this_start_of_this_member() {
+    fn an_applied_command_matches_its_slot_once_by_member_and_generation() {
         let mut proposals = with(10..12, 2);
-        assert!(!proposals.is_asked(ME, 2, 1), "is not on its way");
+        assert!(!proposals.is_asked(ME, 2, 1), "the command is not sent yet");
         proposals.take_entries(Term(1));
         let asked = [(ME, 2, 1), (ME, 1, 1), (MemberId(2), 2, 1), (ME, 2, 2)];
         let asked = asked.map(|(member, boot, request)| proposals.is_asked(member, boot, request));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_one_copy_says_nothing_about_the_others() {
+    fn a_refusal_is_ignored_for_a_command_that_was_sent_twice() {
         let mut proposals = with(0..1, 1);
         proposals.take_entries(Term(1));
         proposals.entries_in_flight(Term(1));
@@ -360,11 +360,11 @@ mod tests {
         assert!(!proposals.has_waiting());
         assert_eq!(proposals.rejected(&[0]), vec![]);
         proposals.term_started(Term(2));
-        assert!(proposals.has_waiting(), "the next term tells");
+        assert!(proposals.has_waiting(), "a new term requeues the command");
     }
 
     #[test]
-    fn a_refused_command_waits_again_and_a_rejected_one_is_given_back() {
+    fn a_refused_command_is_requeued_and_a_rejected_command_fails() {
         let mut proposals = with(0..4, 1);
         proposals.take_entries(Term(1));
         proposals.refused(&[1, 2, 2, 99]);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_without_room_gives_all_its_slots_back() {
+    fn a_dropped_proposal_returns_all_its_slots() {
         let mut proposals = with(1..2, 1);
         proposals.take_entries(Term(1));
         proposals.push(NOW, Slot(2), put(1)).unwrap();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_to_an_old_attempt_is_ignored() {
+    fn a_late_confirmation_of_an_old_round_is_ignored() {
         let mut reads = Reads::default();
         reads.push(Instant64(0), Waiter::Read(Slot(1)));
         reads.start(Instant64(0), |_| true);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_waited_too_long_is_given_up_wherever_it_is() {
+    fn a_read_times_out_whether_queued_or_confirmed() {
         let longest = Duration::from_nanos(10);
         let mut reads = Reads::default();
         reads.push(Instant64(0), Waiter::Read(Slot(1)));

@@ -10,7 +10,7 @@ use crate::codec;
 use crate::command::{Command, Kind};
 
 #[test]
-fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() {
+fn a_corrupt_member_refuses_reads_and_is_repaired_with_consent() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;
     world.hosts[wrong].node.as_mut().unwrap().spoil_state();
@@ -29,7 +29,7 @@ fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() 
     let announcements = [codec::cluster::member_disk(id, 7), version];
     let announcements = announcements.map(|command| world.command(wrong, command));
     world.pass(5 * SECOND);
-    assert_eq!(world.hosts[wrong].installed, 0, "nobody has consented");
+    assert_eq!(world.hosts[wrong].installed, 0, "no repair without the operator's consent");
     for slot in announcements {
         ok(world.answer(wrong, slot));
     }
@@ -44,7 +44,7 @@ fn a_member_whose_state_is_wrong_stops_answering_and_is_repaired_with_consent() 
 }
 
 #[test]
-fn a_member_whose_state_is_wrong_still_votes_for_the_next_leader() {
+fn a_corrupt_member_still_votes_for_the_next_leader() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;
     world.hosts[wrong].node.as_mut().unwrap().spoil_state();
@@ -94,7 +94,7 @@ fn entries_that_only_a_corrupt_member_has_are_not_lost_with_the_leader() {
 }
 
 #[test]
-fn a_snapshot_that_left_before_its_sender_was_doubted_is_not_installed() {
+fn a_snapshot_in_transit_is_not_installed_once_its_sender_is_disputed() {
     let (mut world, leader) = settled();
     let (lagging, right) = ((leader + 1) % 3, (leader + 2) % 3);
     world.cut = vec![world.hosts[lagging].id];
@@ -107,17 +107,17 @@ fn a_snapshot_that_left_before_its_sender_was_doubted_is_not_installed() {
     world.hold_transfers = true;
     world.cut.clear();
     world.pass(Duration::from_millis(400));
-    assert_eq!(world.hosts[leader].transfers.len(), 1, "it is on its way");
+    assert_eq!(world.hosts[leader].transfers.len(), 1, "the snapshot is in transit");
     world.pass(3 * SECOND);
     assert!(world.hosts[leader].node.as_mut().unwrap().state_is_in_dispute());
     world.hold_transfers = false;
     world.pass(6 * SECOND);
     assert_eq!(world.hosts[lagging].installed, 0);
-    assert!(!world.hosts[right].node().status().corrupt, "the one that is right was outvoted");
+    assert!(!world.hosts[right].node().status().corrupt, "the healthy member was outvoted");
 }
 
 #[test]
-fn a_leader_does_not_leave_the_cluster_to_a_member_whose_state_is_wrong() {
+fn a_leader_is_not_removed_if_only_a_corrupt_member_would_remain() {
     let (mut world, leader) = settled();
     let (wrong, third) = ((leader + 1) % 3, (leader + 2) % 3);
     world.hosts[wrong].node.as_mut().unwrap().spoil_state();
@@ -139,7 +139,7 @@ fn a_leader_does_not_leave_the_cluster_to_a_member_whose_state_is_wrong() {
 }
 
 #[test]
-fn a_leader_whose_state_is_wrong_hands_over_and_repairs_itself_if_it_may() {
+fn a_corrupt_leader_hands_over_and_is_repaired_with_auto_repair() {
     let mut world = World::new(3);
     world.tune = |config| {
         tight(config);
@@ -162,7 +162,7 @@ fn a_leader_whose_state_is_wrong_hands_over_and_repairs_itself_if_it_may() {
 }
 
 #[test]
-fn a_member_that_may_repair_itself_turns_off_the_alarm_that_it_raised_when_it_might_not() {
+fn enabling_auto_repair_clears_an_earlier_corrupt_alarm() {
     // After the restart, a state that was corrupt only in memory is correct again.
     [true, false].into_iter().for_each(turns_off_its_old_alarm);
 }
@@ -225,12 +225,12 @@ fn a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit() {
         assert!(matches!(world.answer(third, slot), Some(Ok(_))), "after {offset}");
         assert_eq!(world.hosts[wrong].installed, 1, "after {offset}");
         let copies = world.hosts[third].copies.keys().last().copied();
-        assert!(copies < Some(crate::node::SnapshotId(5)), "a copy for each question: {copies:?}");
+        assert!(copies < Some(crate::node::SnapshotId(5)), "one snapshot per request: {copies:?}");
     }
 }
 
 #[test]
-fn a_repair_that_begins_before_an_answer_has_arrived_holds_up_nothing() {
+fn a_repair_after_a_lost_append_response_does_not_block_writes() {
     for offset in 0..25 {
         let (mut world, leader) = settled();
         let (wrong, third) = about_to_repair(&mut world, leader, Duration::ZERO);
@@ -252,7 +252,7 @@ fn a_repair_that_begins_before_an_answer_has_arrived_holds_up_nothing() {
 }
 
 #[test]
-fn a_member_that_knows_that_it_is_wrong_is_repaired_by_one_who_has_forgotten_it() {
+fn a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader() {
     let (mut world, leader) = settled();
     let (wrong, third) = about_to_repair(&mut world, leader, Duration::ZERO);
     world.crash(third);
@@ -260,7 +260,7 @@ fn a_member_that_knows_that_it_is_wrong_is_repaired_by_one_who_has_forgotten_it(
     world.start(leader);
     assert_eq!(world.elect(), leader);
     world.pass(3 * SECOND);
-    assert_eq!(world.hosts[wrong].installed, 1, "two that differ, one of which knows why");
+    assert_eq!(world.hosts[wrong].installed, 1, "the member's own report settles the mismatch");
     let slot = world.put(leader, "b", "1", 0);
     ok(world.answer(leader, slot));
     world.start(third);
@@ -270,7 +270,7 @@ fn a_member_that_knows_that_it_is_wrong_is_repaired_by_one_who_has_forgotten_it(
 }
 
 #[test]
-fn a_repair_that_a_leader_in_dispute_cannot_help_holds_up_nothing() {
+fn a_repair_that_a_disputed_leader_cannot_serve_does_not_block_writes() {
     let (mut world, leader) = settled();
     let (wrong, third) = about_to_repair(&mut world, leader, Duration::ZERO);
     // After the restart, the leader no longer has the third member's hash. With two members it cannot decide which
@@ -299,7 +299,7 @@ fn a_repair_that_a_leader_in_dispute_cannot_help_holds_up_nothing() {
 }
 
 #[test]
-fn a_repair_whose_snapshot_does_not_arrive_holds_up_nothing() {
+fn a_lost_repair_snapshot_does_not_block_writes() {
     let (mut world, leader) = settled();
     let (wrong, third) = about_to_repair(&mut world, leader, Duration::ZERO);
     world.hosts[leader].snapshots_arrive = false;
@@ -314,7 +314,7 @@ fn a_repair_whose_snapshot_does_not_arrive_holds_up_nothing() {
 }
 
 #[test]
-fn a_repair_whose_snapshot_does_not_arrive_holds_up_nothing_however_slow_heartbeats_are() {
+fn a_lost_repair_snapshot_does_not_block_writes_with_slow_heartbeats() {
     for offset in [0, 3, 7] {
         let mut world = World::new(3);
         world.tune = |config| {
@@ -351,7 +351,7 @@ fn a_repair_whose_snapshot_does_not_arrive_holds_up_nothing_however_slow_heartbe
 }
 
 #[test]
-fn members_whose_states_are_wrong_do_not_pass_leadership_to_and_fro() {
+fn corrupt_members_do_not_pass_leadership_back_and_forth() {
     let mut world = World::new(5);
     world.tune = |config| {
         tight(config);
@@ -376,7 +376,7 @@ fn members_whose_states_are_wrong_do_not_pass_leadership_to_and_fro() {
     let term = world.hosts[2].node().status().term;
     world.pass(20 * SECOND);
     let status = world.hosts[2].node().status();
-    assert!(status.term.0 < term.0 + 10, "leaders of {} terms", status.term.0 - term.0);
+    assert!(status.term.0 < term.0 + 10, "the term rose by {}", status.term.0 - term.0);
     assert_eq!([0, 1].map(|at| world.hosts[at].installed), [1, 1]);
     same_everywhere(&world);
 }

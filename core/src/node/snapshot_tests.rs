@@ -18,7 +18,7 @@ fn one_behind(writes: usize) -> (World, usize, usize) {
 }
 
 #[test]
-fn a_follower_that_lags_too_far_gets_a_snapshot_and_goes_on_from_it() {
+fn a_follower_that_lags_too_far_catches_up_from_a_snapshot() {
     let (mut world, leader, behind) = one_behind(50);
     world.start(behind);
     world.pass(3 * SECOND);
@@ -55,7 +55,7 @@ fn a_member_that_was_down_for_a_while_needs_no_snapshot_under_any_leader() {
 }
 
 #[test]
-fn a_power_cut_right_after_a_snapshot_was_put_in_place_loses_nothing() {
+fn a_power_cut_right_after_a_snapshot_install_loses_nothing() {
     let (mut world, leader, behind) = one_behind(100);
     world.start(behind);
     // Hold back log writes, so that the snapshot is installed but the matching log reset never reaches the disk.

@@ -36,7 +36,7 @@ fn a_write_is_answered_and_visible_only_after_the_log_is_durable() {
 }
 
 #[test]
-fn after_a_power_cut_everything_answered_is_there_and_nothing_else_is_promised() {
+fn a_power_cut_keeps_acknowledged_writes_and_loses_unsynced_writes() {
     let mut world = World::new(1);
     for n in 0..50 {
         world.put(0, &format!("k{n}"), "old", 0);
@@ -54,7 +54,7 @@ fn after_a_power_cut_everything_answered_is_there_and_nothing_else_is_promised()
 }
 
 #[test]
-fn a_power_cut_after_a_flush_replays_only_what_the_engine_lacks() {
+fn a_restart_replays_only_the_entries_after_the_last_flush() {
     let mut world = World::new(1);
     world.put(0, "a", "1", 0);
     world.pass(limits::TIME_BETWEEN_FLUSHES + Duration::from_secs(1));
@@ -109,7 +109,7 @@ fn grant(world: &mut World, at: usize, id: i64, ttl: i64) -> Result<Reply, Error
 }
 
 #[test]
-fn a_lease_ends_with_its_keys_in_one_revision_and_not_before_its_time() {
+fn a_lease_expires_on_time_and_deletes_its_keys_in_one_revision() {
     let mut world = World::new(1);
     let id = LeaseId::from_wire(7).unwrap();
     assert_eq!(grant(&mut world, 0, 7, 5), Ok(Reply::LeaseGrant { id, ttl: 5, revision: 1 }));
@@ -144,7 +144,7 @@ fn only_commands_that_take_space_count_for_the_quota() {
 }
 
 #[test]
-fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
+fn a_long_lease_list_is_built_in_steps_and_has_each_lease_once() {
     const LEASES: i64 = 25_000;
     let mut world = World::new(1);
     let node = world.hosts[0].node.as_mut().unwrap();
@@ -160,7 +160,7 @@ fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
     for slot in [first, second] {
         let mut turns = 0;
         while world.answer(0, slot).is_none() {
-            assert!(world.hosts[0].node().next_wakeup(world.now) <= world.now, "it goes on at once");
+            assert!(world.hosts[0].node().next_wakeup(world.now) <= world.now, "the next step is due now");
             world.drain(0);
             turns += 1;
         }
@@ -175,7 +175,7 @@ fn a_list_of_many_leases_is_gathered_over_several_turns_and_names_each_once() {
 }
 
 #[test]
-fn a_keepalive_starts_the_time_again_and_an_unknown_lease_has_none() {
+fn a_keepalive_resets_the_ttl_and_an_unknown_lease_has_no_ttl() {
     let mut world = World::new(1);
     let id = LeaseId::from_wire(7).unwrap();
     grant(&mut world, 0, 7, 5).unwrap();
@@ -205,7 +205,7 @@ fn a_short_time_to_live_is_raised_to_one_and_a_half_election_timeouts() {
 }
 
 #[test]
-fn leases_and_their_keys_survive_a_restart_with_their_full_time() {
+fn leases_and_their_keys_survive_a_restart_with_their_full_ttl() {
     let mut world = World::new(1);
     grant(&mut world, 0, 7, 5).unwrap();
     world.put(0, "a", "1", 7);
@@ -213,13 +213,13 @@ fn leases_and_their_keys_survive_a_restart_with_their_full_time() {
     world.crash(0);
     world.start(0);
     world.pass(Duration::from_secs(5));
-    assert_eq!(world.get(0, "a").as_deref(), Some("1"), "the clock starts again, plus an election timeout");
+    assert_eq!(world.get(0, "a").as_deref(), Some("1"), "the TTL restarts, plus an election timeout");
     world.pass(Duration::from_secs(2));
     assert_eq!(world.get(0, "a"), None);
 }
 
 #[test]
-fn a_keepalive_while_the_end_of_the_lease_is_on_its_way_waits_and_says_gone() {
+fn a_keepalive_during_expiry_waits_and_returns_ttl_zero() {
     let mut world = World::new(1);
     let id = LeaseId::from_wire(7).unwrap();
     grant(&mut world, 0, 7, 2).unwrap();
@@ -232,7 +232,7 @@ fn a_keepalive_while_the_end_of_the_lease_is_on_its_way_waits_and_says_gone() {
 }
 
 #[test]
-fn three_members_agree_and_go_on_without_any_one_of_them() {
+fn three_members_survive_a_leader_crash_and_converge() {
     let mut world = World::new(3);
     let leader = world.elect();
     let slot = world.put(leader, "a", "1", 0);
@@ -250,7 +250,7 @@ fn three_members_agree_and_go_on_without_any_one_of_them() {
 }
 
 #[test]
-fn a_leader_cut_off_answers_no_read_and_its_writes_go_to_the_next_leader() {
+fn a_partitioned_leader_serves_no_reads_and_forwards_its_writes_later() {
     let mut world = World::new(3);
     let old = world.elect();
     world.put(old, "a", "1", 0);
@@ -264,13 +264,13 @@ fn a_leader_cut_off_answers_no_read_and_its_writes_go_to_the_next_leader() {
     assert!(!matches!(world.answer(old, read), Some(Ok(_))), "a read was confirmed without a quorum");
     world.cut.clear();
     world.pass(Duration::from_secs(3));
-    assert_eq!(revision(world.answer(old, write)), 4, "it came after what the next leader wrote");
+    assert_eq!(revision(world.answer(old, write)), 4, "ordered after the new leader's write");
     assert_eq!(world.get(new, "a").as_deref(), Some("late"));
     assert!(matches!(world.answer(old, read), Some(Ok(Reply::ReadIndex { .. }))));
 }
 
 #[test]
-fn a_follower_reads_what_was_written_before_it_asked() {
+fn a_linearizable_read_on_a_follower_sees_earlier_writes() {
     let mut world = World::new(3);
     let leader = world.elect();
     let follower = (leader + 1) % 3;
@@ -282,7 +282,7 @@ fn a_follower_reads_what_was_written_before_it_asked() {
 }
 
 #[test]
-fn leadership_moves_when_asked() {
+fn leadership_is_transferred_on_request() {
     let mut world = World::new(3);
     let leader = world.elect();
     let target = world.hosts[(leader + 1) % 3].id;
@@ -295,7 +295,7 @@ fn leadership_moves_when_asked() {
 }
 
 #[test]
-fn the_same_story_gives_the_same_state() {
+fn the_same_inputs_give_the_same_state() {
     let tell = || {
         let mut world = World::new(3);
         let mut leaders = Vec::new();
@@ -313,7 +313,7 @@ fn the_same_story_gives_the_same_state() {
 }
 
 #[test]
-fn a_message_from_a_leader_that_knows_more_of_this_log_stops_the_member() {
+fn a_heartbeat_with_a_commit_index_beyond_the_log_is_fatal() {
     let mut world = World::new(3);
     world.elect();
     let from = MemberId(2);
@@ -335,7 +335,7 @@ fn raft_heartbeat(from: MemberId, to: MemberId, commit: u64) -> Bytes {
 }
 
 #[test]
-fn a_lease_granted_anew_under_an_old_id_outlives_the_end_of_the_old_one() {
+fn a_regranted_lease_id_survives_the_expiry_of_the_old_lease() {
     let mut world = World::new(1);
     grant(&mut world, 0, 7, 2).unwrap();
     world.put(0, "old", "1", 7);

@@ -48,7 +48,7 @@ fn deliver(world: &mut World) -> bool {
 }
 
 #[test]
-fn a_removal_is_durable_on_the_last_voter_before_the_removed_one_stops() {
+fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
     let (mut world, leader) = two();
     let other = 1 - leader;
     let (leader_id, other_id) = (world.hosts[leader].id, world.hosts[other].id);
@@ -82,12 +82,12 @@ fn a_removal_is_durable_on_the_last_voter_before_the_removed_one_stops() {
 #[ignore = "puts a bug into the whole process"]
 fn a_removal_is_not_durable_in_time_with_the_bug() {
     crate::mutant::choose(Some("the_last_but_one_hears_of_its_end_first"));
-    let end = std::panic::catch_unwind(a_removal_is_durable_on_the_last_voter_before_the_removed_one_stops);
+    let end = std::panic::catch_unwind(a_removal_is_durable_on_the_last_voter_before_the_peer_stops);
     assert!(end.is_err(), "the bug went unnoticed");
 }
 
 #[test]
-fn a_follower_that_starts_alone_knows_what_its_log_says_is_committed() {
+fn a_follower_restarted_alone_applies_up_to_its_logged_commit_index() {
     let (mut world, leader) = settled();
     for n in 0..5 {
         let slot = world.put(leader, "a", &n.to_string(), 0);
@@ -105,7 +105,7 @@ fn a_follower_that_starts_alone_knows_what_its_log_says_is_committed() {
 }
 
 #[test]
-fn a_change_of_the_cluster_outlasts_a_restart_though_nothing_follows_it() {
+fn a_member_update_survives_a_restart_without_later_entries() {
     let (mut world, leader) = settled();
     let id = world.hosts[leader].id;
     let slot = world.command(leader, codec::cluster::member_update(id, vec!["http://other:1".into()]));
@@ -121,7 +121,7 @@ fn a_change_of_the_cluster_outlasts_a_restart_though_nothing_follows_it() {
 }
 
 #[test]
-fn a_move_to_a_member_that_does_not_take_over_holds_up_writes_for_one_election_timeout() {
+fn a_failed_leader_transfer_blocks_writes_for_one_election_timeout() {
     let (mut world, leader) = settled();
     let dead = (leader + 1) % 3;
     let dead_id = world.hosts[dead].id;
@@ -135,7 +135,7 @@ fn a_move_to_a_member_that_does_not_take_over_holds_up_writes_for_one_election_t
 }
 
 #[test]
-fn leadership_is_not_moved_to_a_member_that_is_known_to_be_wrong() {
+fn leadership_is_not_transferred_to_a_corrupt_member() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;
     world.hosts[wrong].node.as_mut().unwrap().spoil_state();
@@ -147,7 +147,7 @@ fn leadership_is_not_moved_to_a_member_that_is_known_to_be_wrong() {
 }
 
 #[test]
-fn a_copy_of_a_command_that_was_refused_does_nothing_later() {
+fn a_late_duplicate_of_a_refused_command_is_not_applied() {
     let (mut world, leader) = settled();
     let (dead, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let dead_id = world.hosts[dead].id;
@@ -162,7 +162,7 @@ fn a_copy_of_a_command_that_was_refused_does_nothing_later() {
     let forwards = |(_, message): &&(MemberId, Bytes)| {
         matches!(Message::decode(message.clone()), Some(Message::Forward { .. }))
     };
-    let copy = world.hosts[third].outbox.iter().find(forwards).expect("it is on its way").1.clone();
+    let copy = world.hosts[third].outbox.iter().find(forwards).expect("a Forward is queued").1.clone();
     world.run();
     world.pass(3 * SECOND);
     ok(world.answer(third, slot));
@@ -175,7 +175,7 @@ fn a_copy_of_a_command_that_was_refused_does_nothing_later() {
 }
 
 #[test]
-fn a_write_in_flight_is_not_refused_by_a_member_that_finds_its_state_wrong() {
+fn a_write_in_flight_is_not_refused_when_its_member_is_found_corrupt() {
     let mut met = 0;
     for offset in 0..20 {
         let (mut world, leader) = settled();
@@ -199,11 +199,11 @@ fn a_write_in_flight_is_not_refused_by_a_member_that_finds_its_state_wrong() {
         let answer = world.answer(wrong, slot);
         assert!(matches!(answer, Some(Ok(_) | Err(Error::Timeout))), "offset {offset}: {answer:?}");
     }
-    assert!(met > 0, "it was found wrong while a write was in flight");
+    assert!(met > 0, "corruption was never detected while a write was in flight");
 }
 
 #[test]
-fn a_wrong_member_takes_the_consent_to_its_own_repair() {
+fn a_corrupt_member_accepts_the_request_to_clear_its_own_alarm() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;
     world.hosts[wrong].node.as_mut().unwrap().spoil_state();
@@ -263,7 +263,7 @@ fn missing_entries_are_not_sent_all_at_once() {
 }
 
 #[test]
-fn a_follower_whose_engine_is_far_behind_takes_no_more_entries() {
+fn a_follower_stops_accepting_entries_while_its_engine_is_far_behind() {
     let (mut world, leader) = settled();
     let slow = (leader + 1) % 3;
     let mut waits = 0;
@@ -305,7 +305,7 @@ fn changes_that_would_risk_the_quorum_are_refused() {
         named(&mut world, at);
     }
     let early = world.command(leader, add(4, false));
-    assert_eq!(world.answer(leader, early), Some(&Err(Error::Unhealthy)), "nobody was in touch for long");
+    assert_eq!(world.answer(leader, early), Some(&Err(Error::Unhealthy)), "the peers only just connected");
     world.pass(6 * SECOND);
     world.crash((leader + 1) % 3);
     world.pass(4 * SECOND);
@@ -318,14 +318,14 @@ fn changes_that_would_risk_the_quorum_are_refused() {
 }
 
 #[test]
-fn a_voter_that_does_not_hear_the_leader_is_not_counted_on() {
+fn a_voter_that_receives_nothing_does_not_count_as_healthy() {
     let (mut world, leader) = settled();
     let [inbound_cut, other] = [1, 2].map(|step| world.hosts[(leader + step) % 3].id);
     world.inbound_cut = vec![inbound_cut];
     world.pass(4 * SECOND);
     assert_eq!(world.leader(), Some(leader));
     let slot = world.command(leader, codec::cluster::member_remove(other));
-    assert_eq!(world.answer(leader, slot), Some(&Err(Error::Unhealthy)), "what is left could not commit");
+    assert_eq!(world.answer(leader, slot), Some(&Err(Error::Unhealthy)), "no quorum would remain");
     let slot = world.put(leader, "a", "1", 0);
     ok(world.answer(leader, slot));
     world.inbound_cut.clear();
@@ -344,7 +344,7 @@ fn remove(world: &mut World, at: usize, target: usize) -> Result<(), Error> {
 }
 
 #[test]
-fn a_member_that_just_came_back_is_not_removed_while_another_is_dead() {
+fn a_just_restarted_member_is_not_removed_while_another_is_down() {
     for (is_noticed, asked) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
         let (mut world, leader) = settled();
         let (back, dead) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -365,12 +365,12 @@ fn a_member_that_just_came_back_is_not_removed_while_another_is_dead() {
         }
         let slot = world.put(leader, "a", "1", 0);
         ok(world.answer(leader, slot));
-        assert_eq!(remove(&mut world, leader, dead), Ok(()), "the dead member may go");
+        assert_eq!(remove(&mut world, leader, dead), Ok(()), "the dead member may be removed");
     }
 }
 
 #[test]
-fn a_member_is_not_removed_in_the_moment_in_which_another_dies() {
+fn a_member_is_not_removed_right_after_another_crashes() {
     let (mut world, leader) = settled();
     let (healthy, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     world.crash(dead);
@@ -378,7 +378,7 @@ fn a_member_is_not_removed_in_the_moment_in_which_another_dies() {
 }
 
 #[test]
-fn the_next_leader_judges_the_removal_of_the_last_one_by_the_same_clock() {
+fn a_leader_removal_is_checked_with_inherited_contact_durations() {
     for more in 0..10 {
         let (mut world, leader) = settled();
         let third = (leader + 2) % 3;

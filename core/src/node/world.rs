@@ -122,7 +122,7 @@ impl Host {
     }
 
     pub fn node(&self) -> &Node {
-        self.node.as_ref().expect("it runs")
+        self.node.as_ref().expect("the member is running")
     }
 }
 
@@ -430,6 +430,6 @@ impl World {
 pub fn revision(answer: Option<&Result<Reply, Error>>) -> i64 {
     match answer {
         Some(Ok(Reply::Put(response))) => response.revision,
-        other => panic!("not a put's answer: {other:?}"),
+        other => panic!("expected a put reply: {other:?}"),
     }
 }

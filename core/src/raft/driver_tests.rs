@@ -104,12 +104,12 @@ fn the_log_is_kept_for_lagging_members_within_bounds() {
         drain(&mut driver);
         driver.others_applied(LogIndex(others_applied));
         driver.applied(LogIndex(2_000));
-        assert_eq!(driver.log_needed_after(), LogIndex(start), "the others have {others_applied}");
+        assert_eq!(driver.log_needed_after(), LogIndex(start), "others_applied={others_applied}");
     }
 }
 
 #[test]
-fn a_repair_takes_no_snapshot_that_lacks_what_was_acknowledged() {
+fn a_repair_ignores_a_snapshot_that_lacks_acknowledged_entries() {
     let mut driver = driver(&[1, 2, 3]);
     let entries = append(&driver, 9, 5);
     receive(&mut driver, &entries).unwrap();
@@ -131,14 +131,14 @@ fn a_repair_takes_no_snapshot_that_lacks_what_was_acknowledged() {
 }
 
 #[test]
-fn a_request_for_a_snapshot_ends_with_its_term() {
+fn a_snapshot_request_ends_with_its_term() {
     let mut driver = driver(&[1, 2, 3]);
     let entries = append(&driver, 9, 5);
     receive(&mut driver, &entries).unwrap();
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
     assert!(driver.request_snapshot());
-    assert!(!driver.request_snapshot(), "it is open");
+    assert!(!driver.request_snapshot(), "a request is already pending");
     // An entry of the next leader is accepted at once, because that leader may need this member to commit it.
     let next = Message {
         term: 3,
@@ -153,7 +153,7 @@ fn a_request_for_a_snapshot_ends_with_its_term() {
 }
 
 #[test]
-fn a_request_for_a_snapshot_ends_when_its_leader_makes_none() {
+fn a_snapshot_request_ends_when_the_leader_refuses_it() {
     let mut driver = driver(&[1, 2, 3]);
     let entries = append(&driver, 9, 5);
     receive(&mut driver, &entries).unwrap();
@@ -164,7 +164,7 @@ fn a_request_for_a_snapshot_ends_when_its_leader_makes_none() {
     driver.snapshot_refused(PEER, Term(1));
     driver.snapshot_refused(MemberId(3), Term(2));
     receive(&mut driver, &entries).unwrap();
-    assert_eq!(driver.last_index(), LogIndex(9), "neither this leader's word nor of this term");
+    assert_eq!(driver.last_index(), LogIndex(9), "refusals of another member or term are ignored");
     driver.snapshot_refused(PEER, Term(2));
     receive(&mut driver, &entries).unwrap();
     assert_eq!(driver.last_index(), LogIndex(10));
@@ -185,7 +185,7 @@ fn leader() -> RaftDriver {
 }
 
 #[test]
-fn a_request_for_what_is_not_committed_is_the_answer_that_commits_it() {
+fn a_snapshot_request_acknowledges_uncommitted_entries() {
     let mut driver = leader();
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
@@ -215,7 +215,7 @@ fn a_request_for_what_is_not_committed_is_the_answer_that_commits_it() {
 }
 
 #[test]
-fn a_leader_that_applies_its_own_removal_leads_no_more() {
+fn a_leader_steps_down_when_it_applies_its_own_removal() {
     let mut driver = leader();
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
@@ -228,11 +228,11 @@ fn a_leader_that_applies_its_own_removal_leads_no_more() {
 }
 
 #[test]
-fn a_round_that_cannot_be_confirmed_yet_is_not_under_way() {
+fn read_index_needs_a_leader_with_a_committed_entry_in_its_term() {
     let mut driver = driver(&[1, 2]);
-    assert!(!driver.read_index(ReadRound(1)), "it knows no leader");
+    assert!(!driver.read_index(ReadRound(1)), "there is no leader");
     let mut driver = leader();
-    assert!(!driver.read_index(ReadRound(1)), "nothing of its term is committed");
+    assert!(!driver.read_index(ReadRound(1)), "no entry of this term is committed");
     let (_, write) = drain(&mut driver);
     driver.wal_done(write, &mut Ready::default());
     let (index, term) = (driver.last_index().0, driver.term().0);
@@ -255,7 +255,7 @@ fn an_unfit_member_ignores_a_leadership_transfer() {
 }
 
 #[test]
-fn a_vote_with_a_priority_does_not_reach_a_member_with_an_empty_log() {
+fn a_vote_request_with_a_priority_is_refused_on_an_empty_log() {
     let start = LogPoint { index: LogIndex(0), term: Term(0) };
     for (priority, deprecated_priority) in [(-1, 0), (0, u64::MAX), (7, 0)] {
         let mut driver = driver_from(start, &[]);

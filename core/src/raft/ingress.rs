@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_no_member_can_mean_are_refused() {
+    fn messages_that_no_correct_member_sends_are_refused() {
         let kind = |kind: MessageType| message(kind as i32);
         let text = |data: &[u8]| vec![Entry { data: data.to_vec(), ..Entry::default() }];
         let question = Message { term: 0, entries: text(b"q"), ..kind(MessageType::MsgReadIndex) };

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_with_an_old_index_replaces_what_follows() {
+    fn an_entry_at_an_existing_index_replaces_the_log_suffix() {
         let mut tail = tail(5);
         tail.append(vec![entry(13, 3, 7)]);
         assert_eq!(tail.last(), 13);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_given_only_to_a_member_of_it_and_only_if_the_log_goes_on_from_it() {
+    fn a_snapshot_must_include_its_receiver_and_connect_to_the_log() {
         let mut tail = tail(10);
         assert!(
             tail.snapshot(0, 7).is_err() && tail.take_snapshot_request() && !tail.take_snapshot_request()
@@ -243,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn surplus_keeps_what_is_not_applied_and_a_bounded_rest() {
+    fn compaction_keeps_unapplied_entries_and_a_bounded_number_of_others() {
         let tail = tail(10);
         assert_eq!(tail.surplus(10, 0, 0, u64::MAX), 10);
         assert_eq!(tail.surplus(15, 0, 0, u64::MAX), 15);
         assert_eq!(tail.surplus(15, 2, usize::MAX, u64::MAX), 13);
         assert_eq!(tail.surplus(15, 100, 300, u64::MAX), 12);
         assert_eq!(tail.surplus(15, 0, 0, 13), 13, "kept for a follower");
-        assert_eq!(tail.surplus(15, 0, 0, 3), 10, "nothing is before what is held");
+        assert_eq!(tail.surplus(15, 0, 0, 3), 10, "never below the start of the log");
     }
 }

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_must_not_replace_what_a_snapshot_covers() {
+    fn an_entry_must_not_overwrite_an_index_covered_by_a_snapshot() {
         let point = LogPoint { index: LogIndex(9), term: Term(2) };
         let mut chain = chain(&[&[entry(1, 1), Record::Reset(point)]]);
         let error = ChainError::BeforeStart { index: LogIndex(9), start: LogIndex(9) };
@@ -161,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_goes_when_all_its_entries_are_covered() {
+    fn a_segment_is_purged_when_all_its_entries_are_covered() {
         let chain = chain(&[&[entry(1, 1), entry(2, 1)], &[entry(3, 1)]]);
         assert_eq!(chain.first_needed(LogIndex(1)), None);
         assert_eq!(chain.first_needed(LogIndex(2)), Some(2));
     }
 
     #[test]
-    fn the_newest_segment_never_goes() {
+    fn the_newest_segment_is_never_purged() {
         assert_eq!(chain(&[&[entry(1, 1)]]).first_needed(LogIndex(9)), None);
     }
 

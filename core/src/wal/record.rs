@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_in_the_order_in_which_they_were_pushed() {
+    fn records_read_back_in_push_order() {
         let state = HardState { term: Term(3), vote: u64::MAX, commit: LogIndex(6) };
         let mut builder = BatchBuilder::new();
         builder.push_reset(point(6, 2));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_cut_short_is_an_error_and_the_end() {
+    fn a_truncated_record_is_an_error_and_ends_the_iteration() {
         let mut builder = BatchBuilder::new();
         builder.push_entry(LogIndex(1), Term(1), 0, b"data");
         let bytes = builder.finish().bytes;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_bytes_at_hand_is_not_believed() {
+    fn a_length_beyond_the_buffer_is_an_error() {
         let mut bytes = vec![ENTRY; ENTRY_HEADER_BYTES];
         bytes[18..22].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(records(&bytes).collect::<Vec<_>>(), [Err(RecordError::TooShort)]);
@@ -250,7 +250,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_records_or_an_error(bytes in proptest::collection::vec(0u8..5, 0..200)) {
+        fn arbitrary_bytes_give_at_most_one_error(bytes in proptest::collection::vec(0u8..5, 0..200)) {
             // Small byte values sometimes form valid lengths.
             let mut errors = 0;
             for record in records(&bytes) {

@@ -145,7 +145,7 @@ fn small_log() -> (Writer, Vec<(LogPoint, Vec<LogEntry>, HardState)>) {
 }
 
 #[test]
-fn a_log_comes_back_as_it_was_written() {
+fn a_log_is_recovered_as_it_was_written() {
     let (writer, _) = small_log();
     let recovered = writer.recover().expect("whole");
     assert_eq!(shape(&recovered), [(1, 1), (2, 1), (3, 2), (4, 2), (5, 2)]);
@@ -213,7 +213,7 @@ fn a_file_cut_at_any_byte_is_refused() {
 }
 
 #[test]
-fn any_flipped_bit_is_harmless_or_refused_or_costs_the_last_frame() {
+fn a_flipped_bit_is_harmless_or_refused_or_drops_the_last_frame() {
     let (writer, states) = small_log();
     let [.., before_last, whole] = &states[..] else { panic!("several states") };
     let last_frame = *writer.frames.last().expect("frames");
@@ -248,24 +248,24 @@ fn any_flipped_bit_is_harmless_or_refused_or_costs_the_last_frame() {
 }
 
 #[test]
-fn damage_in_the_middle_names_the_place_and_what_to_do() {
+fn damage_mid_log_is_reported_with_its_location_and_a_remedy() {
     let (writer, _) = small_log();
     let (_, second_frame, _) = writer.frames[1];
     let mut segments = writer.segments.clone();
     segments[0].1[second_frame + 40] ^= 1;
-    let error = recover(&segments[..1]).expect_err("frame 3 proves frame 2");
+    let error = recover(&segments[..1]).expect_err("frame 3 marks frame 2 as synced");
     let WalError::Damaged { ref segment, offset, frame, .. } = error else { panic!("{error}") };
     assert_eq!((segment.as_str(), offset, frame), ("0001.wal", second_frame as u64, 2));
     assert!(error.to_string().contains("add it again with an empty data directory"));
 }
 
 #[test]
-fn damage_at_the_end_of_a_segment_is_proved_by_the_next_one() {
+fn damage_at_the_end_of_an_older_segment_is_not_a_torn_tail() {
     let (writer, _) = small_log();
     let (_, third_frame, _) = writer.frames[2];
     let mut segments = writer.segments.clone();
     segments[0].1[third_frame] ^= 1;
-    let error = recover(&segments).expect_err("segment 2 proves frame 3");
+    let error = recover(&segments).expect_err("segment 2 marks frame 3 as synced");
     assert!(
         matches!(error, WalError::Damaged { ref segment, frame: 3, .. } if segment == "0001.wal"),
         "{error}"
@@ -273,7 +273,7 @@ fn damage_at_the_end_of_a_segment_is_proved_by_the_next_one() {
 }
 
 #[test]
-fn frames_that_were_never_synced_may_be_lost_under_later_ones() {
+fn an_unsynced_frame_may_be_lost_while_a_later_frame_survives() {
     // Frame 2 contains only a commit index and was written without a sync. A crash during the write of frame 3 keeps
     // frame 3 and loses frame 2; neither was acknowledged.
     let mut writer = Writer::new();
@@ -299,14 +299,14 @@ fn the_last_frames_without_a_synced_mark_are_unproven() {
     writer.append(&hard_state(1, 0, 1), false);
     writer.append(&hard_state(1, 0, 2), false);
     let tail = writer.recover().expect("whole").tail.expect("segment");
-    assert_eq!(tail.unproven_from, writer.frames[1].1 as u64, "frame 2 proves frame 1 only");
+    assert_eq!(tail.unproven_from, writer.frames[1].1 as u64, "only frame 1 is marked as synced");
     writer.rotate();
     let tail = writer.recover().expect("whole").tail.expect("segment");
-    assert_eq!(tail.unproven_from, tail.offset, "a new segment proves all before it");
+    assert_eq!(tail.unproven_from, tail.offset, "a new segment marks all frames as synced");
 }
 
 #[test]
-fn an_old_frame_of_the_same_segment_does_not_follow_a_new_one() {
+fn zeroing_a_torn_tail_keeps_stale_frames_from_reappearing() {
     // Without zeroing, the old frame 3 would follow the new frame 2.
     let mut first = Writer::new();
     first.append(&entries(1..2, 1), true);
@@ -323,7 +323,7 @@ fn an_old_frame_of_the_same_segment_does_not_follow_a_new_one() {
     let new_frame = second.segments[0].1[from..to].to_vec();
     let mut ghost = first.segments.clone();
     ghost[0].1[from..to].copy_from_slice(&new_frame);
-    assert_eq!(recover(&ghost).expect("reads").entries[1].term, Term(1), "the danger is real");
+    assert_eq!(recover(&ghost).expect("reads").entries[1].term, Term(1), "the stale frame reappears");
     let mut zeroed = first.segments.clone();
     zeroed[0].1[tail.offset as usize..tail.zero_until as usize].fill(0);
     zeroed[0].1[from..to].copy_from_slice(&new_frame);
@@ -416,7 +416,7 @@ fn a_purged_log_starts_after_the_last_purged_entry() {
 }
 
 #[test]
-fn entries_that_the_engine_has_can_be_left_out() {
+fn recovery_can_discard_applied_entries() {
     let (writer, _) = small_log();
     let mut recovery = Recovery::new(identity()).discard_through(LogIndex(4));
     for (name, bytes) in &writer.segments {
@@ -430,7 +430,7 @@ fn entries_that_the_engine_has_can_be_left_out() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_log_or_an_error(
+    fn recovering_arbitrary_bytes_never_panics(
         seed in proptest::collection::vec(any::<u8>(), 0..2000),
         keep in 0usize..2000,
     ) {
@@ -445,7 +445,7 @@ proptest! {
 
     /// Compares recovery with a plain list of entries over random histories.
     #[test]
-    fn recovery_agrees_with_a_list(steps in proptest::collection::vec((0u8..10, 0u64..6, 1u64..4), 1..60)) {
+    fn recovery_matches_the_model(steps in proptest::collection::vec((0u8..10, 0u64..6, 1u64..4), 1..60)) {
         let mut writer = Writer::new();
         let (mut start, mut list, mut state) = (point(0, 0), Vec::<(u64, u64)>::new(), HardState::default());
         let mut term = 1;
@@ -499,7 +499,7 @@ proptest! {
 }
 
 #[test]
-fn entries_that_a_later_leader_wrote_over_are_left_out_like_any_others() {
+fn recovery_discards_applied_entries_across_an_overwritten_suffix() {
     let mut writer = Writer::new();
     writer.append(&entries(1..11, 1), true);
     writer.rotate();

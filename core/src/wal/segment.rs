@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_as_it_was() {
+    fn a_header_round_trips() {
         assert_eq!(SegmentHeader::decode("a", &header().encode()), Ok(header()));
     }
 
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_of_a_newer_version_is_named_as_such() {
+    fn a_newer_header_is_refused_with_its_version() {
         let mut bytes = header().encode();
         bytes[8] = 2;
         let crc = crc32c::crc32c(&bytes[..CRC_AT]);

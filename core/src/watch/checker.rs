@@ -83,7 +83,7 @@ impl Client {
             return fail("fragments interrupted");
         }
         if frame.created {
-            let Some((id, request)) = self.creates.pop_front() else { return fail("nobody asked") };
+            let Some((id, request)) = self.creates.pop_front() else { return fail("no create request") };
             let Some(id) = id else {
                 let ok = frame.canceled && frame.watch_id == -1 && !frame.cancel_reason.is_empty();
                 return if ok { Ok(()) } else { fail("not rejected") };
@@ -121,13 +121,13 @@ impl Client {
         }
         if frame.canceled {
             if self.cancels.pop_front() != Some(frame.watch_id) {
-                return fail("nobody cancelled");
+                return fail("cancelled without a cancel request");
             }
             self.watches.remove(&frame.watch_id);
             return Ok(());
         }
         if watch.compacted {
-            return fail("something after the cancel");
+            return fail("frame after the cancel");
         }
         if frame.events.is_none() {
             return progress(watch, frame, store);
@@ -168,7 +168,7 @@ fn events(watch: &mut Watch, frame: &WatchFrame, store: &Store) -> Result<(), St
     watch.partial.extend(frame.events().map(|(event, prev)| (event.clone(), prev.cloned())));
     watch.partial_revision = frame.revision;
     if frame.fragment {
-        return if watch.request.fragment { Ok(()) } else { fail("nobody wanted fragments", watch.cursor) };
+        return if watch.request.fragment { Ok(()) } else { fail("unrequested fragment", watch.cursor) };
     }
     let got = std::mem::take(&mut watch.partial);
     let (Some(first), Some(last)) = (got.first(), got.last()) else { return fail("empty", watch.cursor) };

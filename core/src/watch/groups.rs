@@ -181,7 +181,7 @@ mod tests {
         groups.leave(one);
         assert_eq!(groups.count(), 2);
         let other = groups.join(KeyRange::One(bytes("z")));
-        assert_eq!(other, one, "the place is used again");
+        assert_eq!(other, one, "the group id is reused");
         assert_ne!(groups.get(other).serial, serial);
         groups.leave(span);
         found.clear();

@@ -84,7 +84,7 @@ fn watchers_of_the_same_keys_share_their_events_and_the_encoded_bytes() {
 }
 
 #[test]
-fn cursors_at_the_same_place_share_their_events() {
+fn cursors_at_the_same_revision_share_their_events() {
     let mut bench = Bench::new(HubConfig::default());
     for _ in 0..50 {
         bench.put("a", 10);
@@ -182,7 +182,7 @@ fn streams_catch_up_side_by_side() {
 }
 
 #[test]
-fn requests_of_a_client_that_reads_no_responses_are_not_read() {
+fn a_stream_stops_accepting_requests_while_its_outbox_is_full() {
     let mut bench = Bench::new(HubConfig { outbox_bytes: 2_000, ..HubConfig::default() });
     bench.open(1);
     let mut asked = 0;
@@ -197,7 +197,7 @@ fn requests_of_a_client_that_reads_no_responses_are_not_read() {
 }
 
 #[test]
-fn cancelled_cursors_do_not_pile_up_in_a_stream_that_gets_no_turn() {
+fn cancelled_cursors_do_not_pile_up_in_a_stalled_stream() {
     let mut bench = Bench::new(HubConfig { outbox_bytes: 1_000, ..HubConfig::default() });
     bench.put("a", 10);
     bench.open(1);
@@ -211,7 +211,7 @@ fn cancelled_cursors_do_not_pile_up_in_a_stream_that_gets_no_turn() {
 }
 
 #[test]
-fn a_version_of_the_same_command_is_not_what_an_event_superseded() {
+fn prev_kv_is_never_a_version_from_the_same_revision() {
     let mut bench = Bench::new(HubConfig::default());
     bench.open(1);
     let key = Bytes::from_static(b"a");
@@ -255,7 +255,7 @@ fn progress_is_spread_over_a_tenth_of_its_interval() {
 }
 
 #[test]
-fn a_stream_is_named_ready_when_it_gets_frames() {
+fn a_stream_is_reported_ready_when_it_gets_frames() {
     let mut bench = Bench::new(HubConfig::default());
     bench.open(1);
     bench.open(2);
@@ -266,7 +266,7 @@ fn a_stream_is_named_ready_when_it_gets_frames() {
     bench.put("a", 1);
     bench.put("a", 2);
     assert_eq!(bench.hub.take_ready_streams(), [StreamId(2)]);
-    assert_eq!(bench.hub.next_frames(StreamId(2), 1).len(), 1, "at least one, however large");
+    assert_eq!(bench.hub.next_frames(StreamId(2), 1).len(), 1, "at least one frame, however large");
     assert_eq!(bench.take(2).len(), 2);
     assert!(!bench.hub.has_frames(StreamId(2)));
 }

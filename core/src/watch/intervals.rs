@@ -216,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_around_a_key_are_those_a_scan_finds(
+        fn ranges_containing_a_key_match_a_linear_scan(
             steps in prop::collection::vec((any::<bool>(), 0u8..20, prop::option::of(0u8..24)), 1..120)
         ) {
             let mut intervals = Intervals::new(7);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_added_in_order_do_not_make_a_list_of_the_tree() {
+    fn the_tree_stays_balanced_under_sorted_inserts() {
         let mut intervals = Intervals::new(1);
         for number in 0..20_000u32 {
             let start = Bytes::copy_from_slice(&number.to_be_bytes());

@@ -155,7 +155,7 @@ impl History for Store {
         bytes_max: usize,
     ) -> Result<Vec<Arc<EventBatch>>, Failure> {
         let state = self.0.lock();
-        assert!(from < to && to <= state.stored + 1, "asked for what is not stored {from}..{to}");
+        assert!(from < to && to <= state.stored + 1, "read of unstored revisions {from}..{to}");
         if from < state.compact_revision {
             return Err(Failure::Answer(Error::Compacted));
         }

@@ -229,7 +229,7 @@ fn tell(name: &str, text: &str) {
             None => story.command(command),
         }
     }
-    assert!(story.output == text, "{name} went differently:\n{}", story.output);
+    assert!(story.output == text, "unexpected output of {name}:\n{}", story.output);
 }
 
 macro_rules! stories {
@@ -243,11 +243,11 @@ macro_rules! stories {
 
 stories! {
     a_create_is_checked_in_order_and_answered_first
-    a_watch_starts_where_it_was_asked_to
-    compaction_cancels_a_watch_that_it_passed
-    events_carry_what_etcd_puts_into_them
+    a_watch_starts_at_the_requested_revision
+    compaction_cancels_a_watch_behind_the_compact_revision
+    events_have_the_same_fields_as_in_etcd
     large_responses_are_split_only_on_request
     a_slow_stream_loses_nothing
-    progress_is_told_only_in_sync
-    a_snapshot_does_not_take_a_watch_back
+    progress_is_sent_only_to_synced_watchers
+    a_snapshot_does_not_rewind_a_watch
 }

@@ -180,7 +180,7 @@ impl World {
             46..54 => {
                 let request = self.request();
                 if let Some(id) = self.some_stream() {
-                    let client = self.clients.get_mut(&id).expect("chosen from them");
+                    let client = self.clients.get_mut(&id).expect("an open stream");
                     if client.ids.len() < 12 && self.hub.accepts_requests(id) {
                         client.create(request.clone());
                         self.hub.create(id, request, None);
@@ -190,7 +190,7 @@ impl World {
             54..57 => {
                 let watch_id = self.rng.random_range(0..10);
                 if let Some(id) = self.some_stream() {
-                    let client = self.clients.get_mut(&id).expect("chosen from them");
+                    let client = self.clients.get_mut(&id).expect("an open stream");
                     if client.ids.remove(&watch_id) {
                         client.cancels.push_back(watch_id);
                     }
@@ -257,7 +257,7 @@ impl World {
         self.tell_compaction();
         for round in 0.. {
             if round > 10_000 {
-                return Err("the hub does not come to rest".to_owned());
+                return Err("the hub never becomes idle".to_owned());
             }
             let more = self.hub.work(2_000).map_err(|fatal| fatal.to_string())?;
             self.ready.extend(self.hub.take_ready_streams());
@@ -300,7 +300,7 @@ impl World {
         self.settle()?;
         for (id, expected) in expected {
             if self.clients[&id].progress_count != expected {
-                return Err(format!("progress was not answered as it should stream={id:?}"));
+                return Err(format!("wrong response to a progress request stream={id:?}"));
             }
         }
         Ok(())
@@ -324,7 +324,7 @@ fn run(seed: u64, faults: Faults) -> Result<Vec<String>, String> {
     }
     let stats = world.hub.stats();
     if stats.watcher_count + stats.group_count + stats.cursor_count + stats.outbox_bytes > 0 {
-        return Err(format!("something is left of closed streams {stats:?}"));
+        return Err(format!("closed streams leaked state {stats:?}"));
     }
     Ok(world.trace)
 }
@@ -379,7 +379,7 @@ fn seen(faults: Faults, signs: &[&str]) {
             found.push(error);
         }
     }
-    panic!("the checker did not see it {faults:?}; it saw {found:?}");
+    panic!("the checker missed {faults:?}; it reported {found:?}");
 }
 
 #[test]
@@ -408,6 +408,6 @@ fn the_checker_sees_events_dropped_by_a_full_outbox() {
 }
 
 #[test]
-fn the_checker_sees_events_that_come_twice() {
+fn the_checker_sees_duplicate_events() {
     seen(Faults { cursor_repeats: true, ..Faults::default() }, &["went back"]);
 }

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_writes_must_be_there() {
+    fn acknowledged_writes_must_survive() {
         let records = || vec![put("a", Outcome::Acked(2)), put("b", Outcome::Acked(3))];
         assert_eq!(check(records(), &found(&["a", "b"])), Ok((0, 0)));
         assert!(check(records(), &found(&["a"])).is_err());
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_writes_may_be_there_once() {
+    fn unacknowledged_writes_are_applied_at_most_once() {
         let records = || vec![put("a", Outcome::Acked(2)), put("b", Outcome::Open)];
         assert_eq!(check(records(), &found(&["a"])), Ok((0, 1)));
         assert_eq!(check(records(), &found(&["a", "b"])), Ok((1, 0)));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_compaction_is_not_forgotten() {
+    fn an_acknowledged_compaction_must_survive() {
         let compact = |outcome| Record { action: Action::Compact(1), outcome, floor: 0 };
         let with = |compacted| Found { revision: 1, compacted, ..Found::default() };
         assert!(check(vec![compact(Outcome::Acked(1))], &with(1)).is_ok());

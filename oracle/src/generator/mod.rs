@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn some_hundred_scripts_ask_for_everything() {
+    fn generated_scripts_cover_every_request_kind() {
         let kinds: BTreeSet<&str> =
             (0..200).flat_map(|seed| script(seed, 40)).map(|request| request.kind()).collect();
         // Only the driver creates `Settle` requests.

@@ -187,7 +187,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_block_a_wait_or_an_error(
+        fn decoding_any_bytes_never_panics(
             bytes in proptest::collection::vec(any::<u8>(), 0..100),
             begin in 0..8_usize,
         ) {
@@ -197,7 +197,7 @@ mod tests {
         }
 
         #[test]
-        fn a_block_waits_until_it_is_whole(body in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn a_block_is_decoded_only_when_complete(body in proptest::collection::vec(any::<u8>(), 0..100)) {
             let (stream, crc) = Block::encode(Versions::OURS, BlockKind::Welcome, &body);
             for end in 0..stream.len() {
                 prop_assert_eq!(Block::decode(&mut BytesMut::from(&stream[..end]), 100), Ok(None));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_bit_is_noticed_or_waited_for() {
+    fn a_block_with_a_flipped_bit_is_never_decoded() {
         let stream = Block::encode(Versions::OURS, BlockKind::Messages, b"who I am").0;
         for bit in 0..stream.len() * 8 {
             let mut harmed = stream.clone();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_version_that_both_sides_speak_is_chosen() {
+    fn the_highest_common_version_is_negotiated() {
         let versions = |oldest, newest| Versions { oldest, newest };
         assert_eq!(versions(1, 3).common(versions(2, 5)), Some(3));
         assert_eq!(versions(2, 5).common(versions(1, 2)), Some(2));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_body_is_refused_before_it_is_there() {
+    fn an_oversized_block_is_refused_by_its_header_alone() {
         let stream = Block::encode(Versions::OURS, BlockKind::Messages, &[0; 65]).0;
         let decoded = Block::decode(&mut BytesMut::from(&stream[..HEADER_BYTES]), 64);
         assert_eq!(decoded, Err(BlockError::TooLarge { bytes: 65, bytes_max: 64 }));

@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn greetings_read_back_as_written(n in proptest::array::uniform6(any::<u64>())) {
+        fn greetings_round_trip(n in proptest::array::uniform6(any::<u64>())) {
             let hello = Hello {
                 cluster: ClusterId(n[0]),
                 from: MemberId(n[1]),
@@ -105,7 +105,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_greeting_or_malformed(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_any_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             prop_assert_eq!(Hello::decode(&bytes).is_ok(), bytes.len() == 48);
             prop_assert_eq!(Welcome::decode(&bytes).is_ok(), bytes.len() == 40);
         }

@@ -191,7 +191,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cluster_reads_back_as_written_and_never_when_cut(info in info()) {
+        fn cluster_info_round_trips_and_is_rejected_when_truncated(info in info()) {
             let bytes = info.encode().unwrap();
             let without_token = bytes.len() - 4 - info.token.len();
             for end in (0..bytes.len()).filter(|end| *end != without_token) {
@@ -203,7 +203,7 @@ mod tests {
         }
 
         #[test]
-        fn any_change_of_a_byte_is_read_without_a_panic(info in info(), at in any::<usize>(), to in any::<u8>()) {
+        fn a_corrupt_byte_never_panics_the_decoder(info in info(), at in any::<usize>(), to in any::<u8>()) {
             let mut bytes = info.encode().unwrap();
             let at = at % bytes.len();
             bytes[at] = to;

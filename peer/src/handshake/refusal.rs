@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_refusal_reads_back_as_written() {
+    fn every_refusal_round_trips() {
         let refusals = [
             Refusal::WrongCluster { acceptor: ClusterId(1), dialler: ClusterId(2) },
             Refusal::NotForMe { acceptor: MemberId(1), wanted: MemberId(2) },
@@ -215,7 +215,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_refusal_or_malformed(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn decoding_any_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             if let Ok(refusal) = Refusal::decode(&bytes) {
                 prop_assert!(refusal.encode().len() == bytes.len());
             }

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_leave_the_directory_are_refused() {
+    fn file_names_that_escape_the_directory_are_refused() {
         let hostile =
             ["", ".", "..", "../a", "a/../b", "/etc/passwd", "a//b", "a/", "a/.", "a\0b", "a\\b", "a\nb"];
         for name in hostile {
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_beyond_all_disks_have_no_sum() {
+    fn an_overflowing_total_size_is_detected() {
         let file = FileEntry { name: "a".to_owned(), bytes: u64::MAX };
         let offer = Offer { transfer: 1, id: 1, message: Bytes::new(), files: vec![file, entry("b")] };
         assert_eq!(offer.bytes(), None);
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_offer_reads_back_as_written_and_never_when_cut(
+        fn an_offer_round_trips_and_is_rejected_when_truncated(
             (transfer, id) in any::<(u64, u64)>(),
             message in proptest::collection::vec(any::<u8>(), 0..50),
             names in proptest::collection::btree_map("[a-z]{1,5}", any::<u64>(), 0..5),
@@ -283,7 +283,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_bytes_never_panic_the_decoders(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let bytes = Bytes::from(bytes);
             let _ = Offer::decode(&bytes, 1000);
             let _ = decode_resume(&bytes, &[entry("a")]);

@@ -37,12 +37,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_leave_at_the_given_rate() {
+    fn bytes_are_sent_at_the_configured_rate() {
         let start = Instant::now();
         let mut pace = Pace::new(Some(1000));
         let mut now = start;
         for _ in 0..11 {
-            now = pace.next_start(now, 500).expect("there is a rate");
+            now = pace.next_start(now, 500).expect("a rate is set");
         }
         let elapsed = now - start;
         assert!((Duration::from_secs(5)..Duration::from_millis(5100)).contains(&elapsed), "{elapsed:?}");

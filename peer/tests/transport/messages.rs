@@ -59,11 +59,11 @@ async fn a_peer_that_restarts_is_connected_again() {
         a.wait(|event| if let Event::Connected { boot, .. } = event { Some(*boot) } else { None }).await;
     assert_eq!(boot, 2);
     a.handle.send(b.id, numbered(2, 10));
-    assert_eq!(b.message().await.1, numbered(2, 10), "nothing that was dropped comes later");
+    assert_eq!(b.message().await.1, numbered(2, 10), "dropped messages are not delivered later");
 }
 
 #[tokio::test]
-async fn a_peer_that_connects_is_tried_at_once() {
+async fn an_inbound_connection_from_a_peer_ends_the_dial_backoff() {
     let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = reserved.local_addr().unwrap();
     drop(reserved);
@@ -90,7 +90,7 @@ async fn the_urls_of_a_peer_are_tried_in_turn() {
 }
 
 #[tokio::test]
-async fn a_peer_without_a_url_that_works_has_a_problem_to_show() {
+async fn a_peer_without_a_usable_url_is_reported_with_the_reason() {
     let a = Member::start(1);
     a.knows(&[PeerMember { id: MemberId(2), urls: vec!["https://h:1".to_owned()], disk_id: None }]);
     let problem = loop {
@@ -132,7 +132,7 @@ async fn a_silent_peer_is_noticed_within_the_read_timeout() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_stays() {
+async fn an_idle_connection_stays_open() {
     let quick = |setup: &mut Setup| {
         setup.config.ping_interval = Duration::from_millis(20);
         setup.config.read_timeout = Duration::from_millis(200);
@@ -163,7 +163,7 @@ async fn round_trips_to_a_connected_peer_are_measured() {
 }
 
 #[tokio::test]
-async fn a_full_queue_drops_and_reports_but_not_for_each_message() {
+async fn a_full_queue_drops_messages_and_throttles_unreachable_events() {
     let mut a = Setup::new(1)
         .change(|setup| {
             setup.config.frame_bytes_max = 1 << 20;
@@ -185,7 +185,7 @@ async fn a_full_queue_drops_and_reports_but_not_for_each_message() {
         // These messages add up to far more than the socket buffers can hold.
         a.handle.send(b.id, numbered(number, 100_000));
         a.handle.send(c.id, numbered(number, 10));
-        assert_eq!(c.message().await.1, numbered(number, 10), "a peer that is stuck holds up another");
+        assert_eq!(c.message().await.1, numbered(number, 10), "a stuck peer must not block others");
         number += 1;
         while let Ok(event) = a.events.try_recv() {
             assert_eq!(event, Event::Unreachable { peer: b.id });
@@ -210,7 +210,7 @@ async fn pauses_slow_a_sender_down_and_lose_nothing() {
 }
 
 #[tokio::test]
-async fn a_message_to_a_stranger_or_a_giant_one_is_dropped_and_reported() {
+async fn oversized_messages_and_messages_to_unknown_peers_are_dropped_and_reported() {
     let (mut a, mut b) = (Member::start(1), Member::start(2));
     connect_all(&mut [&mut a, &mut b]).await;
     a.handle.send(MemberId(99), Bytes::new());
@@ -221,7 +221,7 @@ async fn a_message_to_a_stranger_or_a_giant_one_is_dropped_and_reported() {
 }
 
 #[tokio::test]
-async fn a_frame_above_the_receivers_bound_closes_the_connection() {
+async fn a_frame_above_the_receivers_limit_closes_the_connection() {
     let mut a = Member::start(1);
     let mut b = Setup::new(2).change(|setup| setup.config.frame_bytes_max = 1 << 20).start();
     connect_all(&mut [&mut a, &mut b]).await;
@@ -233,7 +233,7 @@ async fn a_frame_above_the_receivers_bound_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn harmed_bytes_close_the_connection_and_no_harmed_message_arrives() {
+async fn corrupt_bytes_close_the_connection_and_are_never_delivered() {
     let eager = |setup: &mut Setup| setup.config.backoff_max = setup.config.backoff_min;
     let (mut a, mut b) = (Setup::new(1).change(eager).start(), Member::start(2));
     let proxy = Proxy::to(b.address).await;
@@ -254,7 +254,7 @@ async fn harmed_bytes_close_the_connection_and_no_harmed_message_arrives() {
 }
 
 #[tokio::test]
-async fn a_removed_member_is_told_so_and_messages_from_it_end() {
+async fn a_removed_member_is_notified_and_disconnected() {
     let (mut a, mut b, mut c) = (Member::start(1), Member::start(2), Member::start(3));
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
     for member in [&a, &c] {
@@ -263,7 +263,7 @@ async fn a_removed_member_is_told_so_and_messages_from_it_end() {
     let mut said = Vec::new();
     while said.len() < 2 {
         let by = b.wait(|event| if let Event::Removed { by } = event { Some(*by) } else { None }).await;
-        assert!(!said.contains(&by), "told twice");
+        assert!(!said.contains(&by), "duplicate removal notice");
         said.push(by);
     }
     a.disconnected(b.id).await;
@@ -273,7 +273,7 @@ async fn a_removed_member_is_told_so_and_messages_from_it_end() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_member_when_it_leaves_still_arrives() {
+async fn queued_messages_still_reach_a_removed_member() {
     let (mut a, mut b) = (Member::start(1), Member::start(2));
     connect_all(&mut [&mut a, &mut b]).await;
     for number in 0..100 {
@@ -287,7 +287,7 @@ async fn what_waits_for_a_member_when_it_leaves_still_arrives() {
 }
 
 #[tokio::test]
-async fn a_peer_whose_disk_turns_out_to_be_another_one_is_left() {
+async fn a_peer_with_an_unexpected_disk_id_is_disconnected() {
     let (mut a, mut b) = (Member::start(1), Member::start(2));
     b.knows(&[PeerMember { disk_id: None, ..a.as_peer() }]);
     a.knows(&[PeerMember { disk_id: None, ..b.as_peer() }]);
@@ -320,7 +320,7 @@ async fn shutdown_ends_everything_within_a_second() {
 
 /// The callback may call the handle; the only rule is that it must not block.
 #[tokio::test]
-async fn the_owner_may_use_the_handle_while_it_is_told() {
+async fn the_event_callback_may_call_the_handle() {
     let setup = Setup::new(1);
     let handle: Arc<OnceLock<PeerHandle>> = Arc::default();
     let (told, mut tells) = tokio::sync::mpsc::unbounded_channel();
@@ -337,7 +337,7 @@ async fn the_owner_may_use_the_handle_while_it_is_told() {
         }
         Flow::Continue
     };
-    let info = || unreachable!("nobody asks");
+    let info = || unreachable!("cluster info is never requested");
     let listener = PeerListener { listener: setup.listener, acceptor: setup.acceptor };
     let started =
         PeerHandle::start(setup.config, setup.me, vec![listener], Handle::current(), on_event, info).unwrap();

@@ -37,7 +37,7 @@ async fn a_member_of_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn a_member_that_meant_another_one_is_refused() {
+async fn a_connection_meant_for_another_member_is_refused() {
     let (acceptor, mut dialler) = (Member::start(5), Member::start(2));
     acceptor.knows(&[dialler.as_peer()]);
     dialler.knows(&[PeerMember { id: MemberId(1), urls: vec![acceptor.url()], disk_id: None }]);
@@ -46,7 +46,7 @@ async fn a_member_that_meant_another_one_is_refused() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_refused_until_it_is_known() {
+async fn an_unknown_peer_is_refused_until_it_is_added() {
     let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
     let refusal = refused(&mut dialler, &acceptor, &[]).await;
     assert_eq!(refusal, Refusal::UnknownMember { member: MemberId(2) });
@@ -56,7 +56,7 @@ async fn a_stranger_is_refused_until_it_is_known() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_removed_while_it_was_away_is_told() {
+async fn a_member_removed_while_offline_is_notified() {
     let (acceptor, mut dialler) = (Member::start(1), Member::start(2));
     acceptor.handle.set_members(vec![dialler.as_peer()], &[dialler.id]);
     dialler.knows(&[acceptor.as_peer()]);
@@ -80,7 +80,7 @@ async fn a_member_with_another_disk_is_refused_by_both_sides() {
 }
 
 #[tokio::test]
-async fn an_older_process_of_a_member_is_refused_and_the_newer_one_stays() {
+async fn an_older_process_of_a_member_is_refused_and_the_newer_stays_connected() {
     let acceptor = Member::start(1);
     let mut newer = Setup::new(2).change(|setup| setup.me.boot = 7).start();
     let mut older = Setup::new(2).change(|setup| setup.me.boot = 6).start();
@@ -109,7 +109,7 @@ async fn a_newer_process_of_a_member_replaces_the_older_one() {
 }
 
 #[tokio::test]
-async fn too_many_strangers_at_once_are_told_that_the_member_is_busy() {
+async fn handshakes_above_the_limit_are_refused_as_busy() {
     let quick = |setup: &mut Setup| {
         setup.config.handshakes_max = 1;
         setup.config.handshake_timeout = PATIENCE;
@@ -124,7 +124,7 @@ async fn too_many_strangers_at_once_are_told_that_the_member_is_busy() {
 }
 
 #[tokio::test]
-async fn a_stranger_that_says_nothing_is_hung_up_on() {
+async fn a_connection_that_sends_no_handshake_is_closed() {
     let quick = |setup: &mut Setup| {
         setup.config.handshakes_max = 1;
         setup.config.handshake_timeout = Duration::from_millis(50);
@@ -139,7 +139,7 @@ async fn a_stranger_that_says_nothing_is_hung_up_on() {
 
 /// A version mismatch is reported whatever the rest of the block contains.
 #[tokio::test]
-async fn members_of_different_versions_tell_each_other_so() {
+async fn a_version_mismatch_is_reported_to_the_peer() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let future = std::thread::spawn(move || {
@@ -166,7 +166,7 @@ async fn members_of_different_versions_tell_each_other_so() {
 }
 
 #[tokio::test]
-async fn anybody_may_ask_for_the_cluster() {
+async fn fetching_cluster_info_needs_no_membership() {
     let member = Member::start(1);
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let urls = vec![format!("http://{closed}"), member.url()];
@@ -180,7 +180,7 @@ async fn anybody_may_ask_for_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_probe_says_who_answers_or_why_nobody_does() {
+async fn a_probe_returns_the_members_identity_or_the_dial_error() {
     let member = Member::start(1);
     let answer = probe(&PeerTls::default(), &member.url(), WITHIN).await.unwrap();
     assert_eq!((answer.cluster_id, answer.member), (CLUSTER, MemberId(1)));

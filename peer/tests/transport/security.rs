@@ -76,14 +76,14 @@ async fn the_certificate_of_another_member_is_refused_by_name() {
     let mut dialler = Setup::new(2).tls(&stolen).start();
     acceptor.knows(&[dialler.as_peer()]);
     dialler.knows(&[acceptor.as_peer()]);
-    let Refusal::Certificate(text) = refusal(&mut dialler).await else { panic!("another refusal") };
+    let Refusal::Certificate(text) = refusal(&mut dialler).await else { panic!("unexpected refusal") };
     for named in ["CN=m3", "m3.test", &dialler.url()] {
         assert!(text.contains(named), "{named}: {text}");
     }
 }
 
 #[tokio::test]
-async fn names_are_checked_by_the_rules_of_the_acceptor() {
+async fn certificate_names_are_checked_by_the_acceptors_rules() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::create(folder.path(), "ca");
     let (own, shared) = (authority.issue("m1", &[HOST]), authority.issue("all", &["member.test"]));
@@ -113,7 +113,7 @@ async fn names_are_checked_by_the_rules_of_the_acceptor() {
 }
 
 #[tokio::test]
-async fn a_member_of_a_foreign_authority_connects_in_neither_direction() {
+async fn a_member_with_an_untrusted_ca_connects_in_neither_direction() {
     let folder = tempfile::tempdir().unwrap();
     let (authority, foreign) =
         (Authority::create(folder.path(), "ca"), Authority::create(folder.path(), "foreign"));

@@ -88,7 +88,7 @@ fn left_over(member: &Member) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_snapshot_arrives_whole_while_messages_go_on() {
+async fn a_snapshot_arrives_intact_without_blocking_messages() {
     let (mut a, mut b) = (Member::start(1), Member::start(2));
     connect_all(&mut [&mut a, &mut b]).await;
     let dir = directory(&LARGE);
@@ -124,7 +124,7 @@ async fn a_snapshot_arrives_over_tls() {
 }
 
 #[tokio::test]
-async fn a_cut_snapshot_goes_on_where_it_was() {
+async fn an_interrupted_snapshot_transfer_resumes() {
     let (mut a, mut b, proxy) = pair(|_| {}).await;
     let dir = directory(&LARGE);
     let total = LARGE.iter().map(|(_, bytes)| *bytes as u64).sum::<u64>();
@@ -141,7 +141,7 @@ async fn a_cut_snapshot_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_harmed_chunk_is_noticed_and_sent_again() {
+async fn a_corrupt_chunk_is_detected_and_resent() {
     let (mut a, mut b, proxy) = pair(|_| {}).await;
     let dir = directory(&LARGE);
     proxy.wire.flip_at.store(25 * MIB as u64, Ordering::Relaxed);
@@ -152,7 +152,7 @@ async fn a_harmed_chunk_is_noticed_and_sent_again() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_cut_again_and_again_still_arrives_as_long_as_it_moves() {
+async fn a_repeatedly_interrupted_snapshot_arrives_if_it_makes_progress() {
     let (a, mut b, proxy) = pair(|_| {}).await;
     let files = [("one", 8 * MIB), ("two", 8 * MIB)];
     let dir = directory(&files);
@@ -171,11 +171,11 @@ async fn a_snapshot_that_is_cut_again_and_again_still_arrives_as_long_as_it_move
         () = cutting => unreachable!(),
     };
     assert!(same(dir.path(), &arrived_dir, &files));
-    assert!(proxy.wire.connections.load(Ordering::Relaxed) > 8, "it was cut more often than it may fail");
+    assert!(proxy.wire.connections.load(Ordering::Relaxed) > 8, "more cuts than the retry limit");
 }
 
 #[tokio::test]
-async fn a_snapshot_that_never_gets_through_is_given_up() {
+async fn a_snapshot_that_makes_no_progress_is_abandoned() {
     let (mut a, b, proxy) = pair(|_| {}).await;
     proxy.wire.refuses.store(true, Ordering::Relaxed);
     let dir = directory(&[("a", 1)]);
@@ -199,7 +199,7 @@ async fn a_receiver_without_space_refuses_before_it_writes() {
 }
 
 #[tokio::test]
-async fn a_snapshot_above_the_receivers_bounds_is_refused() {
+async fn a_snapshot_above_the_receivers_limits_is_refused() {
     let bounds = |setup: &mut Setup| {
         setup.config.snapshot_bytes_max = 1000;
         setup.config.snapshot_files_max = 3;
@@ -241,7 +241,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_disk_that_fills_up_is_told_and_cleaned() {
+async fn a_full_disk_fails_the_transfer_and_partial_files_are_removed() {
     // Mounting needs privileges. The free-space check before writing has a separate test that runs without them.
     let Some(disk) = SmallDisk::mount(16 * MIB) else { return };
     let (mut a, mut b, _proxy) =
@@ -272,7 +272,7 @@ async fn a_disk_that_fills_up_is_told_and_cleaned() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_cannot_write_says_so() {
+async fn a_write_error_on_the_receiver_is_reported() {
     let (mut a, b, _proxy) = pair(|_| {}).await;
     fs::remove_dir(&b.staging_dir).unwrap();
     fs::write(&b.staging_dir, b"in the way").unwrap();
@@ -283,7 +283,7 @@ async fn a_receiver_that_cannot_write_says_so() {
 }
 
 #[tokio::test]
-async fn a_sender_that_cannot_read_reports_it() {
+async fn a_read_error_on_the_sender_is_reported() {
     let (mut a, b, _proxy) = pair(|_| {}).await;
     let dir = directory(&[]);
     let missing = SnapshotToSend { dir: dir.path().join("missing"), ..order(1, &dir) };
@@ -298,7 +298,7 @@ async fn a_sender_that_cannot_read_reports_it() {
 }
 
 #[tokio::test]
-async fn a_newer_snapshot_replaces_one_on_its_way() {
+async fn a_newer_snapshot_replaces_the_snapshot_in_flight() {
     let (mut a, mut b, _proxy) = pair(|_| {}).await;
     let (first, second) = (directory(&[("a", 4 * MIB)]), directory(&[("a", 1000), ("b", 10)]));
     let slow = SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(1, &first) };
@@ -312,7 +312,7 @@ async fn a_newer_snapshot_replaces_one_on_its_way() {
     assert_eq!((&message[..], bytes), (&b"message of 2"[..], 1010));
     assert!(same(second.path(), &dir, &[("a", 1000), ("b", 10)]));
     assert_eq!(sent(&mut a).await, (2, Ok(())));
-    assert_eq!(left_over(&b).len(), 1, "the older one is gone");
+    assert_eq!(left_over(&b).len(), 1, "the older snapshot is removed");
 }
 
 #[tokio::test]
@@ -342,7 +342,7 @@ async fn two_snapshots_are_sent_at_the_same_time_and_a_third_waits() {
 }
 
 #[tokio::test]
-async fn a_snapshot_for_or_from_a_member_that_goes_ends() {
+async fn removing_the_sender_or_receiver_aborts_a_snapshot() {
     let (mut a, b, _proxy) = pair(|_| {}).await;
     let dir = directory(&[("a", 4 * MIB)]);
     let slow = |id| SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(id, &dir) };
@@ -380,7 +380,7 @@ async fn shutdown_ends_a_snapshot_and_reports_it() {
 }
 
 #[tokio::test]
-async fn what_was_left_unfinished_is_removed_at_start_and_what_arrived_stays() {
+async fn startup_removes_partial_snapshots_and_keeps_complete_ones() {
     let setup = Setup::new(1);
     let staging = setup.config.staging_dir.clone();
     for dir in ["partial-2-00/nested", "arrived-2-00/nested"] {
@@ -402,7 +402,7 @@ async fn only_members_may_send_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_new_sender_clears_what_another_one_left_unfinished() {
+async fn a_new_transfer_removes_another_senders_partial_snapshot() {
     let (mut a, mut b, mut c) = (Member::start(1), Member::start(2), Member::start(3));
     connect_all(&mut [&mut a, &mut b, &mut c]).await;
     let dir = directory(&[("a", 4 * MIB)]);

@@ -40,7 +40,7 @@ class ClientTest < Minitest::Test
     IO.popen(env, [RbConfig.ruby, "-I", "#{__dir__}/../lib", "-e", program, @endpoint], err: %i[child out], &:read)
   end
 
-  def test_other_threads_run_while_one_waits_and_a_kill_leaves_the_queue
+  def test_a_waiter_blocks_no_other_thread_and_leaves_the_queue_when_killed
     mutex = @client.session.mutex("m")
     @client.session.mutex("m").synchronize do
       waiter = Thread.new { mutex.lock }
@@ -66,7 +66,7 @@ class ClientTest < Minitest::Test
     end
   end
 
-  def test_thousand_random_kills_of_each_call_leave_nothing
+  def test_random_thread_kills_leak_nothing
     @client.session(ttl: 300) do |session|
       # The garbage collector would release a leaked lock, and so hide the leak.
       GC.disable
@@ -81,7 +81,7 @@ class ClientTest < Minitest::Test
     GC.enable
   end
 
-  def test_garbage_collection_releases_what_was_not_closed
+  def test_garbage_collection_releases_unclosed_objects
     # The collector scans stacks conservatively, so create the objects in a thread whose stack then goes away.
     Thread.new do
       held = [@client.session.mutex("m").lock, register(health: -> { true })]
@@ -147,7 +147,7 @@ class ClientTest < Minitest::Test
     end
   end
 
-  def test_invalid_arguments_are_named
+  def test_errors_name_the_invalid_argument
     {
       /value/ => -> { @client.put("k", 1) }, /leas/ => -> { @client.put("k", "v", leas: 1) },
       /ttl/ => -> { @client.session(ttl: "5") }, /NaN/ => -> { @client.lease_grant(Float::NAN) },
@@ -177,7 +177,7 @@ class ClientTest < Minitest::Test
     assert_equal ["rôle"], @client.auth.roles
   end
 
-  def test_unusable_libraries_are_named
+  def test_load_errors_identify_the_unusable_library
     Dir.mktmpdir do |folder|
       File.write("#{folder}/old.c", 'const char *folkmoot_version() { return "0.0.1"; }')
       system("cc -shared -fPIC -o old.so old.c", chdir: folder, exception: true)

@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_have_the_bounds_of_the_wire() {
+    fn rust_ranges_convert_to_key_and_range_end() {
         assert_eq!(Keys::range("a".."b"), Keys { key: "a".into(), end: "b".into() });
         assert_eq!(Keys::range("a"..="b"), Keys { key: "a".into(), end: "b\0".into() });
         assert_eq!(Keys::range("a"..), Keys { key: "a".into(), end: "\0".into() });
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn all_keys_of_a_namespace_are_its_own() {
+    fn the_range_of_all_keys_is_limited_to_the_namespace() {
         let wire = Keys::all().wire(&Namespace::new("n/"));
         assert_eq!(wire, (Bytes::from("n/"), Bytes::from("n0")));
     }

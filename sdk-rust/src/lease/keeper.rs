@@ -467,15 +467,15 @@ mod tests {
     }
 
     #[test]
-    fn s_2b_a_connection_is_dead_if_nothing_came_back_for_a_third_of_one_lease() {
+    fn s_2b_a_connection_is_dead_after_a_third_of_the_ttl_without_a_response() {
         let deadline = Arc::new(LeaseDeadline::new(7, Duration::from_secs(9), at(0)));
         let mut entry =
             Entry { deadline, due: at(3), unanswered: VecDeque::new(), asked: None, repeated: false };
-        assert!(!entry.finds_dead(None, at(100)), "nothing was asked");
+        assert!(!entry.finds_dead(None, at(100)), "no keepalive was sent");
         entry.unanswered.extend([at(3), at(6)]);
         assert!(!entry.finds_dead(None, at(5)));
         assert!(entry.finds_dead(None, at(6)));
-        assert!(entry.finds_dead(Some(at(2)), at(6)), "what was heard before does not count");
-        assert!(!entry.finds_dead(Some(at(4)), at(6)), "it answers others, if slowly");
+        assert!(entry.finds_dead(Some(at(2)), at(6)), "an earlier response does not count");
+        assert!(!entry.finds_dead(Some(at(4)), at(6)), "responses for other leases count");
     }
 }

@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn e_5_the_first_state_is_always_told() {
+    fn e_5_the_initial_state_is_always_reported() {
         let (a, b, a2) = (leader(1, "a"), leader(2, "b"), leader(1, "a2"));
         assert_eq!(change(None, None, 9, true), Some(LeaderEvent::Vacant { revision: 9 }));
         assert_eq!(change(None, None, 9, false), None);

@@ -39,7 +39,7 @@ mod tests {
     use crate::error::ErrorKind;
 
     #[test]
-    fn keys_are_those_of_other_clients() {
+    fn queue_keys_have_the_same_format_as_in_etcd_clients() {
         assert_eq!(key_of("my/lock", 0x2040_a202_0154_e105), "my/lock/2040a2020154e105");
         assert_eq!(key_of("my/lock", 0xab), "my/lock/ab");
         assert!(is_queue_key("my/lock", &key_of("my/lock", 0xab)));
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_would_make_an_odd_key_is_refused() {
+    fn an_empty_name_or_a_trailing_slash_is_rejected() {
         assert!(check_name("a").is_ok());
         assert_eq!(check_name("").unwrap_err().kind(), ErrorKind::InvalidArgument);
         assert_eq!(check_name("a/").unwrap_err().kind(), ErrorKind::InvalidArgument);

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn m_5_a_turn_needs_our_key_and_no_earlier_one() {
+    fn m_5_a_waiter_is_first_if_its_key_exists_and_has_no_predecessor() {
         let other = KeyValue { key: "n/a".into(), lease: 3, ..KeyValue::default() };
         assert_eq!(position(true, None), Position::First);
         assert_eq!(position(true, Some(&other)), Position::Behind { key: "n/a".into(), lease: 3 });

@@ -238,15 +238,15 @@ mod tests {
     #[test]
     fn s_3_the_deadline_counts_from_the_send_time_less_a_margin() {
         let deadline = deadline();
-        assert_eq!(deadline.instant(), at(10_800), "200 ms are more than 2 % of 10 s");
+        assert_eq!(deadline.instant(), at(10_800), "the margin is at least 200 ms");
         deadline.acknowledged(at(4_000), 10, at(6_000));
-        assert_eq!(deadline.instant(), at(13_800), "from when it was sent, not from when it was answered");
+        assert_eq!(deadline.instant(), at(13_800), "counted from the request, not from the response");
         let long = LeaseDeadline::new(7, Duration::from_secs(100), at(0));
-        assert_eq!(long.instant(), at(98_000), "2 % of 100 s are more than 200 ms");
+        assert_eq!(long.instant(), at(98_000), "the margin is 2 % of a long TTL");
     }
 
     #[test]
-    fn s_3_an_older_acknowledgement_does_not_shorten_it() {
+    fn s_3_an_older_acknowledgement_does_not_shorten_the_deadline() {
         let deadline = deadline();
         deadline.acknowledged(at(5_000), 10, at(5_100));
         deadline.acknowledged(at(4_000), 10, at(5_200));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn s_5_lost_is_decided_here_and_a_late_acknowledgement_brings_nothing_back() {
+    fn s_5_the_client_expires_the_session_and_a_late_acknowledgement_does_not_revive_it() {
         let deadline = deadline();
         assert!(deadline.check(at(10_799)).is_ok());
         assert_eq!(deadline.check(at(10_800)).unwrap_err().kind(), ErrorKind::SessionLost);
@@ -264,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn s_5_an_acknowledgement_after_the_deadline_loses_even_if_nobody_looked() {
+    fn s_5_an_acknowledgement_after_the_deadline_expires_the_session() {
         let deadline = deadline();
         deadline.acknowledged(at(10_700), 10, at(10_900));
         assert_eq!(deadline.state(), SessionState::Lost(LostReason::Expired));
     }
 
     #[test]
-    fn s_7_half_a_time_of_silence_suspends_and_an_acknowledgement_ends_that() {
+    fn s_7_half_a_ttl_of_silence_suspends_the_session_until_the_next_acknowledgement() {
         let deadline = deadline();
         deadline.tick(at(6_000));
         assert_eq!(deadline.state(), SessionState::Active);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn s_7_a_second_without_a_stream_suspends() {
+    fn s_7_a_second_without_a_keepalive_stream_suspends_the_session() {
         let deadline = deadline();
         deadline.stream_down(at(2_000));
         deadline.tick(at(3_000));
@@ -293,14 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_with_no_time_left_is_lost_with_that_reason() {
+    fn a_keepalive_response_with_ttl_zero_means_the_lease_is_gone() {
         let deadline = deadline();
         deadline.acknowledged(at(2_000), 0, at(2_001));
         assert_eq!(deadline.state(), SessionState::Lost(LostReason::LeaseGone));
     }
 
     #[test]
-    fn s_6_guards_learn_of_the_loss_before_observers_of_the_state() {
+    fn s_6_a_loss_notifies_guards_and_state_watchers() {
         let deadline = deadline();
         let states = deadline.states();
         let lost = deadline.lost.subscribe();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_closed_is_not_lost_afterwards() {
+    fn a_closed_session_never_becomes_lost() {
         let deadline = deadline();
         deadline.close();
         deadline.lose(LostReason::Expired);

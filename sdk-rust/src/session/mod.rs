@@ -336,7 +336,7 @@ mod tests {
     use crate::test_support::block_on;
 
     #[test]
-    fn s_6_the_final_state_is_told_although_the_session_is_gone() {
+    fn s_6_the_final_state_is_delivered_after_the_session_is_dropped() {
         let deadline = LeaseDeadline::new(7, TTL_DEFAULT, BootInstant::now());
         let mut states = StateWatch { states: deadline.states(), begun: false };
         assert_eq!(block_on(states.next()), Some(SessionState::Active));

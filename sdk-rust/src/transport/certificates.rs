@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_configuration_is_made_afresh_when_a_file_has_changed() {
+    async fn the_tls_configuration_is_reloaded_when_a_file_changes() {
         let folder = tempfile::tempdir().unwrap();
         issue_into(folder.path());
         let certificates = Arc::new(Certificates::load(files(folder.path())).unwrap());
@@ -327,12 +327,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_that_cannot_be_used_leave_the_last_good_ones() {
+    async fn invalid_files_keep_the_last_valid_configuration() {
         let folder = tempfile::tempdir().unwrap();
         issue_into(folder.path());
         let certificates = Arc::new(Certificates::load(files(folder.path())).unwrap());
         let good = certificates.config().await;
-        let complaint = || certificates.current.lock().complaint.clone().expect("it was said");
+        let complaint = || certificates.current.lock().complaint.clone().expect("an error is stored");
         for name in ["ca.pem", "me.pem", "me.key"] {
             let path = folder.path().join(name);
             let text = fs::read(&path).unwrap();
@@ -355,7 +355,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn files_that_hang_keep_one_thread_and_the_last_good_ones_serve() {
+    async fn a_hung_file_read_occupies_one_thread_and_keeps_the_last_valid_configuration() {
         let folder = tempfile::tempdir().unwrap();
         issue_into(folder.path());
         let certificates = Arc::new(Certificates::load(files(folder.path())).unwrap());
@@ -370,7 +370,7 @@ mod tests {
         for _ in 0..2 {
             assert!(Arc::ptr_eq(&good, &certificates.config().await));
             let look = certificates.looking.try_lock().unwrap();
-            looks.push(look.as_ref().expect("it hangs").id());
+            looks.push(look.as_ref().expect("the read is pending").id());
         }
         assert_eq!(looks[0], looks[1]);
         // Unblock the hung read. The next connection then reads the files again.
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_an_error_that_names_the_file() {
+    fn the_error_for_an_invalid_file_names_its_path() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["ca.pem", "me.pem", "me.key"] {
             issue_into(folder.path());
@@ -393,7 +393,7 @@ mod tests {
             let (_, another_key) = issue();
             for text in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", &another_key] {
                 fs::write(&path, text).unwrap();
-                let error = Certificates::load(files(folder.path())).expect_err("it cannot be used");
+                let error = Certificates::load(files(folder.path())).expect_err("the file is invalid");
                 assert_eq!(error.code(), "INVALID_ARGUMENT");
                 assert!(error.to_string().contains(&format!("path={}", path.display())), "{error}");
             }
@@ -401,13 +401,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_the_hosts_or_the_one_that_was_asked_for() {
+    fn the_server_name_is_the_host_unless_overridden() {
         let of = |tls: Tls, host: &str| Certificates::load(tls).unwrap().name(host);
         assert_eq!(of(Tls::skip_verify(), "[::1]").unwrap(), ServerName::try_from("::1").unwrap());
         assert_eq!(of(Tls::skip_verify(), "n1").unwrap(), ServerName::try_from("n1").unwrap());
         let named = Tls::skip_verify().server_name("store.test");
         assert_eq!(of(named, "n1").unwrap(), ServerName::try_from("store.test").unwrap());
-        let error = of(Tls::skip_verify().server_name("no name"), "n1").expect_err("has a blank");
+        let error = of(Tls::skip_verify().server_name("no name"), "n1").expect_err("has a space");
         assert!(error.to_string().contains("name=\"no name\""), "{error}");
     }
 }

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_refused_if_each_connection_was_that_it_may_have_gone_out_on() {
+    fn a_call_counts_as_refused_only_if_every_connection_it_could_have_used_was_refused() {
         let (refused, lost) = (alert(AlertDescription::UnknownCA), io::ErrorKind::ConnectionReset.into());
         let attempts = Arc::<Attempts>::default();
         let before_all = attempts.mark();

@@ -451,16 +451,16 @@ mod tests {
     }
 
     #[test]
-    fn a_senseless_endpoint_is_named() {
+    fn the_error_for_an_invalid_endpoint_names_it() {
         for (endpoint, tls) in [("", false), ("ftp://n1", false), ("http://n1:2379", true), ("a b", false)] {
-            let error = normalize(endpoint, tls).expect_err("makes no sense");
+            let error = normalize(endpoint, tls).expect_err("the endpoint is invalid");
             assert_eq!(error.code(), "INVALID_ARGUMENT");
             assert!(error.to_string().contains(&format!("endpoint={endpoint:?}")), "{error}");
         }
     }
 
     #[test]
-    fn c_1_a_host_stands_for_all_its_addresses() {
+    fn c_1_a_dns_endpoint_parses_to_host_and_port() {
         let given = |host: &str, url: &str| Given::Host { url: url.into(), host: host.into(), port: 2379 };
         let parse = |endpoint| Given::parse(endpoint, false).unwrap();
         assert_eq!(parse("dns:///store:2379"), given("store", "http://store:2379"));
@@ -471,7 +471,7 @@ mod tests {
 
     #[cfg(feature = "srv")]
     #[test]
-    fn c_1_a_service_is_asked_for_as_etcd_does_or_as_it_stands() {
+    fn c_1_an_srv_endpoint_uses_the_etcd_service_name_unless_one_is_given() {
         let (etcd, ssl) = ("_etcd-client._tcp.example.org", "_etcd-client-ssl._tcp.example.org");
         let services = [
             ("dns+srv://example.org", false, etcd, "example.org"),
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_cannot_be_looked_up_is_refused_with_what_to_write() {
+    fn a_malformed_dns_endpoint_is_rejected_with_the_expected_form() {
         let host = "dns:///store.example.org:2379";
         let (domain, service) = ("dns+srv://example.org", "dns+srv:///_name._tcp.example.org");
         let wrong = [
@@ -516,7 +516,7 @@ mod tests {
             let is_unknown = endpoint.starts_with("dns+srv") && !HAS_SRV;
             assert!(error.contains(if is_unknown { "the feature `srv`" } else { advice }), "{error}");
         }
-        let error = normalize("dns+srv://example.org", false).expect_err("is not one member").to_string();
+        let error = normalize("dns+srv://example.org", false).expect_err("not a single member").to_string();
         assert!(error.contains("host and port"), "{error}");
     }
 }

@@ -119,25 +119,25 @@ mod tests {
     }
 
     #[test]
-    fn c_1_members_take_turns() {
+    fn c_1_members_are_picked_round_robin() {
         assert_eq!(picks(&mut Pool::new(3, 1)), [1, 2, 0, 1, 2]);
     }
 
     #[test]
-    fn c_2_a_silent_member_is_asked_last_until_it_answers() {
+    fn c_2_an_unresponsive_member_is_tried_last_until_it_responds() {
         let mut pool = Pool::new(3, 0);
         assert!(pool.failed(0, Silent));
-        assert!(!pool.failed(0, Silent), "it is a suspect already");
+        assert!(!pool.failed(0, Silent), "the member is already a suspect");
         assert_eq!(picks(&mut pool), [1, 2, 1, 2]);
         assert_eq!([pool.pick(Some(1)), pool.pick(Some(2))], [2, 1]);
         pool.failed(1, Silent);
-        assert_eq!(pool.pick(Some(2)), 2, "one that failed once is better than one that is silent");
+        assert_eq!(pool.pick(Some(2)), 2, "a member that failed once is preferred to silent members");
         pool.succeeded(0);
         assert_eq!(picks(&mut pool), [0, 2, 0]);
     }
 
     #[test]
-    fn c_2_a_member_that_cannot_be_reached_three_times_is_asked_last() {
+    fn c_2_a_member_is_tried_last_after_three_connection_failures() {
         let mut pool = Pool::new(2, 0);
         assert!(!pool.failed(0, Broken) && !pool.failed(0, Broken));
         assert_eq!(picks(&mut pool), [0, 1]);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn c_2_suspects_take_turns_if_there_is_no_other() {
+    fn c_2_suspects_are_picked_round_robin_if_no_member_is_healthy() {
         let mut pool = Pool::new(2, 0);
         pool.failed(0, Silent);
         pool.failed(1, Silent);
@@ -158,26 +158,26 @@ mod tests {
     }
 
     #[test]
-    fn c_1_members_come_and_go_and_one_stays() {
+    fn c_1_members_are_added_and_retired_but_the_last_member_stays() {
         let mut pool = Pool::new(2, 0);
         pool.add();
         assert_eq!(picks(&mut pool), [0, 1, 2, 0]);
         pool.retire(1, true);
         pool.succeeded(1);
-        assert_eq!(picks(&mut pool), [2, 0, 2, 0], "an answer does not bring it back");
+        assert_eq!(picks(&mut pool), [2, 0, 2, 0], "a response does not restore a retired member");
         pool.retire(0, true);
         pool.retire(2, true);
         assert_eq!((pool.len(), pool.pick(Some(2))), (1, 2));
         pool.failed(1, Silent);
         pool.failed(2, Silent);
-        assert_eq!(pool.pick(None), 2, "a retired member is never asked");
+        assert_eq!(pool.pick(None), 2, "a retired member is never picked");
         assert_eq!([1, 2].map(|index| pool.is_suspect(index)), [false, true]);
         pool.retire(1, false);
-        assert_eq!(picks(&mut pool), [1, 1], "it comes back without its past");
+        assert_eq!(picks(&mut pool), [1, 1], "a restored member has no recorded failures");
     }
 
     #[test]
-    fn the_own_zone_is_preferred_except_for_retries_and_suspects() {
+    fn the_local_zone_is_preferred_except_for_retries_and_suspects() {
         let mut pool = Pool::new(4, 0);
         pool.prefer(vec![1, 2]);
         assert_eq!(picks(&mut pool), [1, 2, 1, 2]);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn all_fail_when_nobody_in_use_has_answered_since() {
+    fn all_fail_is_true_while_every_active_member_is_failing() {
         let mut pool = Pool::new(3, 0);
         pool.retire(2, true);
         for _ in 0..3 {

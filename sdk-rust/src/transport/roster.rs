@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn c_1_a_name_is_replaced_by_what_was_found_last() {
+    fn c_1_a_name_resolves_to_its_last_non_empty_lookup() {
         let mut roster = roster(&["dns:///store:1", "n1:1"]);
         assert_eq!(wanted(&roster), ["http://store:1", "http://n1:1"]);
         roster.find(0, targets(&["a", "b"]));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn c_1_there_is_somebody_to_ask_once_one_name_is_found() {
+    fn c_1_the_roster_has_members_once_any_name_resolves() {
         assert!(roster(&["dns:///store:1", "n1:1"]).has_members());
         let mut roster = roster(&["dns:///store:1", "dns:///other:1"]);
         assert!(!roster.has_members());
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn c_1_the_members_list_stands_in_for_names_until_all_fail() {
+    fn c_1_the_member_list_replaces_dns_names_until_all_members_fail() {
         let mut roster = roster(&["dns:///store:1", "n1:1"]);
         roster.find(0, targets(&["a"]));
         roster.list(targets(&["m1", "m2"]));

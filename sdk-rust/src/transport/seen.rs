@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn c_5_a_linearizable_read_that_goes_back_is_a_reset_once() {
+    fn c_5_a_linearizable_read_of_an_older_revision_counts_as_one_reset() {
         let seen = Seen::default();
         let epochs = seen.epochs();
         seen.judge(&header(1, 10), seen.mark(), Consistency::Linearizable);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn c_5_an_answer_that_overtook_another_is_no_reset() {
+    fn c_5_reordered_responses_are_not_a_reset() {
         let seen = Seen::default();
         let before = seen.mark();
         seen.judge(&header(1, 10), before, Consistency::Linearizable);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn c_5_another_cluster_is_a_reset() {
+    fn c_5_a_different_cluster_id_is_a_reset() {
         let seen = Seen::default();
         seen.judge(&header(1, 10), seen.mark(), Consistency::Unordered);
         assert_eq!(seen.judge(&header(2, 99), seen.mark(), Consistency::Unordered), Verdict::Reset);

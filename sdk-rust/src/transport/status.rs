@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn c_3_a_timeout_in_the_store_is_unsure_and_a_refusal_is_not() {
+    fn c_3_a_server_timeout_is_ambiguous_and_a_rejection_is_not() {
         let status = Status::unavailable("etcdserver: request timed out");
         assert_eq!(fault(&status), Fault::Unsure);
         assert_eq!(fault(&Status::unavailable("etcdserver: no leader")), Fault::Busy);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn c_7_texts_about_the_token_ask_for_a_new_one() {
+    fn c_7_token_errors_trigger_a_new_login() {
         for status in [
             Status::unauthenticated("etcdserver: invalid auth token"),
             Status::invalid_argument("etcdserver: user name is empty"),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn c_8_texts_of_the_store_become_kinds() {
+    fn c_8_server_error_messages_map_to_error_kinds() {
         let cases = [
             (Status::out_of_range("etcdserver: mvcc: required revision has been compacted"), "COMPACTED"),
             (Status::not_found("etcdserver: requested lease not found"), "LEASE_NOT_FOUND"),

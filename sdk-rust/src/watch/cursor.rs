@@ -107,20 +107,20 @@ mod tests {
     }
 
     #[test]
-    fn w_3_pieces_of_a_revision_are_delivered_together() {
+    fn w_3_fragments_of_a_revision_are_delivered_together() {
         let mut cursor = Cursor::new(5);
         let first = cursor.on_events(vec![event(5, "a"), event(6, "a")], true);
         assert_eq!(revisions(&first), [(5, 1)]);
         assert_eq!(cursor.next(), 6);
         assert_eq!(cursor.on_events(vec![event(6, "b")], true), []);
-        assert!(!cursor.on_progress(9), "a revision is open");
+        assert!(!cursor.on_progress(9), "a revision is incomplete");
         let last = cursor.on_events(vec![event(6, "c"), event(7, "a")], false);
         assert_eq!(revisions(&last), [(6, 3), (7, 1)]);
         assert_eq!(cursor.next(), 8);
     }
 
     #[test]
-    fn w_3_a_cut_in_the_middle_begins_with_the_cut_revision() {
+    fn w_3_a_revision_interrupted_by_a_disconnect_is_delivered_whole() {
         let mut cursor = Cursor::new(1);
         cursor.on_events(vec![event(5, "a")], true);
         cursor.disconnected();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn w_4_what_was_delivered_is_not_delivered_again() {
+    fn w_4_delivered_events_are_not_delivered_again() {
         let mut cursor = Cursor::new(1);
         cursor.on_events(vec![event(3, "a"), event(4, "a")], false);
         let overlap = cursor.on_events(vec![event(4, "a"), event(5, "a")], false);

@@ -166,26 +166,26 @@ mod tests {
     }
 
     #[test]
-    fn w_8_a_full_queue_refuses_and_asks_for_more_at_half() {
+    fn w_8_a_full_queue_rejects_batches_and_resumes_when_half_empty() {
         let queue = Queue::new(4, usize::MAX, false);
         assert!((1..=4).all(|revision| push(&queue, revision)));
         assert!(!push(&queue, 5));
         let resumes: Vec<bool> = (0..4)
             .map(|_| matches!(pop(&queue).expect("has items"), Pop::Item { resume: true, .. }))
             .collect();
-        assert_eq!(resumes, [false, true, false, false], "once, when half is taken");
+        assert_eq!(resumes, [false, true, false, false], "resumes once, when half empty");
         assert!(pop(&queue).is_none());
     }
 
     #[test]
     fn w_8_bytes_are_bounded_but_one_large_batch_passes() {
         let queue = Queue::new(100, 1, false);
-        assert!(push(&queue, 1), "alone it may be larger than the bound");
+        assert!(push(&queue, 1), "a single batch may exceed the limit");
         assert!(!push(&queue, 2));
     }
 
     #[test]
-    fn the_end_comes_after_what_is_there() {
+    fn queued_batches_are_delivered_before_the_final_error() {
         let queue = Queue::new(4, usize::MAX, false);
         push(&queue, 1);
         queue.end(Error::closed("it"));

@@ -198,7 +198,7 @@ fn replace_identity(folder: &Path, authority: &Authority) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_goes_on_with_the_authorities_that_its_file_holds_now() {
+async fn a_client_reloads_its_ca_file() {
     let (old, new) = (Authority::new(), Authority::new());
     let folder = tempfile::tempdir().unwrap();
     replace(folder.path(), "ca.pem", &old.pem);
@@ -226,11 +226,11 @@ async fn a_client_goes_on_with_the_authorities_that_its_file_holds_now() {
     member.turn(Side::new(&old, "127.0.0.1"));
     proxy.interrupt().await;
     let error = impatient(through, Tls::from_files(folder.path().join("ca.pem"))).get("k").await;
-    assert_eq!(error.expect_err("it is not trusted").kind(), ErrorKind::Unavailable);
+    assert_eq!(error.expect_err("untrusted CA").kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_shows_the_certificate_that_its_file_holds_now() {
+async fn a_client_reloads_its_certificate_file() {
     let (old, new) = (Authority::new(), Authority::new());
     let folder = tempfile::tempdir().unwrap();
     replace_identity(folder.path(), &old);
@@ -254,7 +254,7 @@ async fn a_client_shows_the_certificate_that_its_file_holds_now() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_is_refused_is_said_and_nothing_is_applied() {
+async fn a_rejected_client_certificate_is_reported_and_no_write_is_applied() {
     let (ours, other) = (Authority::new(), Authority::new());
     let trust = || Tls::from_pem(ours.pem.clone());
     let shows = |(certificate, key): (String, String)| trust().identity_pem(certificate, key);
@@ -265,12 +265,12 @@ async fn a_certificate_that_is_refused_is_said_and_nothing_is_applied() {
         for tls in [trust(), shows(other.sign(&["client"])), shows(ours.sign_expired(&["client"]))] {
             for _ in 0..20 {
                 let client = member.client(tls.clone());
-                let error = soon("a refusal", client.put("k", "")).await.expect_err("it is not known");
+                let error = soon("a refusal", client.put("k", "")).await.expect_err("bad certificate");
                 assert_eq!(error.kind(), ErrorKind::AuthFailed, "{version:?}: {error:?}");
                 assert!(!error.maybe_applied() && !error.is_retryable());
                 assert!(error.to_string().contains("certificate"), "{error}");
                 assert!(error.endpoint().is_some());
-                let error = soon("a refusal", client.get("k")).await.expect_err("it is not known");
+                let error = soon("a refusal", client.get("k")).await.expect_err("bad certificate");
                 assert_eq!(error.kind(), ErrorKind::AuthFailed, "{version:?}: {error:?}");
             }
         }
@@ -279,12 +279,12 @@ async fn a_certificate_that_is_refused_is_said_and_nothing_is_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_skips_verification_takes_any_certificate() {
+async fn a_client_that_skips_verification_accepts_any_certificate() {
     let (ours, other) = (Authority::new(), Authority::new());
     for version in [&TLS12, &TLS13] {
         let member = Member::start(Side { version, ..Side::new(&other, "elsewhere.test") }).await;
         let strict = impatient(member.address, Tls::from_pem(ours.pem.clone()));
-        assert_eq!(strict.get("k").await.expect_err("is strict").kind(), ErrorKind::Unavailable);
+        assert_eq!(strict.get("k").await.expect_err("untrusted CA").kind(), ErrorKind::Unavailable);
         soon("an answer", member.client(Tls::skip_verify()).put("k", "")).await.unwrap();
         // A client that skips server verification can still present a certificate.
         member.turn(Side { version, ..Side::new(&other, "elsewhere.test") }.asks(&ours));
@@ -295,12 +295,12 @@ async fn a_client_that_skips_verification_takes_any_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_reached_by_an_address_of_ipv6() {
+async fn a_member_is_reachable_at_an_ipv6_address() {
     let authority = Authority::new();
     let Ok(member) = Member::at("::1", Side::new(&authority, "::1")).await else { return };
     soon("an answer", member.client(Tls::from_pem(authority.pem.clone())).get("k")).await.unwrap();
     let named = Tls::from_pem(authority.pem.clone()).server_name("elsewhere.test");
-    let error = impatient(member.address, named).get("k").await.expect_err("has another name");
+    let error = impatient(member.address, named).get("k").await.expect_err("name mismatch");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     member.turn(Side::new(&authority, "store.test"));
     let named = Tls::from_pem(authority.pem.clone()).server_name("store.test");
@@ -308,7 +308,7 @@ async fn a_member_is_reached_by_an_address_of_ipv6() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_must_speak_http_2() {
+async fn a_member_must_offer_http2_in_alpn() {
     let authority = Authority::new();
     let side = Side { protocol: b"", ..Side::new(&authority, "127.0.0.1") };
     let mut config = (*side.build()).clone();
@@ -316,24 +316,24 @@ async fn a_member_must_speak_http_2() {
     let member = Member::start(side).await;
     member.side.send_replace(Arc::new(config));
     let error = impatient(member.address, Tls::from_pem(authority.pem.clone())).put("k", "").await;
-    let error = error.expect_err("it may speak anything");
+    let error = error.expect_err("no protocol was negotiated");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("does not offer HTTP/2"), "{error}");
     assert_eq!(member.put_count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handshake_that_never_ends_is_given_up() {
+async fn a_stalled_handshake_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (certificate, _) = Authority::new().sign(&["127.0.0.1"]);
     let (endpoint, tls) = (format!("https://{address}"), Tls::from_pem(certificate));
     let dialing = folkmoot_client::dial(&endpoint, Some(&tls), Duration::from_millis(200));
-    let error = soon("an end", dialing).await.expect_err("is silent");
+    let error = soon("the timeout", dialing).await.expect_err("the handshake stalls");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("connect_timeout=200ms"), "{error}");
     // The call retries the handshake until it times out. The put is never sent, so the error is not ambiguous.
     let client = impatient(address, tls);
-    let error = soon("an end", client.put("k", "")).await.expect_err("is silent");
+    let error = soon("the timeout", client.put("k", "")).await.expect_err("the handshake stalls");
     assert_ne!(error.kind(), ErrorKind::Ambiguous, "{error}");
 }

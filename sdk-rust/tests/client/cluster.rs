@@ -9,7 +9,7 @@ use folkmoot_client::{Client, Keys};
 use futures_util::StreamExt as _;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s_7_w_3_the_loss_of_the_leader_costs_neither_a_lock_nor_an_event() {
+async fn s_7_w_3_locks_and_watches_survive_the_loss_of_the_leader() {
     for kind in support::kinds() {
         eprintln!("against {kind:?}");
         let mut cluster = Cluster::start(kind);
@@ -51,7 +51,7 @@ async fn s_7_w_3_the_loss_of_the_leader_costs_neither_a_lock_nor_an_event() {
         .await;
         cluster.kill(leader);
         let acknowledged = soon("the writes", writing).await.unwrap();
-        let last = *acknowledged.last().expect("some were acknowledged");
+        let last = *acknowledged.last().expect("some writes were acknowledged");
         let mut seen = Vec::new();
         while seen.last() < Some(&last) {
             seen.push(soon("the events", watcher.next()).await.unwrap().unwrap().revision);
@@ -119,7 +119,7 @@ async fn c_6_a_stream_leaves_a_member_that_has_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s_7_another_leader_by_request_costs_neither_a_lock_nor_an_event() {
+async fn s_7_locks_and_watches_survive_a_leader_transfer() {
     for kind in support::kinds() {
         eprintln!("against {kind:?}");
         let cluster = Cluster::start(kind);
@@ -149,7 +149,7 @@ async fn s_7_another_leader_by_request_costs_neither_a_lock_nor_an_event() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c_1_all_members_are_replaced_under_a_client_that_was_told_of_one() {
+async fn c_1_a_client_with_one_endpoint_survives_the_replacement_of_all_members() {
     for kind in support::kinds() {
         eprintln!("against {kind:?}");
         let mut cluster = Cluster::start(kind);
@@ -169,7 +169,7 @@ async fn c_1_all_members_are_replaced_under_a_client_that_was_told_of_one() {
             // The client has one configured endpoint, and must learn the others from the cluster.
             let others = cluster.endpoints();
             for endpoint in &others {
-                eventually("a member that was learned", async || client.status(endpoint).await.ok()).await;
+                eventually("a discovered member", async || client.status(endpoint).await.ok()).await;
             }
             cluster.replace(&client, index).await;
             let fresh = &cluster.endpoints()[index];
@@ -189,7 +189,7 @@ async fn c_1_all_members_are_replaced_under_a_client_that_was_told_of_one() {
 }
 
 #[tokio::test]
-async fn c_1_members_that_are_asked_too_often_are_not_asked() {
+async fn c_1_an_auto_sync_interval_below_one_second_is_rejected() {
     let often = Client::builder().endpoints(["127.0.0.1:1"]).auto_sync(Duration::from_millis(999));
     let error = often.connect_lazy().unwrap_err();
     assert!(error.to_string().contains("auto_sync=999ms"), "{error}");

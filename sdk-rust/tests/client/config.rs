@@ -27,12 +27,12 @@ async fn changed<T>(
     match soon(what, watch.next()).await.unwrap() {
         ConfigEvent::Changed(change) => change,
         ConfigEvent::Rejected(rejection) => panic!("{rejection:?}"),
-        ConfigEvent::Stale | ConfigEvent::Fresh => panic!("{what} was to come"),
+        ConfigEvent::Stale | ConfigEvent::Fresh => panic!("expected a change: {what}"),
     }
 }
 
 on_each! {
-    async fn cf_4_a_configuration_is_a_stream_too(server) {
+    async fn cf_4_a_config_watch_converts_into_a_stream(server) {
         let client = server.client().await;
         client.config("gw").publish().set("timeout_ms", "1").commit().await.unwrap();
         let watch = client.config("gw").typed::<Gateway>().open().await.unwrap();
@@ -45,7 +45,7 @@ on_each! {
         }
     }
 
-    async fn cf_1_cf_4_cf_5_changes_are_followed_and_bad_ones_refused(server) {
+    async fn cf_1_cf_4_cf_5_valid_changes_are_applied_and_invalid_changes_rejected(server) {
         let client = server.client().await;
         let config = client.config("gw");
         let nothing = config.typed::<Gateway>().open().await.unwrap_err();
@@ -56,11 +56,11 @@ on_each! {
             _ => Ok(()),
         };
         let mut watch = config.typed::<Gateway>().validate(check).open().await.unwrap();
-        let first = changed(&mut watch, "the first").await;
+        let first = changed(&mut watch, "the first value").await;
         assert_eq!(*first.new, Gateway { timeout_ms: 500, upstreams: vec!["a".into(), "b".into()] });
         assert!(first.old.is_none() && first.source == Source::Live);
         client.put("config/gw/items/timeout_ms", "600").await.unwrap();
-        let second = changed(&mut watch, "the second").await;
+        let second = changed(&mut watch, "the second value").await;
         assert_eq!((second.new.timeout_ms, second.changed_paths), (600, vec!["timeout_ms".to_owned()]));
         assert_eq!(second.old.unwrap().timeout_ms, 500);
         for (bad, kind) in [("zero", ErrorKind::InvalidConfig), ("0", ErrorKind::Rejected)] {
@@ -76,10 +76,10 @@ on_each! {
         client.put("config/gw/items/timeout_ms", "600").await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         client.put("config/gw/items/timeout_ms", "700").await.unwrap();
-        assert_eq!(changed(&mut watch, "the third").await.new.timeout_ms, 700);
+        assert_eq!(changed(&mut watch, "the third value").await.new.timeout_ms, 700);
     }
 
-    async fn cf_5_a_refusal_that_is_over_is_not_told_and_the_same_one_again_is(server) {
+    async fn cf_5_a_cleared_rejection_is_not_replayed_but_a_repeated_rejection_is_reported(server) {
         let client = server.client().await;
         let config = client.config("gw");
         config.publish().set("timeout_ms", "1").commit().await.unwrap();
@@ -91,7 +91,7 @@ on_each! {
         };
         let opened = config.typed::<Gateway>().validate(count).open().await.unwrap();
         let mut watch = opened.clone();
-        changed(&mut watch, "the first").await;
+        changed(&mut watch, "the first value").await;
         for _ in 0..2 {
             let before = taken.load(Ordering::SeqCst);
             client.put("config/gw/items/timeout_ms", "bad").await.unwrap();
@@ -99,22 +99,22 @@ on_each! {
             assert!(matches!(event, ConfigEvent::Rejected(_)), "{event:?}");
             // Restoring the valid value clears the rejection without producing an event.
             client.put("config/gw/items/timeout_ms", "1").await.unwrap();
-            eventually("the end of the refusal", async || {
+            eventually("the rejection to be cleared", async || {
                 (taken.load(Ordering::SeqCst) > before).then_some(())
             })
             .await;
         }
-        let late = eventually("somebody who hears of no refusal", async || {
+        let late = eventually("a new watch without the rejection", async || {
             let mut late = opened.clone();
-            changed(&mut late, "what there is").await;
+            changed(&mut late, "the current value").await;
             tokio::time::timeout(Duration::from_millis(50), late.next()).await.is_err().then_some(late)
         });
         let mut late = late.await;
         client.put("config/gw/items/timeout_ms", "2").await.unwrap();
-        assert_eq!(changed(&mut late, "the next").await.new.timeout_ms, 2);
+        assert_eq!(changed(&mut late, "the next value").await.new.timeout_ms, 2);
     }
 
-    async fn cf_4_a_validator_may_wait_but_not_for_ever(server) {
+    async fn cf_4_an_async_validator_that_fails_panics_or_hangs_rejects_the_change(server) {
         let client = server.client().await;
         let config = client.config("gw");
         config.publish().set("timeout_ms", "1").commit().await.unwrap();
@@ -129,14 +129,14 @@ on_each! {
             }
         };
         let mut watch = config.typed::<Gateway>().validate_async(check).open().await.unwrap();
-        assert_eq!(changed(&mut watch, "the first").await.new.timeout_ms, 1);
+        assert_eq!(changed(&mut watch, "the first value").await.new.timeout_ms, 1);
         for (bad, why) in [("2", "two is refused"), ("3", "panicked"), ("4", "timed out")] {
             client.put("config/gw/items/timeout_ms", bad).await.unwrap();
             let ConfigEvent::Rejected(rejection) = soon("a refusal", watch.next()).await.unwrap() else { panic!() };
             assert!(rejection.error.to_string().contains(why), "{:?}", rejection.error);
         }
         client.put("config/gw/items/timeout_ms", "5").await.unwrap();
-        assert_eq!(changed(&mut watch, "the last").await.new.timeout_ms, 5);
+        assert_eq!(changed(&mut watch, "the last value").await.new.timeout_ms, 5);
     }
 
     async fn cf_2_a_reader_never_sees_half_a_publication(server) {
@@ -152,7 +152,7 @@ on_each! {
             publish(value).commit().await.unwrap();
         }
         loop {
-            let change = changed(&mut watch, "the last").await;
+            let change = changed(&mut watch, "the last value").await;
             let first = change.new["k00"];
             assert!(change.new.len() == 50 && change.new.values().all(|value| *value == first));
             if first == 60 {
@@ -161,7 +161,7 @@ on_each! {
         }
     }
 
-    async fn cf_2_a_publication_on_old_ground_is_refused(server) {
+    async fn cf_2_a_publication_based_on_a_stale_revision_is_rejected(server) {
         let config = server.client().await.config("gw");
         config.publish().set("a", "1").commit().await.unwrap();
         let (items, revision) = config.items().await.unwrap();
@@ -173,7 +173,7 @@ on_each! {
         assert_eq!(config.publish().set("a.json", "{").commit().await.unwrap_err().kind(), ErrorKind::InvalidConfig);
     }
 
-    async fn cf_2_publications_at_the_same_time_never_contradict_each_other(server) {
+    async fn cf_2_one_of_two_conflicting_concurrent_publications_is_rejected(server) {
         let config = server.client().await.config("gw");
         for round in 0..10 {
             let (folder, plain) = (format!("n{round}/a"), format!("n{round}"));
@@ -181,7 +181,7 @@ on_each! {
                 config.publish().set(&folder, "1").commit(),
                 config.publish().set(&plain, "2").commit(),
             );
-            let ((Err(error), Ok(_)) | (Ok(_), Err(error))) = (one, other) else { panic!("one is refused") };
+            let ((Err(error), Ok(_)) | (Ok(_), Err(error))) = (one, other) else { panic!("one must fail") };
             assert_eq!(error.kind(), ErrorKind::InvalidConfig);
             assert!(error.message().contains(&format!("{folder:?}")), "{error}");
             assert!(error.message().contains(&format!("{plain:?}")), "{error}");
@@ -189,7 +189,7 @@ on_each! {
         config.typed::<serde_json::Value>().open().await.unwrap();
     }
 
-    async fn cf_6_the_disk_helps_while_the_store_is_away(server) {
+    async fn cf_6_the_disk_cache_is_used_while_the_store_is_unreachable(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let dir = tempfile::tempdir().unwrap();
@@ -204,35 +204,35 @@ on_each! {
         direct.config("gw").publish().set("timeout_ms", "600").commit().await.unwrap();
         let fresh = Client::builder().endpoints([proxy.endpoint()]).connect_lazy().unwrap();
         let mut watch = open(&fresh).await.unwrap();
-        let first = changed(&mut watch, "the cached one").await;
+        let first = changed(&mut watch, "the cached value").await;
         assert_eq!((first.new.timeout_ms, first.source), (500, Source::DiskCache));
-        assert!(matches!(soon("that it may be old", watch.next()).await, Ok(ConfigEvent::Stale)));
+        assert!(matches!(soon("the Stale event", watch.next()).await, Ok(ConfigEvent::Stale)));
         let uncached = fresh.config("gw").typed::<Gateway>().initial_timeout(Duration::from_millis(100));
         assert_eq!(uncached.open().await.unwrap_err().kind(), ErrorKind::Unavailable);
         proxy.set(Faults::NONE);
-        let live = changed(&mut watch, "the live one").await;
+        let live = changed(&mut watch, "the live value").await;
         assert_eq!((live.new.timeout_ms, live.source), (600, Source::Live));
-        assert!(matches!(soon("that it is not", watch.next()).await, Ok(ConfigEvent::Fresh)));
+        assert!(matches!(soon("the Fresh event", watch.next()).await, Ok(ConfigEvent::Fresh)));
     }
 
-    async fn cf_5_it_is_told_when_the_store_is_not_heard(server) {
+    async fn cf_5_an_unreachable_store_is_reported_as_stale(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await.config("gw");
         direct.publish().set("timeout_ms", "500").commit().await.unwrap();
         let client = support::client(&proxy.endpoint()).await;
         let mut watch = client.config("gw").typed::<Gateway>().open().await.unwrap();
-        changed(&mut watch, "the first").await;
+        changed(&mut watch, "the first value").await;
         assert!(!watch.is_stale());
         for timeout in [600, 700] {
             proxy.set(Faults::CUT);
-            assert!(matches!(soon("that it may be old", watch.next()).await, Ok(ConfigEvent::Stale)));
+            assert!(matches!(soon("the Stale event", watch.next()).await, Ok(ConfigEvent::Stale)));
             assert!(watch.is_stale());
             direct.publish().set("timeout_ms", timeout.to_string()).commit().await.unwrap();
             proxy.set(Faults::NONE);
             // The two events may come in any order.
             let (mut is_fresh, mut seen) = (false, 0);
             while !is_fresh || seen != timeout {
-                match soon("the present one", watch.next()).await.unwrap() {
+                match soon("the current value", watch.next()).await.unwrap() {
                     ConfigEvent::Changed(change) => seen = change.new.timeout_ms,
                     ConfigEvent::Fresh => is_fresh = true,
                     other => panic!("{other:?}"),
@@ -241,7 +241,7 @@ on_each! {
         }
     }
 
-    async fn cf_6_a_store_that_refuses_this_client_is_not_away(server) {
+    async fn cf_6_an_auth_error_does_not_fall_back_to_the_disk_cache(server) {
         let direct = server.client().await;
         support::create_root(&direct).await;
         direct.config("gw").publish().set("timeout_ms", "500").commit().await.unwrap();
@@ -251,7 +251,7 @@ on_each! {
             client.config("gw").typed::<Gateway>().cache_dir(dir.path()).open().await
         };
         let mut watch = open().await.unwrap();
-        changed(&mut watch, "the first").await;
+        changed(&mut watch, "the first value").await;
         direct.auth().enable().await.unwrap();
         let fresh = Client::builder().endpoints([server.endpoint()]).connect_lazy().unwrap();
         let refused = fresh.config("gw").typed::<Gateway>().cache_dir(dir.path()).open().await.unwrap_err();
@@ -259,20 +259,20 @@ on_each! {
         assert_eq!(watch.current().timeout_ms, 500);
     }
 
-    async fn cf_9_a_namespace_lies_over_another(server) {
+    async fn cf_9_a_namespace_overrides_its_base_namespace(server) {
         let client = server.client().await;
         client.config("base").publish().set("timeout_ms", "1").set("upstreams.json", "[\"x\"]").commit().await.unwrap();
         client.config("gw").publish().set("timeout_ms", "2").commit().await.unwrap();
         let mut watch = client.config("gw").typed::<Gateway>().extends("base").open().await.unwrap();
-        let first = changed(&mut watch, "the first").await;
+        let first = changed(&mut watch, "the first value").await;
         assert_eq!(*first.new, Gateway { timeout_ms: 2, upstreams: vec!["x".into()] });
         client.config("gw").publish().remove("timeout_ms").commit().await.unwrap();
-        assert_eq!(changed(&mut watch, "what is below").await.new.timeout_ms, 1);
+        assert_eq!(changed(&mut watch, "the base value").await.new.timeout_ms, 1);
         client.config("base").publish().set("timeout_ms", "3").commit().await.unwrap();
-        assert_eq!(changed(&mut watch, "a change below").await.new.timeout_ms, 3);
+        assert_eq!(changed(&mut watch, "a change of the base").await.new.timeout_ms, 3);
     }
 
-    async fn cf_10_too_much_is_refused(server) {
+    async fn cf_10_an_oversized_or_invalid_publication_is_rejected(server) {
         let client = server.client().await;
         let config = client.config("gw");
         let large = config.publish().set("a.txt", vec![b'a'; (1 << 20) + 1]);

@@ -43,7 +43,7 @@ on_each! {
         }
     }
 
-    async fn c_2_a_silent_member_costs_one_write_and_is_asked_again_when_it_answers(server) {
+    async fn c_2_an_unresponsive_member_fails_one_write_and_is_used_again_once_it_responds(server) {
         // Wait for a leader first, because the election may take longer than the request timeout below.
         drop(server.client().await);
         let (silent, healthy) = (server.proxy().await, server.proxy().await);
@@ -72,7 +72,7 @@ on_each! {
         .await;
     }
 
-    async fn s_7_a_stopped_store_that_comes_back_in_time_costs_nothing(server) {
+    async fn s_7_a_lock_survives_a_store_pause_shorter_than_the_ttl(server) {
         let client = server.client().await;
         let session = client.session().ttl(Duration::from_secs(8)).open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
@@ -85,7 +85,7 @@ on_each! {
         assert!(guard.unlock().await.unwrap());
     }
 
-    async fn m_4_a_lock_that_is_dropped_on_a_bad_connection_leaves_nothing(server) {
+    async fn m_4_a_lock_cancelled_on_a_faulty_connection_leaves_no_key(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
@@ -162,7 +162,7 @@ async fn late_lock(server: &Server, direct: &Client) -> ([Proxy; 2], Client, Ses
     let keeps = lose_the_first(&proxies, before, "m/").await;
     assert!(soon("the lock", lock).await.unwrap().unwrap().unlock().await.unwrap());
     proxies[keeps].set(Faults::NONE);
-    assert_eq!(changes(&mut queue, 4).await, [true, false, true, false], "put late, and deleted again");
+    assert_eq!(changes(&mut queue, 4).await, [true, false, true, false], "the delayed key is deleted");
     (proxies, client, session)
 }
 
@@ -195,7 +195,7 @@ on_each! {
         session.check().unwrap();
     }
 
-    async fn m_7_a_late_attempt_to_lock_leaves_no_key(server) {
+    async fn m_7_a_delayed_try_lock_request_leaves_no_key(server) {
         let direct = server.client().await;
         let (proxies, client) = two_proxies(&server).await;
         let session = client.session().ttl(Duration::from_secs(60)).open().await.unwrap();
@@ -213,7 +213,7 @@ on_each! {
         assert_eq!(changes(&mut queue, 3).await, [false, true, false], "unlocked, put late, deleted again");
     }
 
-    async fn m_4_a_late_request_does_no_harm_to_the_next_lock_of_the_session(server) {
+    async fn m_4_a_delayed_request_does_not_affect_the_next_lock_of_the_session(server) {
         let (proxies, client) = two_proxies(&server).await;
         let session = client.session().ttl(Duration::from_secs(60)).open().await.unwrap();
         let before = hold(&proxies);
@@ -231,7 +231,7 @@ on_each! {
         assert!(guard.unlock().await.unwrap());
     }
 
-    async fn e_2_an_old_proclamation_that_arrives_late_replaces_no_newer_one(server) {
+    async fn e_2_a_delayed_proclaim_does_not_overwrite_a_newer_value(server) {
         let direct = server.client().await;
         let (proxies, client) = two_proxies(&server).await;
         let session = client.session().ttl(Duration::from_secs(60)).open().await.unwrap();
@@ -240,7 +240,7 @@ on_each! {
         let own = lead.clone();
         let first = tokio::spawn(async move { own.proclaim("1").await });
         let keeps = lose_the_first(&proxies, before, &format!("e/{:x}", session.lease())).await;
-        soon("the first", first).await.unwrap().unwrap();
+        soon("the first proclaim", first).await.unwrap().unwrap();
         lead.proclaim("2").await.unwrap();
         proxies[keeps].set(Faults::NONE);
         let held = proxies[keeps].held();
@@ -260,7 +260,7 @@ on_each! {
         assert_eq!(lead.proclaim("z").await.unwrap_err().kind(), ErrorKind::NotLeader);
     }
 
-    async fn s_2b_w_7_keepalives_and_watches_leave_a_connection_that_has_become_silent(server) {
+    async fn s_2b_w_7_keepalives_and_watches_fail_over_from_an_unresponsive_connection(server) {
         let direct = server.client().await;
         let (proxies, client) = two_proxies(&server).await;
         // This session shares the keepalive stream with the next one, but rarely sends a keepalive.
@@ -278,14 +278,14 @@ on_each! {
             assert_eq!(batch.events[0].kv.value, silent.to_string());
             // Sleep past the TTL, so that the session survives only if keepalives get through.
             tokio::time::sleep(Duration::from_secs(10)).await;
-            session.check().expect("kept through the other proxy");
-            long.check().expect("kept as well");
+            session.check().expect("the session is renewed through the other proxy");
+            long.check().expect("the long session is renewed too");
             proxy.interrupt().await;
         }
         guard.txn().put("d", "").commit().await.unwrap();
     }
 
-    async fn m_9_a_lost_holder_is_given_its_delay_and_one_that_unlocks_is_not(server) {
+    async fn m_9_the_lock_delay_applies_after_a_lost_session_but_not_after_an_unlock(server) {
         let client = server.client().await;
         let delay = Duration::from_secs(2);
         let open = async || client.session().open().await.unwrap();
@@ -314,7 +314,7 @@ on_each! {
             let begun = std::time::Instant::now();
             client.lease_revoke(lost.lease()).await.unwrap();
             let next = soon("the lock", lock).await.unwrap().unwrap();
-            assert!(begun.elapsed() >= delay, "after the delay and not before");
+            assert!(begun.elapsed() >= delay, "the lock was acquired before the delay ended");
             next.unlock().await.unwrap();
             drop(guard);
         }
@@ -345,7 +345,7 @@ fn paused_child() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s_5_s_9_a_paused_process_does_no_harm_when_it_goes_on() {
+async fn s_5_s_9_a_paused_holder_cannot_write_after_it_resumes() {
     for kind in support::kinds() {
         let server = Server::start(kind);
         let client = server.client().await;
@@ -366,7 +366,7 @@ async fn s_5_s_9_a_paused_process_does_no_harm_when_it_goes_on() {
         let guard = soon("the lock", session.mutex("m").lock()).await.unwrap();
         guard.txn().put("data", "ours").commit().await.unwrap();
         rustix::process::kill_process(pid, Signal::CONT).unwrap();
-        let code = eventually("the child's refusal", async || {
+        let code = eventually("the child's error", async || {
             let kv = client.get("child").await.unwrap().kvs[0].clone();
             (kv.value != "holds").then(|| kv.value_text().into_owned())
         })
@@ -421,14 +421,14 @@ fn forking_child() {
     block_on(Box::pin(async move {
         session.check().unwrap();
         guard.txn().put("fork", "parent").commit().await.unwrap();
-        assert!(guard.unlock().await.unwrap(), "the child left it alone");
+        assert!(guard.unlock().await.unwrap(), "the child did not release the lock");
         drop(watcher);
         session.close().await.unwrap();
     }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s_12_fork_child_gets_error_and_the_parent_is_left_alone() {
+async fn s_12_fork_child_gets_error_and_the_parent_is_unaffected() {
     for kind in support::kinds() {
         let server = Server::start(kind);
         let client = server.client().await;

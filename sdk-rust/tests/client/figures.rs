@@ -38,7 +38,7 @@ async fn sessions(client: &Client, count: usize) -> Vec<Session> {
         let client = client.clone();
         opening.spawn(async move { client.session().ttl(Duration::from_secs(7200)).open().await });
     }
-    opening.join_all().await.into_iter().map(|session| session.expect("the store is there")).collect()
+    opening.join_all().await.into_iter().map(|session| session.expect("the session opens")).collect()
 }
 
 /// Queues `count` sessions for one mutex. The channel receives the guard of each holder.
@@ -51,7 +51,7 @@ async fn queue(client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> 
         for session in some {
             let holders = holders.clone();
             tokio::spawn(async move {
-                let guard = session.mutex("queue").lock().await.expect("the key stays");
+                let guard = session.mutex("queue").lock().await.expect("the lock is acquired");
                 drop(holders.send(guard));
             });
         }
@@ -67,7 +67,7 @@ async fn queue(client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> 
 /// Returns the network bytes per lock hand-over, and the fencing tokens of the successive holders.
 async fn hand_over(proxy: &Proxy, next: &mut mpsc::UnboundedReceiver<Guard>) -> (u64, Vec<i64>) {
     let mut turns = Vec::new();
-    let mut holder = soon("the first holder", next.recv()).await.expect("there is one");
+    let mut holder = soon("the first holder", next.recv()).await.expect("a waiter is left");
     let mut least = u64::MAX;
     // Take the minimum over several rounds, because the last waiters may still be starting their watches.
     for _ in 0..ROUNDS {
@@ -75,7 +75,7 @@ async fn hand_over(proxy: &Proxy, next: &mut mpsc::UnboundedReceiver<Guard>) -> 
         for _ in 0..HAND_OVERS {
             turns.push(holder.token().revision);
             holder.unlock().await.unwrap();
-            holder = soon("the next holder", next.recv()).await.expect("there is one");
+            holder = soon("the next holder", next.recv()).await.expect("a waiter is left");
         }
         least = least.min((proxy.carried() - before) / HAND_OVERS);
     }
@@ -109,7 +109,7 @@ fn calls(server: &Server) -> u64 {
 }
 
 on_each! {
-    async fn m_4_cancel_leaks_nothing_of_a_thousand_locks(server) {
+    async fn m_4_cancel_leaks_nothing_in_a_thousand_lock_attempts(server) {
         let client = server.client().await;
         let session = client.session().open().await.unwrap();
         let other = client.session().open().await.unwrap();
@@ -130,7 +130,7 @@ on_each! {
         soon("the lock", session.mutex("m").lock()).await.unwrap().unlock().await.unwrap();
     }
 
-    async fn e_1_cancel_leaks_nothing_of_a_thousand_campaigns(server) {
+    async fn e_1_cancel_leaks_nothing_in_a_thousand_campaigns(server) {
         let client = server.client().await;
         let session = client.session().open().await.unwrap();
         let other = client.session().open().await.unwrap();
@@ -149,7 +149,7 @@ on_each! {
         soon("the leadership", session.election("e").campaign("v")).await.unwrap().resign().await.unwrap();
     }
 
-    async fn m_2_a_hand_over_costs_the_same_in_a_queue_of_ten_thousand(server) {
+    async fn m_2_a_hand_over_costs_the_same_with_ten_thousand_waiters(server) {
         let direct = server.client().await;
         let mut costs = Vec::new();
         // Use fewer waiters with etcd. It repeatedly rescans its whole history for watches that start at a past
@@ -183,7 +183,7 @@ on_each! {
         assert!(costs[1] <= costs[0] * 2, "{costs:?}");
     }
 
-    async fn m_2_an_uncontended_lock_is_two_calls_and_unlocking_one(server) {
+    async fn m_2_an_uncontended_lock_takes_at_most_two_requests_and_unlock_takes_one(server) {
         if server.kind != Kind::Etcd {
             // The client makes the same calls to both stores, but only etcd counts them.
             continue;
@@ -200,7 +200,7 @@ on_each! {
         assert_eq!(unlocked - locked, 1);
     }
 
-    async fn r_5_a_thousand_subscribers_hear_of_a_change_without_a_list(server) {
+    async fn r_5_a_thousand_subscribers_receive_a_change_without_relisting(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         let first = registry.register(Instance::new("gw", "h:1").id("one")).open().await.unwrap();
@@ -215,7 +215,7 @@ on_each! {
                     match subscription.next().await.unwrap() {
                         ServiceEvent::Snapshot { .. } => ready.add_permits(1),
                         ServiceEvent::Delta { added, resync, .. } => {
-                            assert!(!resync, "a change is told as a change");
+                            assert!(!resync, "expected a delta, not a resync");
                             if added.iter().any(|instance| instance.id == "two") {
                                 told.send(Instant::now()).unwrap();
                                 return;
@@ -232,7 +232,7 @@ on_each! {
         let second = registry.register(Instance::new("gw", "h:2").id("two")).open().await.unwrap();
         let mut times = Vec::new();
         for _ in 0..SUBSCRIBERS {
-            times.push(soon("a telling", tellings.recv()).await.unwrap() - begun);
+            times.push(soon("a notification", tellings.recv()).await.unwrap() - begun);
         }
         times.sort_unstable();
         eprintln!("{SUBSCRIBERS} subscribers: p50 {:?}, p99 {:?}", times[SUBSCRIBERS / 2], times[SUBSCRIBERS * 99 / 100]);
@@ -240,7 +240,7 @@ on_each! {
             let mut made = calls_by_method(&server);
             made.iter_mut().for_each(|(method, count)| *count -= before.get(method).unwrap_or(&0));
             made.retain(|_, count| *count > 0);
-            assert!(made.values().sum::<u64>() < 20, "a lease, a record, and no thousand lists: {made:?}");
+            assert!(made.values().sum::<u64>() < 20, "subscribers must not list again: {made:?}");
         }
         following.join_all().await;
         second.deregister().await.unwrap();

@@ -35,7 +35,7 @@ on_each! {
         assert_eq!(client.delete(Delete::prefix("p/").prev()).await.unwrap().prev.len(), 3);
     }
 
-    async fn a_transaction_does_one_of_two_lists(server) {
+    async fn a_transaction_runs_one_of_its_two_branches(server) {
         let client = server.client().await;
         let take = || client.txn().when(Compare::absent("n")).put("n", "mine").or_else(Get::new("n"));
         assert!(take().commit().await.unwrap().succeeded);
@@ -48,7 +48,7 @@ on_each! {
         assert_eq!(client.get("in").await.unwrap().count, 1);
     }
 
-    async fn a_namespace_hides_itself(server) {
+    async fn a_namespace_prefix_is_added_and_stripped(server) {
         let client = server.client().await;
         let inside = client.namespace("t/");
         inside.put("k", "v").await.unwrap();
@@ -62,7 +62,7 @@ on_each! {
         assert_eq!(client.get(Keys::all()).await.unwrap().count, 1);
     }
 
-    async fn a_lease_takes_its_keys_with_it(server) {
+    async fn revoking_a_lease_deletes_its_keys(server) {
         let client = server.client().await;
         let lease = client.lease_grant(Duration::from_secs(60)).await.unwrap();
         client.put_with(Put::new("l", "").lease(lease.id)).await.unwrap();
@@ -78,7 +78,7 @@ on_each! {
         assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
     }
 
-    async fn c_8_refusals_have_their_kinds(server) {
+    async fn c_8_rejected_requests_have_specific_error_kinds(server) {
         let client = server.client().await;
         let error = client.put("", "v").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);
@@ -94,7 +94,7 @@ on_each! {
         assert!(matches!(error.kind(), ErrorKind::Compacted { .. }), "{error}");
     }
 
-    async fn c_3_a_write_whose_answer_is_lost_is_ambiguous_and_a_read_is_repeated(server) {
+    async fn c_3_a_lost_response_makes_a_write_ambiguous_and_a_read_is_retried(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         proxy.set(Faults::BLACK_HOLE);
@@ -115,7 +115,7 @@ on_each! {
         soon("the read", read).await.unwrap().unwrap();
     }
 
-    async fn c_3_a_write_that_was_not_sent_is_sent_later(server) {
+    async fn c_3_an_unsent_write_is_retried(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         server.kill();
@@ -134,7 +134,7 @@ on_each! {
         }
     }
 
-    async fn c_2_a_dead_endpoint_does_not_matter(server) {
+    async fn c_2_a_dead_endpoint_is_skipped(server) {
         let dead = "http://127.0.0.1:1".to_owned();
         let client = Client::connect([dead, server.endpoint()]).await.unwrap();
         for n in 0..20 {
@@ -142,7 +142,7 @@ on_each! {
         }
     }
 
-    async fn c_3_a_silent_endpoint_does_not_use_up_the_time_of_a_read(server) {
+    async fn c_3_a_read_fails_over_from_an_unresponsive_endpoint_before_its_deadline(server) {
         let proxy = server.proxy().await;
         let client = Client::connect([proxy.endpoint(), server.endpoint()]).await.unwrap();
         for _ in 0..4 {
@@ -168,14 +168,14 @@ on_each! {
         eventually("a put with a new token", async || client.put("k", "2").await.ok()).await;
         let mut watcher = client.watch("k").open().await.unwrap();
         server.restart();
-        eventually("another", async || client.put("k", "3").await.ok()).await;
+        eventually("a put after the second restart", async || client.put("k", "3").await.ok()).await;
         use futures_util::StreamExt as _;
         let batch = soon("the event", watcher.next()).await.unwrap().unwrap();
         assert_eq!(batch.events[0].kv.value, "3");
         client.auth().disable().await.unwrap();
     }
 
-    async fn a_member_tells_about_itself(server) {
+    async fn maintenance_calls_report_the_state_of_a_member(server) {
         let client = server.client().await;
         let endpoint = server.endpoint();
         let status = client.status(&endpoint).await.unwrap();
@@ -195,7 +195,7 @@ on_each! {
         assert_eq!(client.status("http://127.0.0.1:9").await.unwrap_err().kind(), ErrorKind::InvalidArgument);
     }
 
-    async fn a_closed_client_says_so(server) {
+    async fn a_closed_client_fails_calls_and_watches(server) {
         let client = server.client().await;
         let mut watcher = client.watch("k").open().await.unwrap();
         client.close();
@@ -223,7 +223,7 @@ fn no_loop_needed_to_close() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_cannot_be_reached_is_named() {
+async fn the_error_for_an_unreachable_endpoint_names_it() {
     let client =
         Client::builder().endpoints(["127.0.0.1:1"]).request_timeout(Duration::from_secs(2)).connect().await;
     let error = client.unwrap_err();

@@ -24,7 +24,7 @@ async fn waiters(client: &Client, prefix: &str, expected: i64) {
 }
 
 on_each! {
-    async fn m_7_a_key_that_came_late_and_is_not_first_is_no_lock(server) {
+    async fn m_7_try_lock_fails_and_deletes_its_delayed_key_behind_the_holder(server) {
         let client = server.client().await;
         let (one, two) = (session(&client).await, session(&client).await);
         let held = one.mutex("m").lock().await.unwrap();
@@ -32,12 +32,12 @@ on_each! {
         let late = format!("m/{:x}", two.lease());
         client.put_with(Put::new(&late, "").lease(two.lease())).await.unwrap();
         assert_eq!(two.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert_eq!(client.get(late).await.unwrap().count, 0, "it has left the queue");
+        assert_eq!(client.get(late).await.unwrap().count, 0, "the delayed key is deleted");
         held.unlock().await.unwrap();
         two.mutex("m").try_lock().await.unwrap().unlock().await.unwrap();
     }
 
-    async fn c_4_m_7_trying_takes_over_an_earlier_attempts_key_with_what_it_says_itself(server) {
+    async fn c_4_m_7_try_lock_adopts_the_key_of_an_earlier_attempt_and_sets_its_owner(server) {
         let client = server.client().await;
         let session = session(&client).await;
         let late = format!("m/{:x}", session.lease());
@@ -65,7 +65,7 @@ on_each! {
         leadership.resign().await.unwrap();
     }
 
-    async fn m_5_a_key_that_nothing_ends_is_an_error_and_no_wait(server) {
+    async fn m_5_a_queue_key_without_a_lease_fails_the_lock(server) {
         let client = server.client().await;
         let session = session(&client).await;
         client.put("m/cursor", "42").await.unwrap();
@@ -78,7 +78,7 @@ on_each! {
         session.mutex("m").lock().await.unwrap().unlock().await.unwrap();
     }
 
-    async fn m_7_trying_with_a_session_whose_lease_is_gone_says_that_it_is_lost(server) {
+    async fn m_7_try_lock_with_a_revoked_lease_reports_a_lost_session(server) {
         let client = server.client().await;
         let session = session(&client).await;
         client.lease_revoke(session.lease()).await.unwrap();
@@ -87,7 +87,7 @@ on_each! {
         assert_eq!(error.kind(), ErrorKind::SessionLost, "{error}");
     }
 
-    async fn m_1_what_is_forgotten_is_held_until_the_session_ends(server) {
+    async fn m_1_a_forgotten_guard_holds_the_lock_until_the_session_ends(server) {
         let client = server.client().await;
         let (one, two) = (session(&client).await, session(&client).await);
         one.mutex("m").lock().await.unwrap().forget();
@@ -101,7 +101,7 @@ on_each! {
         soon("the lock", other).await.unwrap().unwrap().unlock().await.unwrap();
     }
 
-    async fn c_4_e_2_a_campaign_that_finds_a_key_of_its_session_proclaims_its_own_value(server) {
+    async fn c_4_e_2_a_campaign_adopts_the_key_of_an_earlier_attempt_and_sets_its_value(server) {
         let client = server.client().await;
         let session = session(&client).await;
         // Simulate a delayed put from a cancelled campaign.
@@ -114,7 +114,7 @@ on_each! {
         assert!(lead.resign().await.unwrap());
     }
 
-    async fn m_2_holders_take_turns_in_the_order_in_which_they_asked(server) {
+    async fn m_2_waiters_acquire_the_lock_in_fifo_order(server) {
         let client = server.client().await;
         let first = session(&client).await.mutex("m").lock().await.unwrap();
         let mut tasks = Vec::new();
@@ -130,11 +130,11 @@ on_each! {
         }
         assert!(first.unlock().await.unwrap());
         for task in tasks {
-            soon("the turn", task).await.unwrap();
+            soon("the lock", task).await.unwrap();
         }
         let order = order.lock().clone();
         assert_eq!(order.iter().map(|(n, _)| *n).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-        assert!(order.is_sorted_by(|a, b| a.1 < b.1), "tokens grow");
+        assert!(order.is_sorted_by(|a, b| a.1 < b.1), "fencing tokens increase");
         assert_eq!(count(&client, "m/").await, 0);
     }
 
@@ -152,7 +152,7 @@ on_each! {
             })
         }).collect();
         for task in tasks {
-            soon("the turn", task).await.unwrap();
+            soon("the lock", task).await.unwrap();
         }
     }
 
@@ -163,7 +163,7 @@ on_each! {
         for n in 0..150 {
             let pause = Duration::from_micros(rand::random_range(0..6000));
             let lock = tokio::time::timeout(pause, async { waiting.mutex("m").lock().await }).await;
-            assert!(lock.is_err(), "it is held, at try {n}");
+            assert!(lock.is_err(), "acquired a held lock in attempt {n}");
         }
         waiters(&client, "m/", 1).await;
         holder.unlock().await.unwrap();
@@ -179,7 +179,7 @@ on_each! {
         waiters(&client, "m/", 0).await;
     }
 
-    async fn m_3_a_waiter_whose_key_is_deleted_is_told(server) {
+    async fn m_3_a_waiter_fails_when_its_key_is_deleted(server) {
         let client = server.client().await;
         let holder = session(&client).await.mutex("m").lock().await.unwrap();
         let waiting = session(&client).await;
@@ -192,7 +192,7 @@ on_each! {
         holder.unlock().await.unwrap();
     }
 
-    async fn m_3_s_10_a_waiter_whose_session_ends_is_no_holder_later(server) {
+    async fn m_3_s_10_a_waiter_whose_session_ends_never_acquires_the_lock(server) {
         let client = server.client().await;
         let holder = session(&client).await.mutex("m").lock().await.unwrap();
         let waiting = session(&client).await;
@@ -227,18 +227,18 @@ on_each! {
         let key = guard.key().clone();
         client.delete(key.clone()).await.unwrap();
         client.put_with(Put::new(&key, "newer").lease(session.lease())).await.unwrap();
-        assert!(!guard.unlock().await.unwrap(), "it was not held any more");
+        assert!(!guard.unlock().await.unwrap(), "the lock was no longer held");
         assert_eq!(client.get(key).await.unwrap().first().unwrap().value, "newer");
     }
 
-    async fn m_7_trying_takes_only_what_is_free(server) {
+    async fn m_7_try_lock_acquires_only_a_free_lock(server) {
         let client = server.client().await;
         let (one, two) = (session(&client).await, session(&client).await);
         let guard = one.mutex("m").try_lock().await.unwrap();
         let revision = guard.token().revision;
         assert_eq!(two.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
         assert_eq!(one.mutex("m").try_lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert_eq!(client.get("m").await.unwrap().header.revision, revision, "trying writes nothing");
+        assert_eq!(client.get("m").await.unwrap().header.revision, revision, "try_lock wrote a key");
         guard.unlock().await.unwrap();
         let guard = two.mutex("m").owner("two").try_lock().await.unwrap();
         let contenders = one.mutex("m").contenders().await.unwrap();
@@ -246,7 +246,7 @@ on_each! {
         guard.unlock().await.unwrap();
     }
 
-    async fn m_8_a_broken_lock_is_lost(server) {
+    async fn m_8_a_lock_is_lost_when_its_key_is_deleted(server) {
         let client = server.client().await;
         let guard = session(&client).await.mutex("m").lock().await.unwrap();
         // The loss is reported whether the key is deleted before or during the wait.
@@ -270,7 +270,7 @@ on_each! {
         guard.unlock().await.unwrap();
     }
 
-    async fn s_5_after_a_partition_a_guarded_call_fails_without_asking(server) {
+    async fn s_5_after_a_partition_a_fenced_transaction_fails_locally(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
@@ -283,7 +283,7 @@ on_each! {
         waiters(&direct, "m/", 2).await;
         proxy.set(Faults::BLACK_HOLE);
         assert_eq!(soon("the loss", guard.lost()).await.kind(), ErrorKind::SessionLost);
-        assert!(!other.is_finished(), "nobody else has it before we know that it is lost");
+        assert!(!other.is_finished(), "the holder detects the loss before the next waiter acquires");
         let refused = guard.txn().put("data", "late").commit().await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::SessionLost);
         let (next, _session) = soon("the next holder", other).await.unwrap().unwrap();
@@ -307,7 +307,7 @@ on_each! {
         assert!(!campaign.is_finished());
         assert_eq!(client.leader("e").await.unwrap().unwrap().value, "one again");
         assert!(first.resign().await.unwrap());
-        let (second, _two) = soon("the second", campaign).await.unwrap().unwrap();
+        let (second, _two) = soon("the second leader", campaign).await.unwrap().unwrap();
         let LeaderEvent::Elected(leader) = soon("an election", observer.next()).await.unwrap() else { panic!() };
         assert_eq!(leader.value, "two");
         client.delete(second.key().clone()).await.unwrap();
@@ -328,7 +328,7 @@ on_each! {
         assert_eq!(client.get("data").await.unwrap().first().unwrap().value, "1");
     }
 
-    async fn e_5_an_observer_is_a_stream_too(server) {
+    async fn e_5_an_observer_converts_into_a_stream(server) {
         let client = server.client().await;
         let mut leaders = client.observe("e").await.unwrap().into_stream();
         let first = soon("the vacancy", leaders.next()).await.unwrap().unwrap();
@@ -386,7 +386,7 @@ on_each! {
         assert_eq!(soon("the loss", endless).await.unwrap().unwrap_err().kind(), ErrorKind::NotLeader);
     }
 
-    async fn e_6_who_has_led_stands_again_behind_the_others(server) {
+    async fn e_6_a_former_leader_campaigns_again_at_the_back_of_the_queue(server) {
         let client = server.client().await;
         let (order, mut turns) = tokio::sync::mpsc::unbounded_channel();
         let mut tasks = Vec::new();
@@ -406,16 +406,16 @@ on_each! {
         }
         let mut seen = Vec::new();
         while !["a", "b"].iter().all(|name| seen.iter().filter(|(by, _)| by == name).count() >= 3) {
-            seen.push(soon("a turn", turns.recv()).await.unwrap());
+            seen.push(soon("a leadership", turns.recv()).await.unwrap());
         }
-        assert!(seen.is_sorted_by(|a, b| a.1 < b.1), "tokens grow: {seen:?}");
+        assert!(seen.is_sorted_by(|a, b| a.1 < b.1), "fencing tokens increase: {seen:?}");
         for (lease, task) in tasks {
             client.lease_revoke(lease).await.unwrap();
             assert_eq!(soon("the end", task).await.unwrap().kind(), ErrorKind::SessionLost);
         }
     }
 
-    async fn e_6_a_leader_hears_that_the_store_is_silent_before_it_is_lost(server) {
+    async fn e_6_a_leader_is_notified_of_a_suspended_session_before_losing_leadership(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         let session = session(&client).await;
@@ -431,13 +431,13 @@ on_each! {
         });
         soon("the leadership", leads).await.unwrap();
         proxy.set(Faults::CUT);
-        eventually("the silence", async || (session.state() == SessionState::Suspended).then_some(())).await;
+        eventually("suspension", async || (session.state() == SessionState::Suspended).then_some(())).await;
         proxy.set(Faults::NONE);
         // The leadership was still valid when the work stopped, so `run` resigns normally.
         soon("the end of the work", work).await.unwrap().unwrap().unwrap();
     }
 
-    async fn etcdctl_queues_with_our_mutex_both_ways_round(server) {
+    async fn locks_and_elections_interoperate_with_etcdctl(server) {
         let Ok(version) = Command::new("etcdctl").arg("version").output() else { continue };
         assert!(version.status.success());
         let client = server.client().await;
@@ -457,10 +457,10 @@ on_each! {
         let own = session.clone();
         let lock = tokio::spawn(async move { own.mutex("m").lock().await });
         waiters(&client, "m/", 2).await;
-        assert!(!lock.is_finished(), "etcdctl has it");
+        assert!(!lock.is_finished(), "etcdctl holds the lock");
         let pid = rustix::process::Pid::from_raw(other.id() as i32).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-        let guard = soon("our turn", lock).await.unwrap().unwrap();
+        let guard = soon("the lock", lock).await.unwrap().unwrap();
         other.wait().unwrap();
         guard.unlock().await.unwrap();
 
@@ -474,7 +474,7 @@ on_each! {
             output.read_line(&mut lines).unwrap();
             lines
         });
-        let seen = soon("what etcdctl sees", seen).await.unwrap();
+        let seen = soon("the output of etcdctl", seen).await.unwrap();
         assert_eq!(seen, format!("{}\nours\n", String::from_utf8_lossy(lead.key())));
         listening.kill().unwrap();
         listening.wait().unwrap();

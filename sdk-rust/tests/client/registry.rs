@@ -44,10 +44,10 @@ on_each! {
         assert_eq!(soon("the conflict", registration.event()).await, Some(RegistrationEvent::Conflict));
         third.deregister().await.unwrap();
         assert!(registry.resolve("gw").await.unwrap().is_empty());
-        assert!(client.leases().await.unwrap().len() <= 1, "at most the one that lost is left for its time");
+        assert!(client.leases().await.unwrap().len() <= 1, "only the displaced instance may keep a lease");
     }
 
-    async fn r_2_s_10_a_lost_session_and_a_deleted_key_are_made_good(server) {
+    async fn r_2_s_10_a_registration_recovers_from_a_lost_session_and_a_deleted_key(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         let mut registration = registry.register(Instance::new("gw", "h:1").id("one")).open().await.unwrap();
@@ -71,7 +71,7 @@ on_each! {
         assert_eq!(client.get(key).await.unwrap().count, 0);
     }
 
-    async fn r_2_what_happens_to_a_registration_is_a_stream_too(server) {
+    async fn r_2_registration_events_convert_into_a_stream(server) {
         let registry = server.client().await.registry("prod");
         let instance = || Instance::new("gw", "h:1").id("one");
         let mut registration = registry.register(instance()).open().await.unwrap();
@@ -90,7 +90,7 @@ on_each! {
         soon("the end", events.collect::<Vec<_>>()).await;
     }
 
-    async fn r_2_what_was_compacted_away_before_it_was_seen_is_read(server) {
+    async fn r_2_a_registration_rereads_its_record_after_a_compaction(server) {
         let direct = server.client().await;
         let proxy = server.proxy().await;
         let client = folkmoot_client::Client::connect([proxy.endpoint()]).await.unwrap();
@@ -101,7 +101,7 @@ on_each! {
         // Run twice, to also cover the watch that the registration restarts after re-reading its record.
         for _ in 0..2 {
             proxy.set(Faults::CUT);
-            eventually("the cut", async || (proxy.connection_count() == 0).then_some(())).await;
+            eventually("the disconnect", async || (proxy.connection_count() == 0).then_some(())).await;
             let kv = direct.get(key).await.unwrap().kvs[0].clone();
             let draining = String::from_utf8(kv.value.to_vec()).unwrap().replace("\"UP\"", "\"MAINTENANCE\"");
             direct.put_with(Put::new(key, draining).lease(kv.lease)).await.unwrap();
@@ -118,7 +118,7 @@ on_each! {
             .await;
         }
         proxy.set(Faults::CUT);
-        eventually("the cut", async || (proxy.connection_count() == 0).then_some(())).await;
+        eventually("the disconnect", async || (proxy.connection_count() == 0).then_some(())).await;
         direct.delete(key).await.unwrap();
         let revision = direct.put("other", "").await.unwrap().header.revision;
         direct.compact(revision, false).await.unwrap();
@@ -127,7 +127,7 @@ on_each! {
         registration.deregister().await.unwrap();
     }
 
-    async fn r_4_r_5_subscribers_see_registration_draining_and_end(server) {
+    async fn r_4_r_5_subscribers_see_an_instance_register_drain_and_deregister(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         client.put("services/prod/gw/foreign", r#"{"Op":0,"Addr":"h:9"}"#).await.unwrap();
@@ -144,7 +144,7 @@ on_each! {
         assert_eq!(delta("the end", &mut subscription).await.2[0].id, "one");
     }
 
-    async fn r_4_an_operator_drains_and_the_process_keeps_it_so(server) {
+    async fn r_4_a_drain_by_an_operator_survives_health_checks_and_reregistration(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         // The health check reports `Up`, which must not override `Draining`.
@@ -183,7 +183,7 @@ on_each! {
         assert_eq!(foreign.kind(), ErrorKind::FailedPrecondition, "{foreign}");
     }
 
-    async fn r_4_the_time_to_drain_begins_when_it_is_in_the_registry(server) {
+    async fn r_4_draining_is_published_and_waits_for_the_grace_period(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
@@ -197,15 +197,15 @@ on_each! {
             (instances[0].health == Health::Draining).then_some(())
         })
         .await;
-        assert!(!draining.is_finished(), "clients have had no time");
+        assert!(!draining.is_finished(), "the drain period has not elapsed");
         draining.abort();
-        eventually("the end of what was dropped", async || {
+        eventually("the removal of the dropped registration", async || {
             direct.registry("prod").resolve("gw").await.unwrap().is_empty().then_some(())
         })
         .await;
     }
 
-    async fn r_5_a_subscription_is_a_stream_too(server) {
+    async fn r_5_a_subscription_converts_into_a_stream(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         let mut events = registry.subscribe("gw").await.unwrap().into_stream();
@@ -221,7 +221,7 @@ on_each! {
         registration.deregister().await.unwrap();
     }
 
-    async fn r_5_an_instance_comes_and_goes_as_the_filter_takes_it(server) {
+    async fn r_5_a_filtered_subscription_adds_and_removes_instances_as_they_change(server) {
         let registry = server.client().await.registry("prod");
         let instance = |id: &str| Instance::new("gw", "h:1").id(id);
         let down = registry.register(instance("down").health(Health::Down)).open().await.unwrap();
@@ -242,7 +242,7 @@ on_each! {
         one.deregister().await.unwrap();
     }
 
-    async fn r_5_the_last_known_instances_stay_while_the_store_is_away(server) {
+    async fn r_5_the_last_known_instances_stay_while_the_store_is_unreachable(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
@@ -272,7 +272,7 @@ on_each! {
         two.deregister().await.unwrap();
     }
 
-    async fn r_5_a_balancer_whose_right_is_taken_away_goes_on_when_it_is_given_back(server) {
+    async fn r_5_a_balancer_resumes_when_its_permission_is_restored(server) {
         let anonymous = server.client().await;
         support::create_root(&anonymous).await;
         let known = server.root().await;
@@ -289,7 +289,7 @@ on_each! {
         eventually("refusals", async || (proxy.requests() >= before + 3).then_some(())).await;
         let two = known.registry("prod").register(Instance::new("gw", "h:2").id("two")).open().await.unwrap();
         one.deregister().await.unwrap();
-        assert_eq!(balancer.pick().unwrap().addr(), "h:1", "the last known one");
+        assert_eq!(balancer.pick().unwrap().addr(), "h:1", "the last known instance");
         known.auth().disable().await.unwrap();
         eventually("the other instance", async || {
             balancer.pick().is_ok_and(|pick| pick.addr() == "h:2").then_some(())
@@ -297,7 +297,7 @@ on_each! {
         two.deregister().await.unwrap();
     }
 
-    async fn lb_6_picks_are_spread_and_failing_instances_left_out(server) {
+    async fn lb_6_picks_are_spread_and_failing_instances_are_ejected(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
         let none = registry.balancer("gw", Policy::P2c).await.unwrap();
@@ -319,7 +319,7 @@ on_each! {
         }
         assert!((0..10).all(|_| balancer.pick().unwrap().addr() != "h1:1"));
         registrations[0].set_health(Health::Down);
-        eventually("one left", async || {
+        eventually("a single usable instance", async || {
             (0..4).all(|_| balancer.pick().unwrap().addr() == "h2:1").then_some(())
         }).await;
     }
@@ -340,7 +340,7 @@ on_each! {
         assert_eq!(client.get(key).await.unwrap().kvs[0].mod_revision, after.mod_revision);
         // The owner can still change the health and deregister the instance.
         registration.set_health(Health::Degraded);
-        eventually("the owner's word", async || {
+        eventually("the health set by the owner", async || {
             (registry.resolve("gw").await.unwrap()[0].health == Health::Degraded).then_some(())
         }).await;
         let mut events = registration.events();
@@ -358,7 +358,7 @@ on_each! {
         assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
     }
 
-    async fn a_senseless_instance_is_refused(server) {
+    async fn an_invalid_instance_is_rejected(server) {
         let registry = server.client().await.registry("prod");
         for instance in [Instance::new("", "h:1"), Instance::new("a/b", "h:1"), Instance::new("a", "")] {
             assert_eq!(registry.register(instance).open().await.unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -370,7 +370,7 @@ on_each! {
 }
 
 #[test]
-fn c_9_a_health_check_that_blocks_its_thread_costs_no_session() {
+fn c_9_a_blocking_health_check_does_not_delay_keepalives() {
     for kind in support::kinds() {
         let server = support::Server::start(kind);
         // Run outside tokio, so that there is no caller runtime for the health checks to use.
@@ -397,7 +397,7 @@ fn c_9_a_health_check_that_blocks_its_thread_costs_no_session() {
             for _ in &registrations {
                 ended.recv().unwrap();
             }
-            session.check().expect("it was renewed meanwhile");
+            session.check().expect("the session was renewed meanwhile");
             for registration in registrations {
                 registration.deregister().await.unwrap();
             }

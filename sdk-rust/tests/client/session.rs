@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 const SHORT: Duration = Duration::from_secs(2);
 
 on_each! {
-    async fn s_2_a_session_outlives_its_time_while_it_is_renewed(server) {
+    async fn s_2_a_session_outlives_its_ttl_while_it_is_renewed(server) {
         let client = server.client().await;
         let session = client.session().ttl(SHORT).allow_short_ttl().open().await.unwrap();
         client.put_with(Put::new("k", "").lease(session.lease())).await.unwrap();
@@ -24,7 +24,7 @@ on_each! {
         assert_eq!(client.get("k").await.unwrap().count, 0);
     }
 
-    async fn s_1_a_time_that_is_too_short_or_too_long_is_refused(server) {
+    async fn s_1_a_ttl_out_of_range_is_rejected(server) {
         let client = server.client().await;
         for ttl in [Duration::ZERO, Duration::from_secs(4), Duration::from_secs(1 << 40)] {
             let error = client.session().ttl(ttl).open().await.unwrap_err();
@@ -34,7 +34,7 @@ on_each! {
         assert!(granted.ttl() >= Duration::from_secs(1));
     }
 
-    async fn s_5_s_8_a_black_hole_loses_the_session_here_before_the_store_ends_it(server) {
+    async fn s_5_s_8_a_partitioned_client_loses_its_session_before_the_lease_expires(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
@@ -62,7 +62,7 @@ on_each! {
         assert_eq!(session.check().unwrap_err().kind(), ErrorKind::SessionLost, "lost is final");
     }
 
-    async fn s_6_the_states_are_a_stream_too(server) {
+    async fn s_6_a_state_watch_converts_into_a_stream(server) {
         let client = server.client().await;
         let session = client.session().open().await.unwrap();
         let mut states = session.watch_state().into_stream();
@@ -71,21 +71,21 @@ on_each! {
         assert_eq!(soon("the end", states.collect::<Vec<_>>()).await, [SessionState::Closed]);
     }
 
-    async fn s_7_a_partition_that_is_short_is_survived(server) {
+    async fn s_7_a_session_survives_a_short_partition(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         let session = client.session().ttl(Duration::from_secs(6)).open().await.unwrap();
         let mut states = session.watch_state();
         states.next().await;
         proxy.set(Faults::CUT);
-        assert_eq!(soon("the dip", states.next()).await, Some(SessionState::Suspended));
-        session.check().expect("it is not lost yet");
+        assert_eq!(soon("the suspension", states.next()).await, Some(SessionState::Suspended));
+        session.check().expect("the session is not lost yet");
         proxy.set(Faults::NONE);
-        assert_eq!(soon("the return", states.next()).await, Some(SessionState::Active));
+        assert_eq!(soon("the recovery", states.next()).await, Some(SessionState::Active));
         session.close().await.unwrap();
     }
 
-    async fn s_7_a_restart_of_the_store_is_survived(server) {
+    async fn s_7_a_session_survives_a_restart_of_the_store(server) {
         let client = server.client().await;
         let session = client.session().ttl(Duration::from_secs(10)).open().await.unwrap();
         server.restart();
@@ -94,7 +94,7 @@ on_each! {
         session.close().await.unwrap();
     }
 
-    async fn s_5_a_revoked_lease_is_noticed_within_a_third_of_its_time(server) {
+    async fn s_5_a_revoked_lease_is_detected_within_a_third_of_its_ttl(server) {
         let client = server.client().await;
         let session = client.session().ttl(Duration::from_secs(6)).open().await.unwrap();
         client.lease_revoke(session.lease()).await.unwrap();
@@ -120,7 +120,7 @@ on_each! {
         assert!(client.lease_ttl(lease, false).await.unwrap().is_some());
     }
 
-    async fn s_11_a_session_of_a_closed_client_is_left_to_its_time(server) {
+    async fn s_11_the_session_of_a_closed_client_is_left_to_expire(server) {
         let client = server.client().await;
         let session = client.session().ttl(SHORT).allow_short_ttl().open().await.unwrap();
         let held = session.mutex("m").lock().await.unwrap();

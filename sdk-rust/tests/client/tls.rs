@@ -46,14 +46,14 @@ impl Server {
     }
 
     async fn refuses(&self, tls: Tls) {
-        let error = self.client(tls).unwrap().put("k", "").await.expect_err("it is not trusted");
+        let error = self.client(tls).unwrap().put("k", "").await.expect_err("untrusted server");
         let kinds = [ErrorKind::Unavailable, ErrorKind::AuthFailed, ErrorKind::DeadlineExceeded];
         assert!(kinds.contains(&error.kind()), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_trusted_by_its_authority_and_its_name() {
+async fn a_server_certificate_must_match_the_ca_and_the_name() {
     for kind in kinds() {
         let (authority, other) = (Authority::new(), Authority::new());
         let server = Server::start(kind, &authority, &["127.0.0.1"], false);
@@ -68,7 +68,7 @@ async fn a_member_is_trusted_by_its_authority_and_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_asks_who_the_client_is_takes_its_certificate_only() {
+async fn client_cert_auth_accepts_only_certificates_of_the_trusted_ca() {
     for kind in kinds() {
         let (authority, other) = (Authority::new(), Authority::new());
         let server = Server::start(kind, &authority, &["127.0.0.1"], true);
@@ -80,7 +80,7 @@ async fn a_member_that_asks_who_the_client_is_takes_its_certificate_only() {
         for unknown in [trust(), trust().identity_pem(certificate, key)] {
             // The member rejects the certificate after the client has completed its handshake and sent the write.
             let refused = server.client(unknown).unwrap();
-            let error = soon("a refusal", refused.put("k", "")).await.expect_err("it is not known");
+            let error = soon("a refusal", refused.put("k", "")).await.expect_err("bad certificate");
             assert_eq!(error.kind(), ErrorKind::AuthFailed, "{kind:?}: {error:?}");
             assert!(!error.maybe_applied());
             assert_eq!(server.client(known.clone()).unwrap().get("k").await.unwrap().count, 0);
@@ -109,7 +109,7 @@ async fn c_7_a_client_logs_in_although_its_certificate_names_a_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_follows_its_files_from_one_server_to_the_next() {
+async fn a_client_reloads_its_tls_files_to_reach_a_server_with_a_new_ca() {
     for kind in kinds() {
         let (old, new) = (Authority::new(), Authority::new());
         let folder = tempfile::tempdir().unwrap();

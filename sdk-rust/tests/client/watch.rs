@@ -20,7 +20,7 @@ async fn write(client: Client, count: usize) -> i64 {
 }
 
 on_each! {
-    async fn w_1_everything_after_the_opening_is_delivered(server) {
+    async fn w_1_every_change_after_the_watch_opens_is_delivered(server) {
         let client = server.client().await;
         client.put("k", "before").await.unwrap();
         let mut watcher = client.watch("k").prev().open().await.unwrap();
@@ -28,7 +28,7 @@ on_each! {
         let put = client.put("k", "1").await.unwrap();
         let batch = soon("the put", watcher.next()).await.unwrap().unwrap();
         assert_eq!(batch.revision, put.header.revision);
-        assert_eq!(batch.header, put.header, "the same member tells it");
+        assert_eq!(batch.header, put.header, "the event has the same header as the put");
         assert_eq!(batch.events[0].kv.value, "1");
         assert_eq!(batch.events[0].prev.as_ref().unwrap().value, "before");
         client.delete("k").await.unwrap();
@@ -57,17 +57,17 @@ on_each! {
         assert_eq!(revisions.last(), Some(&writing.await.unwrap()));
     }
 
-    async fn w_2_a_restart_of_the_store_is_survived(server) {
+    async fn w_2_a_watch_survives_a_restart_of_the_store(server) {
         let client = server.client().await;
         let mut watcher = client.watch("k").open().await.unwrap();
         client.put("k", "1").await.unwrap();
-        assert_eq!(soon("the first", watcher.next()).await.unwrap().unwrap().events[0].kv.value, "1");
+        assert_eq!(soon("event 1", watcher.next()).await.unwrap().unwrap().events[0].kv.value, "1");
         server.restart();
         eventually("a put", async || client.put("k", "2").await.ok()).await;
-        assert_eq!(soon("the second", watcher.next()).await.unwrap().unwrap().events[0].kv.value, "2");
+        assert_eq!(soon("event 2", watcher.next()).await.unwrap().unwrap().events[0].kv.value, "2");
     }
 
-    async fn w_6_a_compacted_start_is_said(server) {
+    async fn w_6_a_watch_from_a_compacted_revision_fails(server) {
         let client = server.client().await;
         let first = client.put("k", "1").await.unwrap().header.revision;
         let second = client.put("k", "2").await.unwrap().header.revision;
@@ -82,7 +82,7 @@ on_each! {
         assert!(soon("an event", other.next()).await.unwrap().is_ok());
     }
 
-    async fn w_8_a_slow_consumer_loses_nothing_and_holds_nobody_up(server) {
+    async fn w_8_a_slow_consumer_loses_no_events_and_blocks_no_other_watch(server) {
         let client = server.client().await;
         let mut slow = client.watch(Keys::prefix("k/")).buffer(4, 1 << 20).open().await.unwrap();
         let failing = client.watch(Keys::prefix("k/")).buffer(4, 1 << 20).when_full(WhenFull::Fail);
@@ -90,11 +90,11 @@ on_each! {
         let mut quick = client.watch(Keys::prefix("k/")).open().await.unwrap();
         write(client.clone(), 100).await;
         for _ in 0..100 {
-            soon("the quick one", quick.next()).await.unwrap().unwrap();
+            soon("the fast watch", quick.next()).await.unwrap().unwrap();
         }
         let mut last = 0;
         for _ in 0..100 {
-            let batch = soon("the slow one", slow.next()).await.unwrap().unwrap();
+            let batch = soon("the slow watch", slow.next()).await.unwrap().unwrap();
             assert!(batch.revision > last && batch.events.len() == 3);
             last = batch.revision;
         }
@@ -114,13 +114,13 @@ on_each! {
         assert_eq!(client.watch_stream_count(), 2);
         client.put("w/0", "").await.unwrap();
         client.put("w/249", "").await.unwrap();
-        soon("the first", watchers[0].next()).await.unwrap().unwrap();
-        soon("the last", watchers[249].next()).await.unwrap().unwrap();
+        soon("event 1", watchers[0].next()).await.unwrap().unwrap();
+        soon("event 2", watchers[249].next()).await.unwrap().unwrap();
         drop(watchers);
         eventually("no streams", async || (client.watch_stream_count() == 0).then_some(())).await;
     }
 
-    async fn a_dropped_next_loses_nothing(server) {
+    async fn cancelling_next_loses_no_events(server) {
         let client = server.client().await;
         let mut watcher = client.watch(Keys::prefix("k/")).open().await.unwrap();
         let writing = tokio::spawn(write(client.clone(), 300));
@@ -138,7 +138,7 @@ on_each! {
         writing.await.unwrap();
     }
 
-    async fn w_2_a_watch_that_is_not_permitted_says_so(server) {
+    async fn w_2_a_watch_without_permission_fails(server) {
         let anonymous = server.client().await;
         support::create_root(&anonymous).await;
         let auth = anonymous.auth();
@@ -151,7 +151,7 @@ on_each! {
         assert_eq!(error.message(), "watch rejected: etcdserver: permission denied");
     }
 
-    async fn a_senseless_watch_is_refused(server) {
+    async fn an_invalid_watch_is_rejected(server) {
         let client = server.client().await;
         assert_eq!(
             client.watch("k").from_revision(0).open().await.unwrap_err().kind(),
@@ -162,26 +162,26 @@ on_each! {
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
     }
 
-    async fn w_7_a_black_hole_is_left(server) {
+    async fn w_7_a_watch_recovers_from_a_black_holed_connection(server) {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
         let mut watcher = client.watch("k").open().await.unwrap();
         direct.put("k", "1").await.unwrap();
-        soon("the first", watcher.next()).await.unwrap().unwrap();
+        soon("event 1", watcher.next()).await.unwrap().unwrap();
         proxy.set(Faults::BLACK_HOLE);
         direct.put("k", "2").await.unwrap();
         // The proxy discards the event for good, so the client recovers only if it detects that its ping timed out.
         let waiting = tokio::spawn(async move { watcher.next().await });
         tokio::time::sleep(Duration::from_secs(17)).await;
         proxy.set(Faults::NONE);
-        let batch = soon("the second", waiting).await.unwrap().unwrap().unwrap();
+        let batch = soon("event 2", waiting).await.unwrap().unwrap().unwrap();
         assert_eq!(batch.events[0].kv.value, "2");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn w_5_progress_is_told_to_whoever_asks() {
+async fn w_5_progress_is_delivered_only_to_watches_that_request_it() {
     for kind in support::kinds() {
         let flag = match kind {
             Kind::Etcd => "--experimental-watch-progress-notify-interval",
@@ -201,9 +201,9 @@ async fn w_5_progress_is_told_to_whoever_asks() {
                 }
             }
         };
-        soon("word of the other key's revision", told).await;
+        soon("a progress notification", told).await;
         let put = client.put("k", "1").await.unwrap().header.revision;
-        let batch = soon("the first that the quiet one hears", quiet.next()).await.unwrap().unwrap();
+        let batch = soon("an event on the plain watch", quiet.next()).await.unwrap().unwrap();
         assert_eq!((batch.revision, batch.events.len()), (put, 1));
     }
 }

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_and_texts_are_those_of_the_catalogue() {
+    fn errors_map_to_the_expected_grpc_codes_and_messages() {
         let of = |error: Error| {
             let status = status(error);
             (status.code() as i32, status.message().to_owned())
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn without_its_code_an_error_keeps_its_text() {
+    fn without_code_returns_unknown_and_keeps_the_message() {
         let status = without_code(Error::LeaseNotFound);
         assert_eq!(status.code(), tonic::Code::Unknown);
         assert_eq!(status.message(), "etcdserver: requested lease not found");

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_names_what_was_granted_to_whom() {
+    fn a_grant_is_logged_with_its_user_role_and_permission() {
         let about = |command: Command| Value::Object(Decision::of_command(&command).about);
         let granted = pb::AuthUserGrantRoleRequest { user: "ann".into(), role: "root".into() };
         let granted = about(codec::auth::encode(Kind::UserGrantRole, &granted));
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_and_many_keys_are_cut() {
+    fn long_keys_and_long_key_lists_are_truncated() {
         let put = PutRequest { key: vec![0xff; 1 << 20].into(), ..PutRequest::default() };
         let txn = TxnRequest { success: vec![RequestOp::Put(put); 100], ..TxnRequest::default() };
         let Decision { about, .. } = Decision::of_call("Txn", &Call::Txn(&txn));

@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_another_algorithm_nor_a_public_key_as_secret_passes() {
+    fn algorithm_confusion_attacks_are_rejected() {
         let folder = Folder::new();
         let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let private = folder.write("one.pem", pair.serialize_pem());
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_must_name_a_user_a_revision_and_an_end() {
+    fn claims_must_include_username_revision_and_expiry() {
         let claims = json!({ "username": "ann", "revision": 3.0, "exp": 101, "nbf": 100 });
         assert_eq!(identity_of(&claims, 100), Some(Identity { name: "ann".into(), revision: 3 }));
         assert_eq!(identity_of(&claims, 101), None, "expired");

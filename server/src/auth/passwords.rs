@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_many_failures_only_a_known_password_logs_in() {
+    async fn a_throttled_user_can_log_in_only_from_a_known_address() {
         let passwords = Passwords::new(4, &ClientLimits::default());
         let hash = PasswordHash(passwords.hash(secret("right")).await.unwrap().into());
         let check = async |password, address: u8| {
@@ -288,7 +288,7 @@ mod tests {
             assert_eq!(check("wrong", 1).await, Err(Error::AuthFailed));
         }
         assert_eq!(check("wrong", 1).await, Err(Error::TooManyRequests));
-        assert_eq!(check("right", 1).await, Ok(()), "a program that logged in before");
+        assert_eq!(check("right", 1).await, Ok(()), "this address logged in before");
         for _ in 0..FAILURES_PER_USER_MAX {
             assert_eq!(check("wrong", 2).await, Err(Error::AuthFailed), "another address");
         }
@@ -303,12 +303,12 @@ mod tests {
         assert_eq!(
             check("right", 1).await,
             Err(Error::TooManyRequests),
-            "guesses from the same address end, too"
+            "a known address is eventually throttled, too"
         );
     }
 
     #[tokio::test]
-    async fn an_address_cannot_try_many_names() {
+    async fn failed_logins_are_limited_per_address_across_user_names() {
         let passwords = Passwords::new(4, &ClientLimits::default());
         let check = async |user: u32, address: u8| {
             let address = Some(IpAddr::from([10, 0, 0, address]));

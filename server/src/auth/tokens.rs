@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_used() {
+    fn using_a_token_extends_its_lifetime() {
         let tokens = Tokens::new(TTL);
         tokens.insert([1; 32], identity("ann"));
         let start = Instant::now();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_tokens_leave_the_memory() {
+    fn expired_tokens_are_evicted() {
         let tokens = Tokens::new(Duration::ZERO);
         for number in 0..100 {
             tokens.insert([number; 32], identity("ann"));

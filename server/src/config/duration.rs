@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_a_row_of_numbers_with_units() {
+    fn a_duration_is_a_sequence_of_numbers_with_units() {
         assert_eq!(parse_duration("1h30m"), Some(Duration::from_secs(5400)));
         assert_eq!(parse_duration("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(parse_duration("1.5s"), Some(Duration::from_millis(1500)));
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_without_a_unit_is_no_duration() {
+    fn a_duration_without_a_unit_is_rejected() {
         for text in ["", "5", "s", "1x", "-1s", "1h3", "1..5s"] {
             assert_eq!(parse_duration(text), None, "{text:?}");
         }

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_named_itself_counts_more_than_its_stage_wherever_it_stands() {
+    fn an_explicit_gate_overrides_all_alpha_in_either_order() {
         for text in ["AllAlpha=true,CompactHashCheck=false", "CompactHashCheck=false,AllAlpha=true"] {
             let gates = FeatureGates::parse(text).expect("reads");
             assert!(gates.is_on(Gate::InitialCorruptCheck));

@@ -200,16 +200,16 @@ mod tests {
         assert_eq!(cluster.members.len(), 3);
         let own = urls(&["http://10.0.0.2:2380"]);
         assert_eq!(cluster.member("b").expect("there").peer_urls, own);
-        cluster.check("b", &own, ClusterState::New).expect("is good");
+        cluster.check("b", &own, ClusterState::New).expect("is valid");
     }
 
     #[test]
-    fn a_name_that_comes_again_adds_a_url() {
+    fn a_repeated_name_adds_a_url() {
         let cluster = InitialCluster::parse(" b=http://h:2, a=http://h:9,,b=http://h:1,").expect("reads");
         assert_eq!(cluster.to_string(), "a=http://h:9,b=http://h:1,b=http://h:2");
         assert_eq!(cluster.members[1].peer_urls, urls(&["http://h:1", "http://h:2"]));
         // The order of advertised URLs does not matter.
-        cluster.check("b", &urls(&["http://h:2", "http://h:1"]), ClusterState::New).expect("is good");
+        cluster.check("b", &urls(&["http://h:2", "http://h:1"]), ClusterState::New).expect("is valid");
     }
 
     #[test]
@@ -220,12 +220,12 @@ mod tests {
             ..Config::default()
         };
         // The expected values are those that etcd 3.7 registers.
-        let (id, entry) = config.validate().expect("is good").registration("tok").expect("is good");
+        let (id, entry) = config.validate().expect("is valid").registration("tok").expect("is valid");
         assert_eq!((id.as_str(), entry.as_str()), ("bc1cbc6bdd6bce8e", "a=http://127.0.0.1:15380"));
     }
 
     #[test]
-    fn something_that_is_no_url_is_refused() {
+    fn an_invalid_url_is_refused() {
         let refusal = |text| InitialCluster::parse(text).expect_err("is refused").0;
         let scheme = "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ";
         assert_eq!(refusal("a"), scheme);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_of_two_members_is_refused() {
+    fn a_url_shared_by_two_members_is_refused() {
         let text = "b=http://h:1,a=http://h:1";
         let duplicate = "initial cluster a=http://h:1,b=http://h:1 has duplicate url";
         assert_eq!(refusal(text, "a", &["http://h:1"]), duplicate);
@@ -297,9 +297,9 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_need_not_advertise_what_the_cluster_knows_already() {
+    fn a_joining_member_need_not_advertise_its_initial_cluster_url() {
         let cluster = InitialCluster::parse(THREE).expect("reads");
         let advertised = urls(&["http://localhost:2380"]);
-        cluster.check("c", &advertised, ClusterState::Existing).expect("is good");
+        cluster.check("c", &advertised, ClusterState::Existing).expect("is valid");
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_has_one_purpose() {
+    fn invalid_or_conflicting_listen_urls_are_refused() {
         assert!(refusal(|config| config.listen_peer_urls = urls("unix:///a")).contains("unix:///a"));
         assert!(refusal(|config| serve_at(config, "unix://")).contains("path"));
         assert_eq!(

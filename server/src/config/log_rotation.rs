@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcds_default_is_the_default() {
+    fn the_default_matches_etcd() {
         let text = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
         assert_eq!(LogRotation::parse(text), Ok(LogRotation::default()));
         assert_eq!(LogRotation::parse("{}"), Ok(LogRotation::default()));
@@ -95,7 +95,7 @@ mod tests {
     fn sizes_are_in_mebibytes_and_ages_in_days() {
         let rotation =
             LogRotation::parse(r#"{"maxsize": 5, "maxage": 2, "maxbackups": 3, "compress": true}"#);
-        let rotation = rotation.expect("is good");
+        let rotation = rotation.expect("is valid");
         assert_eq!((rotation.max_bytes, rotation.max_age), (5 << 20, Some(Duration::from_secs(172_800))));
         assert_eq!((rotation.max_backups, rotation.compress), (Some(3), true));
     }

@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn a_url_reads_back_as_it_was_written() {
+    fn a_url_round_trips() {
         for text in ["http://localhost:2379", "https://10.0.0.1:1", "http://[::1]:2379", "unix://sock"] {
             assert_eq!(ServiceUrl::parse(text).expect(text).to_string(), text);
         }
     }
 
     #[test]
-    fn urls_of_one_address_differ_in_their_scheme_only() {
+    fn urls_share_an_address_regardless_of_tls() {
         let shares =
             |one, other| ServiceUrl::parse(one).unwrap().shares_address(&ServiceUrl::parse(other).unwrap());
         assert!(shares("http://localhost:1", "https://127.0.0.1:1"));

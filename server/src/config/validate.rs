@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_good() {
+    fn the_defaults_are_valid() {
         let settings = Config::default().validate().unwrap();
         assert_eq!(settings.request_timeout, Duration::from_secs(7));
         assert_eq!(settings.quota_bytes, Some(2_147_483_648));
@@ -292,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_quota_is_none() {
+    fn a_negative_quota_disables_the_quota() {
         let config = Config { quota_backend_bytes: -1, ..Config::default() };
         assert_eq!(config.validate().unwrap().quota_bytes, None);
     }
 
     #[test]
-    fn wrong_settings_are_refused_in_etcds_words() {
+    fn invalid_settings_are_refused_with_etcds_messages() {
         assert_eq!(refusal(|c| c.heartbeat_ms = 0), "--heartbeat-interval must be >0 (set to 0ms)");
         assert_eq!(refusal(|c| c.election_ms = 0), "--election-timeout must be >0 (set to 0ms)");
         assert_eq!(
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_an_initial_cluster_is_alone_in_it() {
+    fn the_initial_cluster_defaults_to_the_local_member() {
         let config = Config::default();
         assert_eq!(config.validate().unwrap().cluster_state, ClusterState::New);
         assert_eq!(first_start(&config).unwrap().to_string(), "default=http://localhost:2380");
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_several_starts_with_them_or_joins_them() {
+    fn a_multi_member_initial_cluster_may_be_new_or_existing() {
         let mut config = Config {
             name: "b".into(),
             listen_peer_urls: vec!["http://127.0.0.1:7002".into(), "http://[::1]:7002".into()],
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_initial_cluster_that_does_not_fit_is_refused() {
+    fn an_inconsistent_initial_cluster_is_refused() {
         assert_eq!(
             refusal(|c| c.initial_cluster = ",".into()),
             "couldn't find local name \"default\" in the initial cluster configuration"
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_urls_are_refused_in_etcds_words() {
+    fn invalid_peer_urls_are_refused_with_etcds_messages() {
         assert_eq!(
             refusal(|c| c.listen_peer_urls = vec!["http://example.com:1".into()]),
             "expected IP in URL for binding (http://example.com:1)"
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_check_that_fails_is_named_in_etcds_order() {
+    fn validation_errors_are_reported_in_etcds_order() {
         // Start with several invalid settings and fix them one by one, so that each error appears in turn.
         let mut config = Config {
             listen_peer_urls: vec!["http://example.com:1".into()],
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_rotated_is_one_file() {
+    fn log_rotation_requires_exactly_one_log_file() {
         let rotated = |outputs: &[&str]| {
             let log_outputs = outputs.iter().map(|name| (*name).to_owned()).collect();
             Config { log_outputs, enable_log_rotation: true, ..Config::default() }.validate().map(|_| ())
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn the_members_are_found_in_one_way() {
+    fn conflicting_or_incomplete_discovery_flags_are_refused() {
         let store = |c: &mut Config| {
             (c.discovery.token, c.discovery.endpoints) = ("t".into(), vec!["a:1".into()]);
         };

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_listed_is_rejected_unless_the_connection_uses_tls() {
+    fn an_unlisted_host_is_rejected_unless_the_connection_uses_tls() {
         let rules = rules(&["*"], &["a.example", "::1"]);
         for host in ["a.example", "a.example:2379", "[::1]:2379"] {
             assert_eq!(outcome(&rules, &request("POST", host, ""), PLAIN), (200, Some("*".into())), "{host}");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_would_log_in_is_rejected_by_the_gateway_only() {
+    fn certificate_login_is_rejected_only_on_gateway_paths() {
         let security = Security { tls: true, certificate_login: true };
         let rules = rules(&["*"], &["*"]);
         assert_eq!(outcome(&rules, &request("POST", "x", ""), security), (400, None));

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_is_passed_on_as_grpc_writes_it() {
+    fn a_timeout_is_forwarded_in_grpc_format() {
         let passed_on = |text| -> Result<Option<String>, String> {
             let timeout =
                 timeout(&headers(&[("grpc-timeout", text)])).map_err(|status| status.to_string())?;

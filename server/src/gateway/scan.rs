@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn values_end_where_the_next_begins_however_they_are_cut() {
+    fn value_boundaries_are_found_however_the_input_is_split() {
         let text = r#"{"a":[1,-2.5e+3,"\"]\u00e9",{}],"b":null} [] {}true"x"0.5"#;
         for part_bytes in 1..=text.len() {
             assert_eq!(lengths(text, part_bytes), Ok(vec![41, 3, 3, 4, 3, 3]), "{part_bytes}");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_syntax_is_described_in_etcds_words() {
+    fn syntax_errors_have_etcds_messages() {
         let cases = [
             ("hello", "invalid character 'h' looking for beginning of value"),
             (r#"{"a":1,}"#, "invalid character '}' looking for beginning of object key string"),

@@ -123,7 +123,7 @@ fn values_may_be_written_in_all_forms_that_etcd_accepts() {
 }
 
 #[test]
-fn invalid_values_are_described_in_etcds_words() {
+fn invalid_values_have_etcds_error_messages() {
     let cases = [
         (
             "kv/put",
@@ -203,7 +203,7 @@ fn a_response_has_the_form_that_etcd_gives_it() {
 
 proptest! {
     #[test]
-    fn no_text_makes_the_conversion_panic(
+    fn arbitrary_input_never_panics_the_conversion(
         parts in proptest::collection::vec(
             proptest::sample::select(vec![
                 "{", "}", "[", "]", ",", ":", "\"key\":", "\"success\":[", "\"request_put\":{", "\"compare\":[{",
@@ -238,7 +238,7 @@ async fn messages(path: &str, body: &[u8], frame_bytes: usize, limit: usize) -> 
 }
 
 #[tokio::test]
-async fn a_stream_takes_all_values_and_a_single_call_the_first_however_they_are_cut() {
+async fn a_stream_reads_all_json_values_and_a_unary_call_only_the_first() {
     let text = br#" {"ID":7}{"ID":"8"} {} {"ID":"x"}{"ID":9}"#;
     let keepalive = |id| pb::LeaseKeepAliveRequest { id }.encode_to_vec();
     for frame_bytes in [1, 5, 100] {
@@ -252,7 +252,7 @@ async fn a_stream_takes_all_values_and_a_single_call_the_first_however_they_are_
 }
 
 #[tokio::test]
-async fn a_single_call_needs_a_complete_value_or_none() {
+async fn a_unary_call_needs_a_complete_json_value_or_an_empty_body() {
     for (text, error) in
         [("{\"ID\":", "unexpected EOF"), ("5", "proto: syntax error (line 1:1): unexpected token 5")]
     {

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn etcdctl_3_4_may_call_the_server_by_its_url() {
+    async fn etcdctl_3_4_may_send_a_url_as_authority() {
         // As sent by etcdctl 3.4.23: Huffman-coded, path and authority added to the dynamic table.
         let fields = [
             b"\x83\x86\x45\x97\x60\xa9\x24\x88\x2d\x9d\xcb\x65\x71\xaf\xa0\x66\xa9\x25\xa8\x75\x10\xac\x6e\x48\xd3\x6a\x3f"
@@ -398,18 +398,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn h2_alone_refuses_such_a_name() {
+    async fn plain_h2_rejects_a_url_as_authority() {
         let (client, server) = duplex(1 << 16);
         let sent = connection(&[call(1, &[CALL, &named(URL)]), call(3, &[CALL, &named(b"localhost")])]);
         assert_eq!(
             served(&sent, client, server).await,
             ["localhost"],
-            "if both are served, this file can go"
+            "if h2 serves both calls, this module is obsolete"
         );
     }
 
     #[tokio::test]
-    async fn a_name_is_found_in_every_way_it_can_be_written() {
+    async fn the_authority_is_rewritten_in_every_hpack_encoding() {
         let name = b"#initially=[127.0.0.1:2379]";
         let spelt = [&[0x40], string(b":authority").as_slice(), &string(name)].concat();
         let spelt_in_code = [&[0x10], huffman(b":authority").as_slice(), &huffman(name)].concat();
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn padding_and_priority_stay_where_they_are() {
+    async fn padding_and_priority_are_preserved() {
         let fields = [CALL, &named(URL)].concat();
         let padded = [b"\x03\0\0\0\0\x09".as_slice(), fields.as_slice(), &[0, 0, 0]].concat();
         let flags = END_STREAM_AND_HEADERS | FLAG_PADDED | FLAG_PRIORITY;
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_left_the_dynamic_table_may_come_again() {
+    async fn an_authority_evicted_from_the_dynamic_table_is_rewritten_again() {
         // A filler field either fills the rest of the dynamic table, or is large enough to evict the authority.
         let filler = |bytes| [&[0x40, 1, b'x'], string(&vec![b'x'; bytes]).as_slice()].concat();
         let beside_the_name = 4096 - (32 + 10 + URL.len()) - (32 + 1);
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_names_the_server_properly_is_read_no_further() {
+    fn a_valid_authority_switches_the_connection_to_pass_through() {
         for field in [named(b"127.0.0.1:2379"), named(b"[::1]:2379"), b"\x7f\x01x\x01x".to_vec(), Vec::new()]
         {
             let sent = connection(&[call(1, &[CALL, &field])]);
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_comes_out_as_it_came() {
+    fn frames_that_cannot_be_rewritten_pass_through_unchanged() {
         let bad = [CALL, &named(URL)].concat();
         let full = [bad.as_slice(), &[0x40, 1, b'x'], &string(&[b'x'; 16_349])].concat();
         assert_eq!(full.len(), FRAME_PAYLOAD_BYTES_MAX);
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_start_of_a_frame_is_not_lost_when_the_client_goes() {
+    async fn a_partial_frame_is_delivered_when_the_client_disconnects() {
         let sent = connection(&[call(1, &[CALL, &named(URL)])]);
         for length in 0..=sent.len() {
             let mut read = Vec::new();
@@ -519,7 +519,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_not_matter_in_which_pieces_bytes_arrive(
+        fn output_is_independent_of_how_the_input_is_split(
             frames in frames(),
             lengths in prop::collection::vec(1_usize..40, 1..20),
         ) {
@@ -538,7 +538,7 @@ mod tests {
         }
 
         #[test]
-        fn without_a_headers_frame_nothing_is_touched(
+        fn input_without_a_headers_frame_is_unchanged(
             mut frames in frames(),
             other in prop::collection::vec(any::<u8>(), 0..200),
         ) {
@@ -549,12 +549,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_after_the_preface_are_survived(bytes in prop::collection::vec(0_u8..8, 0..400)) {
+        fn arbitrary_bytes_after_the_preface_never_panic(bytes in prop::collection::vec(0_u8..8, 0..400)) {
             read(&[PREFACE, &bytes]);
         }
 
         #[test]
-        fn a_call_by_any_name_is_served(
+        fn a_call_with_any_authority_is_served(
             names in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..200), 1..4),
             in_code in any::<bool>(),
             pipe_bytes in 1_usize..100,

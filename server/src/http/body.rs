@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_is_followed_by_the_trailer_that_says_ok() {
+    async fn a_message_is_followed_by_an_ok_trailer() {
         let mut body = ResponseBody::Message(Bytes::from_static(b"m"));
         assert_eq!(next(&mut body).await.unwrap().into_data().unwrap(), "m");
         let trailers = next(&mut body).await.unwrap().into_trailers().unwrap();
@@ -161,10 +161,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_needs_a_leader_ends_when_it_is_lost() {
+    async fn a_stream_that_requires_a_leader_ends_on_leader_loss() {
         let (lose, lost) = tokio::sync::oneshot::channel::<()>();
         let lost = async {
-            lost.await.expect("is lost");
+            lost.await.expect("leader loss is signalled");
             Status::unavailable("etcdserver: no leader")
         };
         let mut body = ResponseBody::until(tonic::body::Body::new(Silent), lost);

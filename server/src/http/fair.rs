@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn others_run_before_a_long_read_has_ended() {
+    async fn a_long_read_yields_to_other_tasks() {
         let others_ran = AtomicBool::new(false);
         let sent = vec![7; 2 * TURN_BYTES];
         let turn = Turn::default();
@@ -131,7 +131,7 @@ mod tests {
         let read = turn.each_poll(async {
             let mut read = vec![0; sent.len()];
             connection.read_exact(&mut read[..TURN_BYTES]).await.expect("memory can be read");
-            assert!(!others_ran.load(Ordering::Relaxed), "one turn");
+            assert!(!others_ran.load(Ordering::Relaxed), "the first read does not yield");
             connection.read_exact(&mut read[TURN_BYTES..]).await.expect("memory can be read");
             assert!(others_ran.load(Ordering::Relaxed));
             assert_eq!(read, sent);

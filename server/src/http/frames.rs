@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_and_resets_count_only_without_responses() {
+    fn pings_and_resets_are_limited_only_while_no_responses_are_sent() {
         let mut frames = frames();
         frames.read(PREFACE).unwrap();
         for _ in 0..1000 {

@@ -228,12 +228,12 @@ pub(super) mod tests {
         let date =
             b"\xd0\x7a\xbe\x94\x10\x54\xd4\x44\xa8\x20\x05\x95\x04\x0b\x81\x66\xe0\x82\xa6\x2d\x1b\xff";
         assert_eq!(read(date).as_deref(), Some("Mon, 21 Oct 2013 20:13:21 GMT"));
-        assert_eq!(read(b"\xff\xff\xff\xfc"), None, "the end of a string is no byte");
-        assert_eq!(read(b"\x00"), None, "padding is ones");
+        assert_eq!(read(b"\xff\xff\xff\xfc"), None, "EOS does not decode to a byte");
+        assert_eq!(read(b"\x00"), None, "padding must be all ones");
     }
 
     #[test]
-    fn huffman_code_is_complete_but_for_the_end_of_a_string() {
+    fn the_huffman_table_is_complete_except_for_eos() {
         let mut bytes: Vec<u8> = HUFFMAN.iter().flat_map(|(_, symbols)| symbols.iter().copied()).collect();
         let used: u64 = HUFFMAN.iter().map(|(length, symbols)| (symbols.len() as u64) << (30 - length)).sum();
         assert_eq!(used, (1 << 30) - 1);
@@ -243,12 +243,12 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn a_string_in_huffman_code_is_read_back(text in prop::collection::vec(any::<u8>(), 0..30)) {
+        fn huffman_strings_round_trip(text in prop::collection::vec(any::<u8>(), 0..30)) {
             prop_assert_eq!(huffman_decoded(&huffman(&text)[1..]), Some(text));
         }
 
         #[test]
-        fn any_block_of_fields_is_survived(block in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_header_blocks_never_panic(block in prop::collection::vec(any::<u8>(), 0..300)) {
             if let Some((range, _)) = find_authority(&block) {
                 prop_assert!(range.end <= block.len());
             }

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_are_unpacked_however_they_are_cut_into_frames() {
+    async fn messages_are_decompressed_however_they_are_split_into_frames() {
         let long = vec![b'x'; 5000];
         let sent = [compressed(&long), framed(0, b"plain"), compressed(b""), framed(0, b"cut")].concat();
         let wanted = [framed(0, &long), framed(0, b"plain"), framed(0, b""), framed(0, b"cut")].concat();
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_limit_counts_unpacked_bytes_and_damage_is_an_error() {
+    async fn the_limit_applies_to_decompressed_bytes_and_corruption_is_an_error() {
         let bomb = compressed(&vec![0; 100_000]);
         assert!(bomb.len() < 1000);
         let refused = read(&bomb, 100, 99_999).await.unwrap_err();

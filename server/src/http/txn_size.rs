@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_count_at_every_level_and_values_do_not() {
+    fn nested_operations_are_counted_and_value_bytes_are_not() {
         let txn =
             |request, count| TxnRequest { failure: vec![RequestOp { request }; count], ..Default::default() };
         let too_many = |txn: TxnRequest| has_too_many_ops(&txn.encode_to_vec(), 128);

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_that_were_not_relied_on_are_named_with_the_time() {
+    fn uncounted_voters_are_described_with_name_state_and_duration() {
         let member = |id, name: &str| Member {
             id: MemberId(id),
             name: name.into(),

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_inbox_lets_the_taker_go_and_refuses_requests() {
+    fn closing_the_inbox_wakes_the_receiver_and_rejects_requests() {
         let inbox = Inbox::new();
         inbox.close();
         assert!(!inbox.take(Instant::now() + std::time::Duration::from_secs(3600), &mut Vec::new()));

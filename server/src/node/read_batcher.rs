@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reads_that_arrive_after_a_request_share_the_next() {
+    async fn reads_that_arrive_during_a_read_index_request_share_the_next_request() {
         let fixture = Fixture::new();
         let early: Vec<_> = (0..3).map(|_| fixture.read()).collect();
         let [first] = fixture.requests().await[..] else { panic!("one request for all reads") };

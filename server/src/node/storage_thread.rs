@@ -571,7 +571,7 @@ mod tests {
         assert_eq!(
             (ran, collected),
             (Err(Error::DiskFull), Err(Error::DiskFull)),
-            "calls that waited already"
+            "calls that were already waiting"
         );
         assert_eq!(handle.garbage_idle().await, Err(Error::DiskFull), "a later call");
     }

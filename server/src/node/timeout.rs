@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_from_shortly_before_an_election_may_have_been_lost_with_the_leader() {
+    fn a_timeout_of_a_write_sent_just_before_an_election_reports_leader_failure() {
         let elected = Instant::now() + 10 * ELECTION;
         let told = |since| {
             let wait = Wait { since, leader: Some(ME), leader_since: elected, election: ELECTION };
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_the_leader_or_its_majority_may_not_have_heard_of_was_lost_with_a_connection() {
+    fn a_timeout_while_cut_off_from_the_leader_or_quorum_reports_connection_loss() {
         let elected = Instant::now();
         let since = elected + 10 * ELECTION;
         let told = |leader, connected: &[(u64, Instant)]| {
@@ -91,7 +91,7 @@ mod tests {
         };
         assert_eq!(told(2, &[(2, elected)]), Error::Timeout);
         assert_eq!(told(2, &[(3, elected)]), Error::TimeoutDueToConnectionLost);
-        assert_eq!(told(2, &[(2, since + ELECTION)]), Error::TimeoutDueToConnectionLost, "it is back");
+        assert_eq!(told(2, &[(2, since + ELECTION)]), Error::TimeoutDueToConnectionLost, "reconnected late");
         assert_eq!(told(1, &[(3, elected)]), Error::Timeout);
         assert_eq!(told(1, &[(4, elected)]), Error::TimeoutDueToConnectionLost, "a learner has no vote");
     }

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_a_suffix_is_kept() {
+    fn a_file_without_an_extension_is_rotated_without_one() {
         let path = old_path(Path::new("/var/log/etcd"), SystemTime::UNIX_EPOCH, false);
         assert_eq!(path, Path::new("/var/log/etcd-1970-01-01T00-00-00.000"));
     }

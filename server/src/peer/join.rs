@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_served_is_no_beginner_whoever_knows_of_it() {
+    fn a_member_cannot_join_as_new_if_any_peer_reports_it_started_or_removed() {
         let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])]);
         let behind = ClusterInfo {
             cluster_id: ClusterId(7),
@@ -303,7 +303,7 @@ mod tests {
             version: String::new(),
             token: String::new(),
         };
-        let chosen = choose(vec![Ok(behind.clone())], &given, "c").expect("a beginner");
+        let chosen = choose(vec![Ok(behind.clone())], &given, "c").expect("a new member");
         assert_eq!(chosen.0.member_id, MemberId(3));
         let mut ahead = behind.clone();
         ahead.members[2].disk_id = Some(5);
@@ -334,21 +334,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_token_that_was_given_and_differs_tells_an_earlier_cluster() {
+    fn an_earlier_cluster_is_detected_only_if_both_tokens_are_set_and_differ() {
         let of = |token: &str| ClusterInfo { token: token.into(), ..info(vec![]) };
         assert!(is_earlier(&of("old"), Some("new")));
         assert!(!is_earlier(&of("old"), None) && !is_earlier(&of("old"), Some("old")));
-        assert!(!is_earlier(&of(""), Some("new")), "founded by a version that did not store it");
+        assert!(!is_earlier(&of(""), Some("new")), "an older version stored no token");
     }
 
     #[test]
-    fn who_starts_anew_is_known_by_its_urls_before_its_id() {
+    fn a_bootstrapping_member_is_matched_by_peer_urls_before_its_id() {
         let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"])]);
         let own = DirIdentity { cluster_id: ClusterId(7), member_id: MemberId(2) };
         let served = |member| MemberInfo { disk_id: Some(5), ..member };
         let check = |info| check_new(&[info], &given, "b", own);
         let told = |members| check(info(members)).expect_err("is refused").to_string();
-        check(info(vec![served(member(1, &["http://a:1"]))])).expect("nobody knows it");
+        check(info(vec![served(member(1, &["http://a:1"]))])).expect("the member is unknown to its peers");
         // The member has other URLs now, and a new member has its old one.
         let moved = served(member(2, &["http://b:9"]));
         assert!(told(vec![moved.clone()]).starts_with("member 2 has already been bootstrapped"));
@@ -370,24 +370,24 @@ mod tests {
         assert!(matches!(taken, Err(JoinError::NameTaken { id: MemberId(2), .. })), "{taken:?}");
         let ahead = info(vec![member(1, &["http://a:1"]), member(3, &["http://b:2"])]);
         let ahead = ClusterInfo { removed: vec![MemberId(2)], ..ahead };
-        let chosen = choose(vec![Ok(behind), Ok(ahead)], &given, "b").expect("a beginner");
+        let chosen = choose(vec![Ok(behind), Ok(ahead)], &given, "b").expect("a new member");
         assert_eq!(chosen.0.member_id, MemberId(3));
     }
 
     #[test]
-    fn a_name_that_another_member_has_is_free_where_the_two_are_told_apart() {
+    fn a_duplicate_name_is_allowed_if_the_initial_cluster_lists_both_members() {
         let given = cluster(&[("a", &["http://a:1"]), ("default", &["http://b:1"])]);
         let other = MemberInfo { name: "default".into(), ..member(1, &["http://a:1"]) };
         let chosen =
             choose(vec![Ok(info(vec![other.clone(), member(2, &["http://b:1"])]))], &given, "default");
-        assert_eq!(chosen.expect("a beginner").0.member_id, MemberId(2));
+        assert_eq!(chosen.expect("a new member").0.member_id, MemberId(2));
         let as_one = cluster(&[("default", &["http://a:1", "http://b:1"])]);
         let taken = choose(vec![Ok(info(vec![other, member(2, &["http://b:1"])]))], &as_one, "default");
         assert!(matches!(taken, Err(JoinError::NameTaken { id: MemberId(1), .. })), "{taken:?}");
     }
 
     #[test]
-    fn everybody_is_asked_but_the_member_itself() {
+    fn all_other_members_are_queried() {
         let given = cluster(&[("a", &["http://localhost:2380"]), ("b", &["http://localhost:22380"])]);
         let asked = |name, own: &str| urls_of_others(&given, name, &[own.to_owned()]);
         assert_eq!(asked("b", "http://localhost:22380"), ["http://localhost:2380"]);
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_not_those_of_the_cluster_are_refused_in_etcds_words() {
+    fn a_mismatched_member_list_is_refused_with_etcds_messages() {
         let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"])]);
         let text = |members| own_id(&info(members), &given, "b").unwrap_err().to_string();
         let one = text(vec![member(6, &["http://a:1"])]);

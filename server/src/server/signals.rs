@@ -101,8 +101,8 @@ fn send_state(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Exits at once. Used when no signal can end the process and its threads cannot be stopped. All acknowledged writes
-/// survive, as they do after a kill.
+/// Exits at once. Used when the threads cannot be stopped and [`StopSignal::die`] has no effect, as for PID 1 in a
+/// container. All acknowledged writes survive, as they do after a kill.
 pub fn leave() -> ! {
     // SAFETY: `_exit` takes only an integer.
     unsafe { libc::_exit(0) }

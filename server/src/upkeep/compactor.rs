@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_period_is_kept_and_then_one_interval_at_a_time_goes() {
+    fn compaction_retains_a_full_period_and_advances_one_interval_at_a_time() {
         let mut window = Window::new(Duration::from_secs(7200));
         assert_eq!(window.note_every(), Duration::from_secs(360));
         for revision in 1..=19 {

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_named_only_by_a_majority() {
+    fn only_a_majority_identifies_a_member_as_corrupt() {
         let of = |hashes: &[u32], voters| {
             let voters: Vec<_> = (1..=voters).map(MemberId).collect();
             corrupt(&(1..).map(MemberId).zip(hashes.iter().copied()).collect(), &voters)

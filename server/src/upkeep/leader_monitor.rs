@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_looks_in_a_row_must_miss() {
+    fn leader_loss_is_reported_after_three_consecutive_failed_checks() {
         let after =
             |looks: &[bool]| looks.iter().fold(0, |missed, has_leader| missed_after(missed, *has_leader));
         assert!(after(&[false, false, true, false, false]) < LOOKS);

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_for_a_thread_when_its_call_ends_never_runs() {
+    fn queued_work_of_a_cancelled_call_never_runs() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
             let (finish, finished) = mpsc::channel::<()>();
@@ -194,7 +194,7 @@ mod tests {
             finish.send(()).unwrap();
             running.await.unwrap();
             in_background(Length::Short, || ()).await;
-            assert!(runs.recv().is_err(), "it was dropped without having run");
+            assert!(runs.recv().is_err(), "the queued work was dropped without running");
         });
     }
 
@@ -211,7 +211,7 @@ mod tests {
         for work in &mut long {
             assert!(work.as_mut().now_or_never().is_none());
         }
-        assert_eq!(LONG_PERMITS.with(|permits| permits.available_permits()), 0, "one waits for a permit");
+        assert_eq!(LONG_PERMITS.with(|permits| permits.available_permits()), 0, "no long permit is free");
         in_background(Length::Short, || ()).await;
         drop(finish);
         for work in long {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_that_runs_when_its_call_ends_fails_at_its_next_row() {
+    async fn a_running_read_of_a_cancelled_call_fails_at_its_next_row() {
         let store = Store::open(Arc::new(MemoryEngine::new()), 1, -1, Options::default()).unwrap();
         let reader = store.reader();
         let (goes_on, go_on) = mpsc::channel::<()>();

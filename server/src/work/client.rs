@@ -391,7 +391,7 @@ mod tests {
     use crate::work::in_background;
 
     #[tokio::test]
-    async fn a_connection_has_a_few_turns_and_gets_each_back_when_its_answer_has_left() {
+    async fn a_long_call_holds_a_connection_permit_until_its_response_is_sent() {
         let client = Client::new(None);
         let answer = || {
             call(Arc::clone(&client), async {
@@ -404,7 +404,7 @@ mod tests {
             unread.push(answer().await);
         }
         let mut next = Box::pin(answer());
-        assert!(next.as_mut().now_or_never().is_none(), "all turns are taken");
+        assert!(next.as_mut().now_or_never().is_none(), "all permits are taken");
         // Other connections and the member itself are not affected.
         call(Client::new(None), in_background(Length::Short, || ())).await;
         in_background(Length::Short, || ()).await;
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_reads_no_answers_gets_no_more() {
+    async fn unread_responses_block_further_responses_on_their_connection() {
         let client = Client::new(None);
         let half = vec![0; client.unsent_bytes_max() / 2];
         let answer = || call(Arc::clone(&client), async { held_until_sent(half.clone().into()) });

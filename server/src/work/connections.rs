@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_connections_are_closed_first_and_those_with_open_calls_only_without_a_login() {
+    fn unused_connections_are_closed_first_and_active_ones_only_if_unauthenticated() {
         let table = ConnectionTable::new(ClientLimits { connections: 64, ..ClientLimits::default() });
         let all = [1, 2, 3].map(|host| table.admit(from(host), 0).unwrap());
         let _watching = all[0].usage.begin_call();

@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(copy.read(0, 4).expect("was read a moment ago").expect("reads"), b"rows");
         copies.idle_max = Duration::ZERO;
         let permit = copies.permit().await;
-        assert!(copy.read(0, 4).is_none(), "its permit was taken");
+        assert!(copy.read(0, 4).is_none(), "the idle copy was closed");
         drop(copies.finished(file(), permit));
         copies.permit().await;
     }

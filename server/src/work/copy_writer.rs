@@ -68,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_whose_call_has_ended_is_not_finished() {
+    fn writing_a_copy_stops_when_its_call_has_ended() {
         let file = tempfile::tempfile().expect("a file");
         let waiting = Arc::new(());
         let mut writer = CopyWriter::new(&file, Arc::downgrade(&waiting), 0).expect("there is room");
         let half = vec![0; LOOK_EVERY_BYTES / 2];
-        writer.write_all(&half).expect("is waited for");
+        writer.write_all(&half).expect("the call is still waiting");
         drop(waiting);
-        writer.write_all(&half).expect("is not looked at yet");
+        writer.write_all(&half).expect("cancellation is not checked yet");
         let error = writer.write_all(&half).expect_err("the call has ended");
         assert!(error.to_string().contains("call has ended"), "{error}");
     }

@@ -109,7 +109,7 @@ async fn authentication_needs_a_root_and_only_root_disables_it() {
 }
 
 #[tokio::test]
-async fn a_token_ends_with_its_password_and_users_survive_a_restart() {
+async fn a_password_change_invalidates_tokens_and_users_survive_a_restart() {
     let mut server = TestServer::start_with(cheap_hashes);
     let mut auth = server.auth().await;
     add_user(&mut auth, "ann", &[(Access::Readwrite, "k/")]).await;
@@ -140,7 +140,7 @@ async fn a_token_ends_with_its_password_and_users_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_permission_and_its_stream_with_the_login() {
+async fn losing_permission_cancels_a_watch_and_an_invalid_token_ends_the_stream() {
     let server = TestServer::start_with(cheap_hashes);
     let mut auth = server.auth().await;
     add_user(&mut auth, "ann", &[(Access::Read, "k/"), (Access::Read, "q/")]).await;
@@ -189,7 +189,7 @@ async fn a_watch_of_a_client_without_a_login_ends_when_authentication_is_enabled
 }
 
 #[tokio::test]
-async fn a_certificate_logs_in_the_user_of_its_name() {
+async fn a_certificate_authenticates_the_user_in_its_common_name() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::create(folder.path(), "ca");
     let own = options(&authority, &authority.issue("server", &[HOST]));
@@ -211,7 +211,7 @@ async fn a_certificate_logs_in_the_user_of_its_name() {
     enable(&mut auth).await;
     assert_status(kv.put(put_request("a", "1")).await, Code::PermissionDenied, DENIED);
     let root = log_in(&mut auth, "root", "root").await.unwrap();
-    kv.put(by(&root, put_request("a", "1"))).await.expect("a token counts more than the certificate");
+    kv.put(by(&root, put_request("a", "1"))).await.expect("a token overrides the certificate");
     let grant = pb::AuthUserGrantRoleRequest { user: "ann".into(), role: "root".into() };
     auth.user_grant_role(by(&root, grant)).await.unwrap();
     kv.put(put_request("a", "2")).await.unwrap();
@@ -255,7 +255,7 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn passwords_and_tokens_are_in_no_file() {
+async fn passwords_and_tokens_are_never_written_to_disk() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("audit.log");
     let mut server = TestServer::start_with(|config| {
@@ -335,7 +335,7 @@ async fn a_write_without_a_login_does_not_enter_the_log() {
 }
 
 #[tokio::test]
-async fn a_password_hash_of_go_is_accepted() {
+async fn a_bcrypt_hash_from_go_is_accepted() {
     // The password "moved", hashed with etcd's bcrypt library (golang.org/x/crypto/bcrypt) and base64-encoded.
     const HASH: &str = "JDJhJDA0JFllcG52QTk1aUlyY0FlOFE4Vy5RNC5ncEE1YlUyMTd4UEhWNEg5bVI5UUxzRjdYV2JvRmlx";
     let server = TestServer::start_with(cheap_hashes);

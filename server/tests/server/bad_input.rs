@@ -83,7 +83,7 @@ fn put_op(key: &str) -> pb::RequestOp {
 }
 
 #[tokio::test]
-async fn a_request_above_the_request_limit_is_too_large_and_one_at_the_limit_is_not() {
+async fn the_request_size_limit_is_inclusive() {
     let server = TestServer::start_with(|config| config.max_request_bytes = 10_000);
     let mut kv = server.kv().await;
     let mut request = put_request("k", "");
@@ -106,7 +106,7 @@ async fn a_request_above_the_request_limit_is_too_large_and_one_at_the_limit_is_
 }
 
 #[tokio::test]
-async fn a_message_above_the_receive_limit_is_refused_in_grpcs_words_on_every_kind_of_call() {
+async fn a_message_above_the_receive_limit_gets_grpcs_error_on_every_kind_of_call() {
     let server = TestServer::start();
     let limit = 1_572_864 + 524_288;
     let refused = Ended {
@@ -132,7 +132,7 @@ async fn a_message_above_the_receive_limit_is_refused_in_grpcs_words_on_every_ki
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_message_end_the_call_with_an_internal_error() {
+async fn an_undecodable_message_ends_the_call_with_an_internal_error() {
     let server = TestServer::start();
     for path in [
         "/etcdserverpb.KV/Put",
@@ -159,7 +159,7 @@ async fn bytes_that_are_no_message_end_the_call_with_an_internal_error() {
 }
 
 #[tokio::test]
-async fn a_body_cut_short_or_missing_ends_the_call() {
+async fn a_truncated_or_missing_body_ends_the_call() {
     let server = TestServer::start();
     let put = framed(&put_request("a", "1").encode_to_vec());
     for length in [0, 1, 4, 5, put.len() - 1] {
@@ -189,7 +189,7 @@ fn compressed(message: &[u8]) -> Bytes {
 }
 
 #[tokio::test]
-async fn gzip_is_understood_on_every_kind_of_call_and_its_limits_count_unpacked_bytes() {
+async fn gzip_works_on_every_kind_of_call_and_limits_apply_after_decompression() {
     let server = TestServer::start();
     let headers: [(&str, &[u8]); 1] = [("grpc-encoding", b"gzip")];
     let fine = Ended { status: "0".into(), message: String::new() };
@@ -240,7 +240,7 @@ async fn unknown_services_and_methods_are_unimplemented_by_name() {
 }
 
 #[tokio::test]
-async fn metadata_that_is_not_utf8_is_refused_where_etcd_looks_at_it() {
+async fn non_utf8_metadata_is_refused_only_in_headers_that_etcd_reads() {
     let server = TestServer::start();
     let put = framed(&put_request("a", "1").encode_to_vec());
     let headers: [(&str, &[u8]); 1] = [("client-api-version", b"3.\xff")];
@@ -256,7 +256,7 @@ async fn metadata_that_is_not_utf8_is_refused_where_etcd_looks_at_it() {
 }
 
 #[tokio::test]
-async fn a_call_whose_time_is_up_is_not_carried_out() {
+async fn a_call_past_its_deadline_is_not_executed() {
     let server = TestServer::start();
     let put = framed(&put_request("late", "x").encode_to_vec());
     let headers: [(&str, &[u8]); 1] = [("grpc-timeout", b"0n")];
@@ -269,7 +269,7 @@ async fn a_call_whose_time_is_up_is_not_carried_out() {
 }
 
 #[tokio::test]
-async fn requiring_a_leader_is_fine_while_there_is_one() {
+async fn require_leader_calls_succeed_while_there_is_a_leader() {
     let server = TestServer::start();
     let mut request = tonic::Request::new(put_request("a", "1"));
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -316,7 +316,7 @@ async fn fields_that_contradict_each_other_are_refused() {
 }
 
 #[tokio::test]
-async fn enum_numbers_that_do_not_exist_are_refused_or_mean_what_they_mean_in_etcd() {
+async fn unknown_enum_values_are_handled_as_in_etcd() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     let invalid = "etcdserver: invalid sort option";
@@ -384,7 +384,7 @@ async fn txns_that_touch_a_key_twice_or_do_nothing_are_refused() {
 }
 
 #[tokio::test]
-async fn revisions_out_of_bounds_get_etcds_answers() {
+async fn out_of_range_revisions_are_handled_as_in_etcd() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     common::put(&mut kv, "a", "1").await;
@@ -453,7 +453,7 @@ async fn a_client_that_breaks_http2_loses_only_its_own_connection() {
 }
 
 #[tokio::test]
-async fn a_second_server_on_the_same_directory_is_refused_and_the_first_goes_on() {
+async fn a_second_server_on_the_same_directory_is_refused_and_the_first_keeps_serving() {
     let server = TestServer::start();
     let second = Server::start(server.config());
     match second {
@@ -468,7 +468,7 @@ async fn a_second_server_on_the_same_directory_is_refused_and_the_first_goes_on(
 }
 
 #[tokio::test]
-async fn a_directory_with_other_things_in_it_is_left_alone() {
+async fn a_directory_with_unrelated_files_is_refused_and_left_untouched() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("letter.txt"), "dear").unwrap();
     let error = Server::start(folkmoot_server::Config::alone_in(dir.path())).err().expect("is refused");

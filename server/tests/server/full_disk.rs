@@ -62,7 +62,7 @@ impl Drop for Disk {
 }
 
 #[tokio::test]
-async fn members_whose_disks_fill_alike_all_go_on() {
+async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     let Some(disk) = Disk::mount() else { return };
     let path = disk.dir.path().to_owned();
     let cluster = Cluster::start_with(3, |at, config| config.data_dir = path.join(format!("member-{at}")));
@@ -105,7 +105,7 @@ async fn a_disk_that_is_full_for_a_moment_needs_no_operator() {
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_puts_and_nothing_else_and_puts_return_without_a_restart() {
+async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
     let Some(disk) = Disk::mount() else { return };
     let mut server = TestServer::start_with(|config| config.data_dir = disk.dir.path().join("member"));
     let mut kv = server.kv().await;

@@ -176,7 +176,7 @@ async fn a_watch_continues_after_the_end_of_the_request_body() {
     let body = r#"{"create_request":{"key":"YQ=="}} {"create_request":{"key":"Yg==","watch_id":"5"}}"#;
     let mut watch = tokio::select! {
         biased;
-        _ = waits => panic!("no watcher was created"),
+        _ = waits => panic!("a request without a watcher must get no response"),
         watch = call(&server, "POST", "/v3/watch", &[], body) => Lines::of(watch),
     };
     assert_eq!(watch.response.headers()["grpc-metadata-content-type"], "application/grpc");
@@ -208,7 +208,7 @@ async fn requests_and_responses_of_a_stream_alternate_on_one_connection() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_an_error_when_its_time_is_up() {
+async fn a_stream_ends_with_an_error_at_its_deadline() {
     let server = TestServer::start();
     let body = r#"{"create_request":{"key":"YQ=="}}"#;
     let watch = call(&server, "POST", "/v3/watch", &[("grpc-timeout", "1S")], body).await;
@@ -249,7 +249,7 @@ async fn metadata_reaches_the_services() {
 }
 
 #[tokio::test]
-async fn browsers_may_call_and_unknown_hosts_may_not() {
+async fn cors_requests_are_allowed_and_unknown_hosts_are_rejected() {
     let server = TestServer::start_with(|config| config.host_whitelist = vec!["localhost".into()]);
     let response = call(&server, "OPTIONS", "/v3/kv/put", &[("origin", "http://a.example")], "").await;
     assert_eq!(

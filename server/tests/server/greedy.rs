@@ -47,7 +47,7 @@ async fn ask_and_take_nothing(address: &str, path: &str, request: &pb::RangeRequ
 }
 
 #[tokio::test]
-async fn many_snapshots_leave_a_member_with_few_descriptors_enough_of_them() {
+async fn many_snapshot_calls_do_not_exhaust_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(FILES_MAX, "512".to_owned())]);
     let mut kv = process.kv().await;
@@ -74,7 +74,7 @@ async fn many_snapshots_leave_a_member_with_few_descriptors_enough_of_them() {
 }
 
 #[tokio::test]
-async fn long_lists_that_nobody_takes_cost_little_memory() {
+async fn unread_large_ranges_use_little_memory() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), None);
     let mut kv = process.kv().await;

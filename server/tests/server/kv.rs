@@ -36,7 +36,7 @@ async fn headers_name_cluster_member_revision_and_term() {
 }
 
 #[tokio::test]
-async fn a_put_gives_back_what_was_before() {
+async fn a_put_returns_the_previous_value() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     put(&mut kv, "a", "1").await;
@@ -120,7 +120,7 @@ async fn a_range_stream_that_is_sorted_or_filtered_has_each_key_once_and_in_orde
         }
         let keys: Vec<_> = keys.into_iter().map(|number| bytes(&format!("k{number:02}"))).collect();
         assert_eq!((got, last), (keys, Some((101, 100, false))), "{request:?}");
-        assert!(count > 2, "it comes in parts");
+        assert!(count > 2, "the range is streamed in several parts");
     }
 }
 
@@ -162,7 +162,7 @@ async fn a_txn_compares_and_takes_one_branch() {
 }
 
 #[tokio::test]
-async fn a_read_only_txn_and_an_empty_one_read_the_present() {
+async fn read_only_and_empty_txns_do_not_advance_the_revision() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     put(&mut kv, "a", "1").await;
@@ -176,7 +176,7 @@ async fn a_read_only_txn_and_an_empty_one_read_the_present() {
 }
 
 #[tokio::test]
-async fn compaction_forgets_the_past_and_keeps_the_present() {
+async fn compaction_drops_old_revisions_and_keeps_current_values() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     for value in ["1", "2", "3"] {

@@ -12,7 +12,7 @@ fn grant(id: i64, ttl: i64) -> pb::LeaseGrantRequest {
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_looked_at_and_revoked_with_its_keys() {
+async fn a_lease_is_granted_queried_and_revoked_with_its_keys() {
     let server = TestServer::start();
     let (mut lease, mut kv) = (server.lease().await, server.kv().await);
     let granted = lease.lease_grant(grant(0, 60)).await.unwrap().into_inner();
@@ -44,7 +44,7 @@ async fn a_lease_is_granted_looked_at_and_revoked_with_its_keys() {
 }
 
 #[tokio::test]
-async fn keepalives_are_answered_in_order_and_unknown_leases_have_no_time() {
+async fn keepalives_are_answered_in_order_and_unknown_leases_get_ttl_zero() {
     let server = TestServer::start();
     let mut lease = server.lease().await;
     lease.lease_grant(grant(5, 60)).await.unwrap();
@@ -59,7 +59,7 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_have_no_time() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_not_kept_alive_ends_and_takes_its_keys() {
+async fn a_lease_that_is_not_kept_alive_expires_and_deletes_its_keys() {
     let server = TestServer::start();
     let (mut lease, mut kv, mut watcher) = (server.lease().await, server.kv().await, server.watcher().await);
     let granted = lease.lease_grant(grant(9, 1)).await.unwrap().into_inner();
@@ -72,7 +72,7 @@ async fn a_lease_that_is_not_kept_alive_ends_and_takes_its_keys() {
 }
 
 #[tokio::test]
-async fn bounds_of_leases_are_etcds() {
+async fn lease_limits_match_etcd() {
     let server = TestServer::start();
     let (mut lease, mut kv) = (server.lease().await, server.kv().await);
     assert_status(
@@ -101,7 +101,7 @@ async fn bounds_of_leases_are_etcds() {
 }
 
 #[tokio::test]
-async fn the_shortest_lease_follows_the_election_timeout() {
+async fn the_minimum_ttl_depends_on_the_election_timeout() {
     let server = TestServer::start_with(|config| (config.heartbeat_ms, config.election_ms) = (100, 1000));
     let granted = server.lease().await.lease_grant(grant(1, 1)).await.unwrap().into_inner();
     assert_eq!(granted.ttl, 2);

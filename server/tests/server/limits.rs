@@ -144,7 +144,7 @@ async fn connections_are_limited_by_address_and_by_rate() {
 }
 
 #[tokio::test]
-async fn watches_are_limited_and_a_cancelled_one_frees_its_place() {
+async fn watches_are_limited_and_cancelling_frees_a_slot() {
     let server = with_limits(|limits| (limits.watches, limits.watches_per_connection) = (3, 2));
     let (mut one, mut other) = (server.watcher().await, server.watcher().await);
     let invalid = pb::WatchCreateRequest { range_end: bytes("a"), ..watch_key("b") };
@@ -200,7 +200,7 @@ async fn ranges_and_transactions_are_limited() {
 }
 
 #[tokio::test]
-async fn writes_above_the_limit_of_pending_ones_are_rejected_without_an_effect() {
+async fn writes_above_the_pending_limit_are_rejected_without_effect() {
     let server = with_limits(|limits| limits.pending_proposals = 1);
     let mut kv = server.kv().await;
     let results = join_all((0..1000).map(async |_| kv.clone().put(put_request("a", "1")).await)).await;

@@ -51,7 +51,7 @@ async fn increments_of_many_clients_are_all_counted() {
 }
 
 #[tokio::test]
-async fn watchers_of_many_streams_on_all_runtimes_hear_the_same() {
+async fn watchers_on_all_runtimes_receive_the_same_events() {
     let server = TestServer::start_with(|config| config.runtime_threads = 3);
     let mut watchers = Vec::new();
     for _ in 0..30 {
@@ -74,7 +74,7 @@ async fn watchers_of_many_streams_on_all_runtimes_hear_the_same() {
 }
 
 #[tokio::test]
-async fn clients_that_go_away_in_the_middle_leave_nothing_behind_that_hurts() {
+async fn the_server_keeps_serving_after_clients_disconnect_mid_call() {
     let server = TestServer::start();
     for _ in 0..20 {
         let mut kv = server.kv().await;
@@ -251,7 +251,7 @@ async fn large_values_of_many_clients_wait_for_room_and_are_all_written() {
 }
 
 #[tokio::test]
-async fn a_place_in_the_queue_of_a_lock_goes_with_the_time_of_who_asked_for_it() {
+async fn a_lock_waiters_key_is_deleted_when_its_deadline_expires() {
     let server = TestServer::start();
     let ask = |millis: &str| {
         let lock = folkmoot_proto::v3lockpb::LockRequest { name: bytes("queue"), lease: 0 };
@@ -259,8 +259,8 @@ async fn a_place_in_the_queue_of_a_lock_goes_with_the_time_of_who_asked_for_it()
         request.metadata_mut().insert("grpc-timeout", millis.parse().unwrap());
         request
     };
-    server.lock().await.lock(ask("60S")).await.expect("nobody holds it");
-    server.lock().await.lock(ask("1S")).await.expect_err("is held");
+    server.lock().await.lock(ask("60S")).await.expect("the lock is free");
+    server.lock().await.lock(ask("1S")).await.expect_err("the lock is held");
     // The second client's key is deleted only after its call has failed, so watch for the deletion instead of sleeping.
     let mut watcher = server.watcher().await;
     watcher

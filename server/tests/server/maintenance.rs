@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 
 #[tokio::test]
-async fn status_tells_who_leads_and_how_far_it_is() {
+async fn status_reports_leader_indexes_and_sizes() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     put(&mut kv, "a", "1").await;
@@ -27,7 +27,7 @@ async fn status_tells_who_leads_and_how_far_it_is() {
 }
 
 #[tokio::test]
-async fn the_member_list_shows_what_the_member_announced() {
+async fn the_member_list_shows_the_members_advertised_attributes() {
     let server = TestServer::start();
     let request = pb::MemberListRequest { linearizable: true };
     let list = server.cluster().await.member_list(request).await.unwrap().into_inner();
@@ -77,7 +77,7 @@ async fn alarms_are_raised_listed_and_cleared_and_the_space_alarm_stops_puts() {
 }
 
 #[tokio::test]
-async fn a_full_store_refuses_puts_before_it_looks_at_them_and_raises_the_alarm() {
+async fn a_store_over_quota_refuses_puts_before_other_checks_and_raises_the_alarm() {
     let server = TestServer::start_with(|config| config.quota_backend_bytes = 1);
     let mut kv = server.kv().await;
     // The key is missing as well, but the quota is checked first.
@@ -143,7 +143,7 @@ async fn a_snapshot_ends_with_the_checksum_of_its_bytes() {
 }
 
 #[tokio::test]
-async fn snapshots_that_are_not_read_make_others_wait_and_puts_go_on() {
+async fn unread_snapshots_block_further_snapshots_but_not_puts() {
     const CALLS: usize = 60;
     let server = TestServer::start();
     let mut kv = server.kv().await;
@@ -162,7 +162,7 @@ async fn snapshots_that_are_not_read_make_others_wait_and_puts_go_on() {
         unread.push(calls.join_next().await.unwrap().unwrap());
     }
     put(&mut kv, "after", "1").await;
-    assert!(calls.try_join_next().is_none(), "there are more copies than permits");
+    assert!(calls.try_join_next().is_none(), "a snapshot started without a permit");
     // Each snapshot that ends lets the next one begin.
     for _ in SNAPSHOT_COPIES_MAX..CALLS {
         drop(unread.pop());
@@ -188,7 +188,7 @@ async fn defragment_and_move_leader_answer_without_a_header() {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_judged_but_not_begun() {
+async fn a_downgrade_is_validated_but_not_started() {
     let server = TestServer::start();
     let mut maintenance = server.maintenance().await;
     let ask = |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
@@ -209,7 +209,7 @@ async fn a_downgrade_is_judged_but_not_begun() {
 }
 
 #[tokio::test]
-async fn grpc_health_knows_the_empty_name_only() {
+async fn grpc_health_accepts_only_the_empty_service_name() {
     let server = TestServer::start();
     let mut health = HealthClient::new(server.channel().await);
     let ask = |service: &str| HealthCheckRequest { service: service.into() };
@@ -230,7 +230,7 @@ async fn http(server: &TestServer, request: &str) -> (String, String) {
 }
 
 #[tokio::test]
-async fn plain_http_on_the_same_port_tells_health_and_version() {
+async fn plain_http_on_the_client_port_serves_health_and_version() {
     let server = TestServer::start();
     let good = "{\"health\":\"true\",\"reason\":\"\"}";
     for path in ["/health", "/health?serializable=true"] {

@@ -89,7 +89,7 @@ async fn operations_are_counted_as_etcd_counts_them() {
 }
 
 #[tokio::test]
-async fn a_watch_whose_client_is_gone_was_cancelled() {
+async fn a_watch_of_a_disconnected_client_counts_as_cancelled() {
     let server = TestServer::start();
     for _ in 0..3 {
         let mut watcher = server.watcher().await;

@@ -324,7 +324,7 @@ async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&
 }
 
 #[tokio::test]
-async fn each_call_is_open_to_the_callers_that_the_table_names() {
+async fn each_call_admits_only_the_callers_listed_in_the_table() {
     let server = TestServer::start_with(cheap_hashes);
     let (mut auth, mut kv, mut leases) = (server.auth().await, server.kv().await, server.lease().await);
     for (lease, key) in [(6, "r/foreign"), (7, "k/leased"), (8, "k/revoked"), (9, "q/leased")] {

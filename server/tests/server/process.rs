@@ -120,7 +120,7 @@ impl Process {
 }
 
 #[tokio::test]
-async fn a_signal_ends_a_member_that_waits_for_others() {
+async fn a_signal_stops_a_member_that_is_waiting_for_its_peers() {
     let dir = tempfile::tempdir().unwrap();
     let port = folkmoot_harness::Port::reserve().unwrap().keep();
     let mut process = Process::start_with(dir.path(), &[(PEER_PORT, port.to_string())]);
@@ -171,7 +171,7 @@ async fn a_signal_ends_the_process_soon_and_by_that_signal() {
 }
 
 #[tokio::test]
-async fn signals_that_mean_nothing_to_a_member_do_not_end_it() {
+async fn unrelated_signals_do_not_stop_a_member() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), None);
     let mut kv = process.kv().await;
@@ -203,7 +203,7 @@ async fn write_until_gone(
                 match kv.put(put_request(&key, &value)).await {
                     Ok(response) => {
                         let revision = response.into_inner().header.unwrap().revision;
-                        acknowledge.send((key, revision)).expect("the test listens");
+                        acknowledge.send((key, revision)).expect("the receiver is open");
                     }
                     Err(_) => return,
                 }
@@ -238,7 +238,7 @@ async fn assert_holds(process: &mut Process, acknowledged: &BTreeMap<String, i64
 }
 
 #[tokio::test]
-async fn a_process_killed_under_load_comes_back_with_everything_it_acknowledged() {
+async fn a_process_killed_under_load_keeps_all_acknowledged_writes() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = BTreeMap::new();
     for round in 0..5 {
@@ -255,7 +255,7 @@ async fn a_process_killed_under_load_comes_back_with_everything_it_acknowledged(
 }
 
 #[tokio::test]
-async fn a_disk_that_takes_no_more_ends_the_process_and_loses_nothing() {
+async fn a_failed_disk_write_ends_the_process_without_data_loss() {
     let dir = tempfile::tempdir().unwrap();
     // The first log segment fits within the file size limit, but the second does not.
     let mut process = Process::start(dir.path(), Some(8 << 20));

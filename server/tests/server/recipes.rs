@@ -14,7 +14,7 @@ async fn lease(server: &TestServer, id: i64) -> i64 {
 }
 
 #[tokio::test]
-async fn a_lock_is_held_by_one_and_passed_on() {
+async fn a_lock_has_one_holder_and_passes_to_the_next_waiter() {
     let server = TestServer::start();
     let (one, two) = (lease(&server, 0x11).await, lease(&server, 0x22).await);
     let mut lock = server.lock().await;
@@ -40,7 +40,7 @@ async fn a_lock_is_held_by_one_and_passed_on() {
 }
 
 #[tokio::test]
-async fn whoever_stops_waiting_for_a_lock_leaves_the_line() {
+async fn a_cancelled_lock_waiter_leaves_the_queue() {
     let server = TestServer::start();
     let (one, two) = (lease(&server, 1).await, lease(&server, 2).await);
     let mut lock = server.lock().await;
@@ -58,7 +58,7 @@ async fn whoever_stops_waiting_for_a_lock_leaves_the_line() {
 }
 
 #[tokio::test]
-async fn errors_of_lock_and_election_lose_their_code() {
+async fn lock_and_election_errors_have_the_code_unknown() {
     let server = TestServer::start();
     let (mut lock, mut election) = (server.lock().await, server.election().await);
     assert_status(
@@ -85,7 +85,7 @@ async fn errors_of_lock_and_election_lose_their_code() {
 }
 
 #[tokio::test]
-async fn a_lock_without_a_lease_gets_one_of_a_minute() {
+async fn a_lock_without_a_lease_gets_a_60_second_lease() {
     let server = TestServer::start();
     let held =
         server.lock().await.lock(LockRequest { name: bytes("l"), lease: 0 }).await.unwrap().into_inner();

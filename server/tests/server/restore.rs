@@ -25,7 +25,7 @@ async fn hash(server: &TestServer) -> u32 {
 }
 
 #[tokio::test]
-async fn a_restored_member_has_keys_history_and_leases_and_is_somebody_else() {
+async fn a_restored_member_keeps_keys_history_and_leases_under_a_new_id() {
     let server = TestServer::start();
     let mut kv = server.kv().await;
     for value in ["1", "2", "3"] {
@@ -65,7 +65,7 @@ async fn a_restored_member_has_keys_history_and_leases_and_is_somebody_else() {
 }
 
 #[tokio::test]
-async fn a_damaged_backup_and_a_full_directory_are_refused() {
+async fn a_corrupt_backup_and_a_non_empty_directory_are_refused() {
     let server = TestServer::start();
     put(&mut server.kv().await, "a", "1").await;
     let backup = back_up(&server, pb::SnapshotRequest {}).await;

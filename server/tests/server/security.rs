@@ -183,7 +183,7 @@ async fn a_unix_socket_is_served_and_removed() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_the_server_signs_survives_a_restart() {
+async fn a_self_signed_certificate_survives_a_restart() {
     let mut server = TestServer::start_with(|config| {
         encrypted(config, TlsOptions { auto_tls: true, ..Default::default() })
     });
@@ -198,7 +198,7 @@ async fn a_certificate_that_the_server_signs_survives_a_restart() {
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_named_before_anything_is_created() {
+fn an_unusable_tls_file_is_reported_before_anything_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::create(folder.path(), "ca");
     let mut own = options(&authority, &authority.issue("server", &[HOST]));
@@ -240,7 +240,7 @@ async fn silent_connections_harm_no_client() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
+fn a_port_in_use_is_named_in_the_error() {
     let (first, folder) = (TestServer::start(), tempfile::tempdir().unwrap());
     let url = format!("http://{}", first.addr());
     let config = Config { listen_metrics_urls: vec![url.clone()], ..Config::alone_in(folder.path()) };

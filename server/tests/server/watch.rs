@@ -6,7 +6,7 @@ use folkmoot_proto::mvccpb::event::EventType;
 use pb::watch_request::RequestUnion;
 
 #[tokio::test]
-async fn a_watcher_hears_of_puts_and_deletes_of_its_key() {
+async fn a_watcher_receives_puts_and_deletes_of_its_key() {
     let server = TestServer::start();
     let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
     let created = watcher.create(pb::WatchCreateRequest { prev_kv: true, ..watch_key("a") }).await;
@@ -72,7 +72,7 @@ async fn a_txn_is_one_response_with_all_its_events_in_order() {
 }
 
 #[tokio::test]
-async fn a_cancelled_watcher_is_told_so_and_hears_nothing_more() {
+async fn a_cancelled_watcher_gets_a_confirmation_and_no_more_events() {
     let server = TestServer::start();
     let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
     let first = watcher.create(watch_key("a")).await.watch_id;
@@ -89,7 +89,7 @@ async fn a_cancelled_watcher_is_told_so_and_hears_nothing_more() {
 }
 
 #[tokio::test]
-async fn progress_is_told_when_asked_and_only_while_there_are_watchers() {
+async fn progress_is_sent_on_request_and_only_while_there_are_watchers() {
     let server = TestServer::start();
     let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -105,7 +105,7 @@ async fn progress_is_told_when_asked_and_only_while_there_are_watchers() {
 }
 
 #[tokio::test]
-async fn a_watcher_below_the_compacted_revision_is_cancelled_with_it() {
+async fn a_watcher_of_compacted_history_is_cancelled_with_the_compact_revision() {
     let server = TestServer::start();
     let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
     for value in ["1", "2", "3"] {
@@ -120,7 +120,7 @@ async fn a_watcher_below_the_compacted_revision_is_cancelled_with_it() {
 }
 
 #[tokio::test]
-async fn the_stream_goes_on_after_the_client_closed_its_side() {
+async fn the_stream_stays_open_after_the_client_half_closes() {
     let server = TestServer::start();
     let (mut kv, mut watcher) = (server.kv().await, server.watcher().await);
     watcher.create(watch_key("a")).await;
@@ -132,7 +132,7 @@ async fn the_stream_goes_on_after_the_client_closed_its_side() {
 }
 
 #[tokio::test]
-async fn rejected_watchers_carry_etcds_reasons_and_the_stream_goes_on() {
+async fn rejected_watchers_carry_etcds_reasons_and_the_stream_stays_open() {
     let server = TestServer::start();
     let mut watcher = server.watcher().await;
     let taken = pb::WatchCreateRequest { watch_id: 7, ..watch_key("a") };
@@ -171,7 +171,7 @@ async fn a_slow_reader_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_large_revision_comes_in_fragments_if_asked_for_and_else_whole() {
+async fn a_large_revision_is_fragmented_only_on_request() {
     let server = TestServer::start_with(|config| config.max_request_bytes = 600_000);
     let mut kv = server.kv().await;
     let value = "x".repeat(290_000);
@@ -195,7 +195,7 @@ async fn a_large_revision_comes_in_fragments_if_asked_for_and_else_whole() {
 }
 
 #[tokio::test]
-async fn periodic_progress_comes_while_nothing_happens() {
+async fn idle_watchers_receive_periodic_progress_notifications() {
     let server = TestServer::start_with(|config| {
         config.watch_progress_notify_interval = std::time::Duration::from_millis(100);
     });

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_the_flushed_batches_and_as_many_of_the_others_as_asked() {
+    fn a_crash_keeps_flushed_batches_and_a_chosen_prefix_of_the_rest() {
         for kept in 0..=3 {
             let engine = SimEngine::default();
             put(&engine, "a", "flushed");

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_entries_survive_power_cuts_and_segments_are_purged_and_used_again() {
+    fn synced_entries_survive_power_cuts_and_segment_recycling() {
         for seed in 0..40 {
             let mut random = Random::new(seed, "test", 0);
             let mut disk = SimDisk::new();

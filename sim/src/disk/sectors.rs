@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_failed_sync_another_one_proves_nothing() {
+    fn a_retried_sync_does_not_recover_the_writes_of_a_failed_sync() {
         let mut disk = SimDisk::new();
         disk.create("a", 64 * SECTOR_BYTES).unwrap();
         disk.write("a", 0, &[2; 64 * SECTOR_BYTES]);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_takes_any_of_the_sectors_that_were_not_synced_and_no_other() {
+    fn a_power_cut_loses_a_random_subset_of_unsynced_sectors() {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..50 {
             let mut disk = SimDisk::new();

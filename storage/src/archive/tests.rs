@@ -102,7 +102,7 @@ fn every_flipped_bit_of_an_archive_is_noticed() {
 }
 
 #[test]
-fn an_archive_of_a_newer_version_is_named_as_such() {
+fn a_newer_archive_is_refused_with_its_version() {
     let mut bytes = small_archive();
     bytes[8] = 2;
     let crc = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]);
@@ -112,7 +112,7 @@ fn an_archive_of_a_newer_version_is_named_as_such() {
 }
 
 #[test]
-fn an_archive_of_a_view_leaves_out_what_is_written_meanwhile() {
+fn an_archive_of_a_view_excludes_later_writes() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine = RocksEngine::open(dir.path(), EngineOptions::default()).expect("open");
     fill(&engine, 500);
@@ -180,7 +180,7 @@ fn a_restored_directory_has_the_rows_the_identity_and_the_log_start() {
     expected.push((Family::Sys, b"member/2".to_vec(), b"new".to_vec()));
     expected.sort();
     assert_eq!(rows_of(&engine), expected);
-    assert_eq!(names(dir.path()).len(), 2, "nothing is left beside");
+    assert_eq!(names(dir.path()).len(), 2, "no temporary directory is left");
 }
 
 #[test]

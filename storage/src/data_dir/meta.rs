@@ -83,21 +83,21 @@ mod tests {
     const META: Meta = Meta { identity: OURS, disk_id: Some(0xabc) };
 
     #[test]
-    fn a_description_from_a_newer_version_is_named_as_such() {
+    fn a_newer_meta_file_is_refused_with_its_format() {
         let text = b"folkmoot data directory\nformat 4\nanything\n";
         let error = decode(Path::new("meta"), text).expect_err("newer");
         assert!(matches!(error, StorageError::UnsupportedFormat { format: 4, .. }), "{error}");
     }
 
     #[test]
-    fn a_description_of_the_first_format_is_read() {
+    fn a_meta_file_of_format_1_is_read() {
         let fields = [("format", "1".into()), ("cluster", "c1".into()), ("member", "3e".into())];
         let meta = decode(Path::new("meta"), &text::encode(TITLE, &fields)).expect("old");
         assert_eq!(meta, Meta { disk_id: None, ..META });
     }
 
     #[test]
-    fn every_flipped_bit_of_the_description_is_noticed() {
+    fn every_flipped_bit_of_the_meta_file_is_noticed() {
         let bytes = encode(OURS, 0xabc, FORMAT);
         assert_eq!(decode(Path::new("meta"), &bytes).expect("whole"), META);
         for bit in 0..bytes.len() * 8 {

@@ -27,7 +27,7 @@ fn snapshot(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_new_directory_is_its_owners_only_and_comes_back() {
+fn a_new_directory_has_mode_0700_and_can_be_reopened() {
     let dir = tempfile::tempdir().expect("temp dir");
     let path = dir.path().join("above").join("data");
     let data = DataDir::open(&path, create(OURS)).expect("create");
@@ -51,7 +51,7 @@ fn a_directory_that_must_exist_is_not_made() {
 }
 
 #[test]
-fn a_second_process_is_refused_and_told_who_is_there() {
+fn a_second_process_is_refused_with_the_pid_of_the_lock_holder() {
     let dir = tempfile::tempdir().expect("temp dir");
     let first = DataDir::open(dir.path(), create(OURS)).expect("create");
     let error = DataDir::open(dir.path(), create(OURS)).expect_err("locked").to_string();
@@ -96,7 +96,7 @@ fn the_directory_of_another_member_or_cluster_is_refused_and_untouched() {
 }
 
 #[test]
-fn a_creation_cut_short_anywhere_is_completed() {
+fn an_interrupted_creation_is_completed_at_the_next_open() {
     let whole = tempfile::tempdir().expect("temp dir");
     drop(DataDir::open(whole.path(), create(OURS)).expect("create"));
     let steps: [&[&str]; 7] = [
@@ -150,7 +150,7 @@ fn temp_paths_differ_and_are_emptied_at_start() {
 }
 
 #[test]
-fn arriving_snapshots_do_not_survive_a_start() {
+fn staged_snapshots_are_removed_at_startup() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = DataDir::open(dir.path(), create(OURS)).expect("create");
     let staged = stage(&data, "1");
@@ -177,7 +177,7 @@ fn a_directory_of_the_first_format_gets_a_disk_id_that_stays() {
     let dir = tempfile::tempdir().expect("temp dir");
     drop(DataDir::open(dir.path(), create(OURS)).expect("create"));
     fs::write(dir.path().join(DB).join("x"), b"rows").expect("write");
-    fs::remove_dir(dir.path().join(SNAP)).expect("did not exist then");
+    fs::remove_dir(dir.path().join(SNAP)).expect("remove snap, which format 1 lacks");
     let fields = [
         ("format", "1".to_owned()),
         ("cluster", OURS.cluster_id.to_string()),
@@ -245,7 +245,7 @@ fn install_until(data: &DataDir, staged: &Path, end: Option<Step>) -> Vec<Step> 
 }
 
 #[test]
-fn an_engine_takes_the_place_of_the_old_one_and_waste_goes() {
+fn an_installed_engine_replaces_the_old_engine() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = DataDir::open(dir.path(), create(OURS)).expect("create");
     fs::write(data.db_dir().join("old"), b"old").expect("write");
@@ -254,19 +254,19 @@ fn an_engine_takes_the_place_of_the_old_one_and_waste_goes() {
         let new = data.install_engine(&stage(&data, name)).expect("install");
         assert_eq!(new, data.db_dir());
         assert_eq!(new, dir.path().join(format!("db.{}", round + 1)));
-        assert!(old.exists(), "it may still be read");
+        assert!(old.exists(), "the old engine may still have readers");
         data.remove_old_engine(&new).expect("does nothing");
         data.remove_old_engine(&old).expect("remove");
         assert_eq!(engine_alone(&data), staged_files(name));
     }
     drop(data);
     let data = DataDir::open(dir.path(), create(OURS)).expect("open");
-    assert!(!data.is_new(), "an engine that came as a snapshot is something written");
+    assert!(!data.is_new(), "a directory with an installed snapshot is not new");
     assert_eq!(engine_alone(&data), staged_files("two"));
 }
 
 #[test]
-fn two_engines_installed_shortly_after_each_other_do_not_disturb_those_in_use() {
+fn back_to_back_installs_keep_older_engines_until_a_restart() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = DataDir::open(dir.path(), create(OURS)).expect("create");
     let one = data.install_engine(&stage(&data, "one")).expect("install");
@@ -278,7 +278,7 @@ fn two_engines_installed_shortly_after_each_other_do_not_disturb_those_in_use() 
 }
 
 #[test]
-fn an_installation_cut_short_anywhere_leaves_the_old_engine_or_the_new_one() {
+fn an_interrupted_install_leaves_either_the_old_or_the_new_engine() {
     // Replace the original `db` in the first round, and a previously installed engine in the second.
     for installed_before in [false, true] {
         for (at, end) in Step::ALL.into_iter().map(Some).chain([None]).enumerate() {
@@ -314,7 +314,7 @@ fn an_installation_cut_short_anywhere_leaves_the_old_engine_or_the_new_one() {
 }
 
 #[test]
-fn a_pointer_half_written_counts_for_nothing() {
+fn a_half_written_pointer_file_is_ignored() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = DataDir::open(dir.path(), create(OURS)).expect("create");
     install_until(&data, &stage(&data, "new"), Some(Step::ReplacePointer));
@@ -328,7 +328,7 @@ fn a_pointer_half_written_counts_for_nothing() {
 }
 
 #[test]
-fn the_removal_of_old_engines_cut_short_is_completed() {
+fn an_interrupted_removal_of_an_old_engine_is_completed() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = DataDir::open(dir.path(), create(OURS)).expect("create");
     for file in ["a", "b"] {
@@ -382,7 +382,7 @@ fn a_damaged_pointer_is_refused_and_the_engines_are_untouched() {
 }
 
 #[test]
-fn engines_without_a_description_beside_them_are_refused_and_untouched() {
+fn engines_without_a_meta_file_are_refused_and_untouched() {
     for has_pointer in [false, true] {
         let dir = tempfile::tempdir().expect("temp dir");
         let data = DataDir::open(dir.path(), create(OURS)).expect("create");
@@ -400,7 +400,7 @@ fn engines_without_a_description_beside_them_are_refused_and_untouched() {
 }
 
 #[test]
-fn only_names_that_it_gives_are_numbers_of_engines() {
+fn only_canonical_directory_names_parse_as_engine_numbers() {
     for name in ["db", "db.1", "db.18446744073709551615"] {
         assert_eq!(EngineNumber::from_name(name).expect(name).to_string(), name);
     }
@@ -411,7 +411,7 @@ fn only_names_that_it_gives_are_numbers_of_engines() {
 }
 
 #[test]
-fn the_number_of_a_start_grows_also_when_the_clock_goes_back() {
+fn the_boot_number_grows_even_if_the_clock_goes_back() {
     let dir = tempfile::tempdir().expect("temp dir");
     let boot = |at_least| {
         let data = DataDir::open(dir.path(), create(OURS)).expect("open");

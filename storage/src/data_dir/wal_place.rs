@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn inside_of_the_data_directory_the_log_has_its_usual_place() {
+    fn a_wal_dir_inside_the_data_directory_uses_the_default_location() {
         let dir = tempfile::tempdir().expect("temp dir");
         for wal_dir in ["wal", "member/wal"] {
             let data = dir.path().join(wal_dir.replace('/', "-"));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_never_left_behind() {
+    fn changing_wal_dir_is_refused_until_the_log_is_moved() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (data, wal) = (dir.path().join("data"), dir.path().join("wal"));
         write(&open(&data, None).expect("create"));

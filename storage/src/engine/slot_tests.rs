@@ -114,7 +114,7 @@ proptest! {
 }
 
 #[test]
-fn a_call_that_began_before_a_swap_ends_on_the_old_engine() {
+fn a_scan_started_before_a_swap_finishes_on_the_old_engine() {
     let dir = tempfile::tempdir().expect("temp dir");
     let [old, new] = ["old", "new"].map(|name| {
         let engine = open(&dir.path().join(name), EngineKind::default());
@@ -136,5 +136,5 @@ fn a_call_that_began_before_a_swap_ends_on_the_old_engine() {
     slot.scan(Family::Sys, &[], None, &mut visit).expect("scan");
     assert_eq!(seen, vec![b"old".to_vec(); 10]);
     assert_eq!(slot.get(Family::Sys, &[0]).expect("get").expect("there"), "new");
-    assert!(Arc::strong_count(&replaced.expect("swapped")) == 1, "the scan has let go of it");
+    assert!(Arc::strong_count(&replaced.expect("swapped")) == 1, "the scan released the old engine");
 }

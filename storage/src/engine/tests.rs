@@ -137,7 +137,7 @@ fn compacting_gives_back_the_space_of_removed_rows() {
 }
 
 #[test]
-fn a_database_keeps_its_engine_and_can_be_copied_to_any_other() {
+fn a_database_can_be_copied_to_another_engine_but_not_opened_with_one() {
     let dir = tempfile::tempdir().expect("temp dir");
     for from in EngineKind::ALL {
         let source = open(&dir.path().join(from.name()), from);

@@ -102,7 +102,7 @@ fn some_snapshot(dir: &Path) -> SnapshotFiles {
 }
 
 #[test]
-fn a_snapshot_travels_and_becomes_the_engine() {
+fn a_transferred_snapshot_is_installed_as_the_engine() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
     assert_eq!(snapshot.applied, applied(200));
@@ -158,7 +158,7 @@ fn every_engine_loads_an_archive_and_only_rocksdb_a_checkpoint() {
 }
 
 #[test]
-fn snapshots_made_while_rows_are_written_hold_a_prefix_of_them() {
+fn a_snapshot_made_during_writes_holds_a_consistent_prefix() {
     let dir = tempfile::tempdir().expect("temp dir");
     // Use small write buffers, so that RocksDB flushes and compacts while snapshots are being taken.
     let engine = RocksEngine::open(&dir.path().join("sender"), SMALL).expect("open");
@@ -178,7 +178,7 @@ fn snapshots_made_while_rows_are_written_hold_a_prefix_of_them() {
             let made = make(&engine, &dir.path().join(number.to_string())).expect("make");
             let copy = RocksEngine::open_read_only(&made.dir, SMALL).expect("open");
             let index = made.applied.index.0;
-            assert!(index > last, "everything written before is in it");
+            assert!(index > last, "the snapshot includes all earlier writes");
             last = index;
             for family in [Family::Rev, Family::Idx, Family::Lease, Family::Sys] {
                 assert_eq!(count(&copy, family), index, "{family:?}");
@@ -189,7 +189,7 @@ fn snapshots_made_while_rows_are_written_hold_a_prefix_of_them() {
 }
 
 #[test]
-fn a_snapshot_stays_as_it_is_while_the_engine_goes_on() {
+fn a_snapshot_is_unaffected_by_later_writes_and_compaction() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine = open(&dir.path().join("sender"));
     for index in 1..=100 {
@@ -214,7 +214,7 @@ fn a_snapshot_never_replaces_a_directory() {
     write_entry(&engine, 1);
     fs::create_dir(dir.path().join("made")).expect("dir");
     fs::write(dir.path().join("made").join("precious"), b"x").expect("write");
-    make(&engine, &dir.path().join("made")).expect_err("there is something");
+    make(&engine, &dir.path().join("made")).expect_err("the directory exists");
     assert!(dir.path().join("made").join("precious").exists());
 }
 
@@ -238,7 +238,7 @@ fn the_snapshot_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn rows_of_a_newer_version_are_refused_and_named_as_such() {
+fn rows_of_a_newer_schema_are_refused_with_their_version() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine = open(&dir.path().join("sender"));
     let mut batch = WriteBatch::new();
@@ -264,7 +264,7 @@ fn a_snapshot_without_one_of_its_files_is_refused() {
 }
 
 #[test]
-fn a_cut_or_damaged_table_is_refused_wherever_the_damage_is() {
+fn a_truncated_or_damaged_sst_file_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     let snapshot = some_snapshot(dir.path());
     let copy = dir.path().join("received");
@@ -299,7 +299,7 @@ fn a_cut_or_damaged_table_is_refused_wherever_the_damage_is() {
 }
 
 #[test]
-fn an_empty_directory_is_no_snapshot_and_becomes_none() {
+fn an_empty_directory_is_refused_as_a_snapshot_and_stays_empty() {
     let dir = tempfile::tempdir().expect("temp dir");
     assert!(matches!(refusal(dir.path()), StorageError::SnapshotDamaged { .. }));
     mark_installed(dir.path(), LogIndex(1)).expect_err("nothing to mark");

@@ -205,7 +205,7 @@ impl SimDisk {
     }
 
     pub fn state(&self) -> MutexGuard<'_, DiskState> {
-        self.0.lock().expect("a test that panicked is over")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -67,7 +67,7 @@ mod on_real_files {
     }
 
     #[test]
-    fn a_full_segment_is_followed_by_another_and_purged_ones_are_used_again() {
+    fn full_segments_rotate_and_purged_segments_are_recycled() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (mut wal, _) = Wal::open_on(RealDisk::new(dir.path()), identity(), SMALL).expect("open");
         let data = [7; 1000];
@@ -87,7 +87,7 @@ mod on_real_files {
         assert_eq!(recovered.last().index, LogIndex(60));
         assert_eq!(recovered.hard_state.commit, LogIndex(40));
         assert!(wal.prepare_spare().expect("space"));
-        assert!(!wal.prepare_spare().expect("space"), "there is one");
+        assert!(!wal.prepare_spare().expect("space"), "a spare already exists");
     }
 
     #[test]
@@ -186,7 +186,7 @@ fn a_failed_sync_is_never_tried_again() {
 }
 
 #[test]
-fn a_full_disk_is_named_and_costs_nothing_that_was_acknowledged() {
+fn a_full_disk_is_reported_and_loses_no_acknowledged_entry() {
     let disk = SimDisk::new(1);
     disk.state().capacity = 3 * 8192;
     let (mut wal, _) = Wal::open_on(disk.clone(), identity(), SMALL).expect("open");
@@ -321,7 +321,7 @@ fn live(seed: u64, prepare: fn(&SimDisk), coverage: &mut Coverage) -> Result<Sim
         let (_, again) = Wal::open_on(disk.clone(), identity(), SMALL)
             .map_err(|error| format!("seed={seed}: cannot open twice: {error}"))?;
         if !states[0].explains(&again) {
-            return Err(format!("seed={seed}: what was read once is gone"));
+            return Err(format!("seed={seed}: recovered records were lost on reopening"));
         }
     }
     Ok(disk)
@@ -402,7 +402,7 @@ fn a_disk_that_only_pretends_to_sync_files_is_noticed() {
 }
 
 #[test]
-fn a_disk_that_only_pretends_to_sync_names_is_noticed() {
+fn a_disk_that_only_pretends_to_sync_directories_is_noticed() {
     let found = (0..SEEDS)
         .filter(|seed| {
             live(*seed, |disk| disk.state().syncs_names = false, &mut Coverage::default()).is_err()
@@ -412,7 +412,7 @@ fn a_disk_that_only_pretends_to_sync_names_is_noticed() {
 }
 
 #[test]
-fn bit_rot_is_harmless_or_refused_or_costs_what_nothing_proves() {
+fn bit_rot_is_harmless_or_refused_or_drops_only_the_unproven_tail() {
     let (mut refused, mut harmless, mut cut) = (0, 0, 0);
     for seed in 0..SEEDS {
         let disk = live(seed, |_| {}, &mut Coverage::default()).expect("no rot yet");

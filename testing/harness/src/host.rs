@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_cannot_enter_says_why() {
+    fn a_host_that_fails_to_start_returns_the_error() {
         let result = Host::start("host", || Err::<(), _>("no".to_owned()));
         assert_eq!(result.err().as_deref(), Some("no"));
     }

@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_programs_take_the_same_flags() {
+    fn etcd_and_folkmoot_get_the_same_flags() {
         let words = |kind: Kind| -> Vec<String> {
             let mut member = Member::alone(Program::new(kind, "program"), "m1", "/data".into()).unwrap();
             member.settings.client = "127.0.0.1:1".parse().unwrap();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_not_there_is_reported_with_its_path() {
+    fn a_missing_program_is_reported_with_its_path() {
         let dir = tempfile::tempdir().unwrap();
         let error = member("/nonexistent/etcd", dir.path()).start().unwrap_err();
         assert!(error.contains("path=/nonexistent/etcd"), "{error}");

@@ -414,7 +414,7 @@ mod tests {
     /// Checks that no data arrives for 60 ms.
     async fn receives_nothing(from: &mut TcpStream) {
         let mut buffer = [0; 1];
-        assert!(tokio::time::timeout(MOMENT, from.read(&mut buffer)).await.is_err(), "something came");
+        assert!(tokio::time::timeout(MOMENT, from.read(&mut buffer)).await.is_err(), "unexpected data");
     }
 
     #[tokio::test]
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn held_requests_of_a_client_that_has_left_arrive_one_by_one() {
+    async fn held_requests_of_a_disconnected_client_arrive_one_by_one() {
         let Connected { proxy, mut client, mut store, .. } = connected().await;
         proxy.set(Faults::HOLD);
         client.write_all(b"one").await.unwrap();
@@ -460,7 +460,7 @@ mod tests {
         assert_eq!(receive(&mut store).await.unwrap(), b"once");
         proxy.set(Faults::CUT);
         assert!(receive(&mut client).await.is_err(), "a reset");
-        assert!(receive(&mut store).await.is_err(), "on both sides");
+        assert!(receive(&mut store).await.is_err(), "a reset on the store's side");
         proxy.settled().await;
         let refused = TcpStream::connect(proxy.address()).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_delay_counts_for_each_direction() {
+    async fn a_delay_applies_to_each_direction() {
         let Connected { proxy, mut client, mut store, .. } = connected().await;
         proxy.change(|faults| faults.delay = Duration::from_millis(40));
         let begun = Instant::now();
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_counted_wherever_a_read_ends() {
+    fn requests_are_counted_across_read_boundaries() {
         let frame =
             |kind: u8, length: u8| [vec![0, 0, length, kind, 0, 0, 0, 0, 1], vec![7; length.into()]].concat();
         let bytes = [vec![0; PREFACE_BYTES], frame(4, 6), frame(1, 3), frame(0, 5), frame(0, 0)].concat();

@@ -263,7 +263,7 @@ mod tests {
     const EVERY: Duration = Duration::from_secs(20);
 
     #[test]
-    fn every_lease_has_a_stream_and_a_place_there() {
+    fn every_lease_id_maps_to_a_stream_and_an_index() {
         let ids = Ids { base: 7 << 32, streams: 3 };
         let counts: Vec<_> = (0..3).map(|stream| ids.count_of(stream, 8)).collect();
         assert_eq!(counts, [3, 3, 2]);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_response_without_a_ttl_is_a_lost_lease_and_ends_its_renewals() {
+    async fn a_response_with_ttl_zero_marks_the_lease_lost_and_stops_renewals() {
         let (keeper, mut outgoing, now) = keeper(2).await;
         keeper.begin_steady(Window { from: now, until: now + 4 * EVERY });
         keeper.renew_due(&mut outgoing, now + EVERY).unwrap();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_response_to_no_request_is_an_error() {
+    async fn an_unsolicited_response_is_an_error() {
         let (keeper, _outgoing, now) = keeper(1).await;
         assert!(keeper.answered(1, 60, now).is_err());
         assert!(keeper.answered(99, 60, now).is_err());

@@ -210,7 +210,7 @@ impl World {
             return Outcome::Ok(Reply { revision: self.revision + 1, body });
         }
         if events.len() > 1 && self.strikes(Bug::TornTxn) {
-            let torn = events.pop().expect("two at least");
+            let torn = events.pop().expect("at least two events");
             match torn.prev_kv {
                 Some(kv) => self.keys.0.insert(kv.key.clone(), kv),
                 None => self.keys.0.remove(&torn.kv.key),

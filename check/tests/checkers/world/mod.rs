@@ -312,7 +312,7 @@ impl World {
         operation.completed = Some(now);
         let flight = &mut self.flights[number];
         if !flight.outcome_lost {
-            operation.outcome = flight.answered.take().expect("it happened");
+            operation.outcome = flight.answered.take().expect("the request was executed");
         }
         let client = flight.client;
         if self.config.bug == Bug::EarlyAnswer && !self.flights[number].outcome_lost && self.chance(10) {

@@ -136,7 +136,7 @@ impl Keys {
                     .collect();
                 ReplyBody::Txn(TxnReply { succeeded, responses })
             }
-            _ => unreachable!("not about keys"),
+            _ => unreachable!("not a key-value request"),
         };
         Ok((body, events))
     }

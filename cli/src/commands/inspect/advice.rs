@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_of_a_member_leads_to_its_command() {
+    fn quota_fragmentation_lag_and_version_problems_are_reported() {
         let full = only(|status| (status.db_size, status.db_size_in_use) = (7 << 28, 7 << 28));
         assert!(full.problem.contains("uses 87 % of its quota"), "{full:?}");
         assert_eq!(only(|status| status.db_size_in_use = 1).command, "folkmoot defrag --endpoints m2:2379");

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_has_at_most_two_names() {
+    fn a_prefix_has_at_most_two_path_segments() {
         let cases = [
             ("/registry/pods/default/a", "/registry/pods/"),
             ("config/colour", "config/"),
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_prefix_is_part_of_the_keys() {
+    fn sampled_keys_include_the_common_prefix() {
         let mut sample = Sample::default();
         sample.add(b"jobs/", &[kv("a/b/c/d", 0, 1)], 1);
         assert!(sample.prefixes.contains_key(&b"jobs/a/b/"[..]));

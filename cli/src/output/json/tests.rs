@@ -85,7 +85,7 @@ fn a_watch_response_contains_zero_values() {
 }
 
 #[test]
-fn leases_carry_the_fields_of_the_header_as_their_own() {
+fn lease_responses_inline_the_header_fields() {
     let grant = LeaseGrantResponse { header: header(), id: 7, ttl: 60, error: String::new() };
     assert_eq!(lease_grant(&grant).to_string(), format!(r#"{{{HEADER},"ID":7,"TTL":60,"Error":""}}"#));
     let alive = LeaseKeepAliveResponse { header: header(), id: 7, ttl: 60 };
@@ -95,7 +95,7 @@ fn leases_carry_the_fields_of_the_header_as_their_own() {
 }
 
 #[test]
-fn the_life_of_a_lease_has_names_of_its_own() {
+fn lease_time_to_live_has_its_own_field_names() {
     let mut response = LeaseTimeToLiveResponse {
         header: header(),
         id: 7,
@@ -111,7 +111,7 @@ fn the_life_of_a_lease_has_names_of_its_own() {
 }
 
 #[test]
-fn members_have_the_names_of_the_protocol() {
+fn members_use_protobuf_field_names() {
     let member = Member {
         id: 13_668_033_151_171_901_709,
         name: "default".into(),
@@ -147,7 +147,7 @@ fn roles_have_their_permissions_as_numbers_and_base64() {
 }
 
 #[test]
-fn a_status_and_a_hash_stand_beside_their_endpoint() {
+fn status_and_hash_are_printed_with_their_endpoint() {
     let response = StatusResponse {
         header: header(),
         version: "3.4.23".into(),

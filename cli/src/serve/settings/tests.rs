@@ -41,22 +41,22 @@ fn from_file(text: &str) -> Result<Chosen, String> {
 
 #[test]
 fn without_flags_the_defaults_apply() {
-    let config = from_flags(&[]).expect("is good");
+    let config = from_flags(&[]).expect("is valid");
     assert_eq!(format!("{config:?}"), format!("{:?}", Config::default()));
 }
 
 #[test]
 fn the_data_dir_follows_the_name_unless_it_is_given() {
-    let config = from_flags(&[("name", "a")]).expect("is good");
+    let config = from_flags(&[("name", "a")]).expect("is valid");
     assert_eq!(config.data_dir, Path::new("a.folkmoot"));
-    let config = from_flags(&[("name", "a"), ("data-dir", "/d")]).expect("is good");
+    let config = from_flags(&[("name", "a"), ("data-dir", "/d")]).expect("is valid");
     assert_eq!(config.data_dir, Path::new("/d"));
 }
 
 #[test]
-fn urls_are_separated_by_commas_and_count_once() {
+fn urls_are_comma_separated_and_deduplicated() {
     let config =
-        from_flags(&[("listen-client-urls", "http://a:1, http://b:2,,http://a:1")]).expect("is good");
+        from_flags(&[("listen-client-urls", "http://a:1, http://b:2,,http://a:1")]).expect("is valid");
     assert_eq!(config.listen_client_urls, ["http://a:1", "http://b:2"]);
 }
 
@@ -71,7 +71,7 @@ fn every_setting_has_two_variables() {
         ("FOLKMOOT_ENDPOINTS", "a:1"),
         ("NAME", "b"),
     ]);
-    let Chosen { config, unknown_variables, .. } = choose(Vec::new(), variables).expect("is good");
+    let Chosen { config, unknown_variables, .. } = choose(Vec::new(), variables).expect("is valid");
     assert!(unknown_variables.is_empty(), "{unknown_variables:?}");
     assert_eq!((config.name.as_str(), config.max_txn_ops), ("a", 5));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(90));
@@ -80,7 +80,7 @@ fn every_setting_has_two_variables() {
 }
 
 #[test]
-fn unknown_variables_are_named_and_set_nothing() {
+fn unknown_variables_are_reported_and_ignored() {
     let variables = environment(&[
         ("ETCD_FROB", "1"),
         ("ETCD_VERIFY", "all"),
@@ -88,12 +88,12 @@ fn unknown_variables_are_named_and_set_nothing() {
         ("ETCD_A", ""),
         ("FOLKMOOT_DATADIR", "/d"),
     ]);
-    let chosen = choose(Vec::new(), variables).expect("is good");
+    let chosen = choose(Vec::new(), variables).expect("is valid");
     assert_eq!(chosen.unknown_variables, ["ETCD_A", "ETCD_FROB", "FOLKMOOT_DATADIR"]);
 }
 
 #[test]
-fn a_setting_has_one_source() {
+fn a_setting_from_two_sources_is_rejected() {
     let refusal = |values: &[(&str, &str)], variables: &[(&str, &str)]| {
         choose(flags(values), environment(variables)).expect_err("is given twice")
     };
@@ -120,7 +120,7 @@ fn settings_of_former_versions_are_accepted_with_a_warning() {
         ("debug", "true"),
         ("name", "a"),
     ];
-    let Chosen { config, warnings, .. } = choose(flags(&values), Vec::new()).expect("is good");
+    let Chosen { config, warnings, .. } = choose(flags(&values), Vec::new()).expect("is valid");
     assert!(config.feature_gates.is_on(Gate::InitialCorruptCheck));
     assert_eq!((config.max_learners, config.log_level), (3, LogLevel::Debug));
     let warned: HashSet<_> = warnings.iter().map(|(source, _)| source.trim_start_matches('-')).collect();
@@ -160,7 +160,7 @@ fn invalid_values_are_rejected_with_the_flag() {
         let wanted = format!("invalid value \"{value}\" for --{flag}: {reason}");
         assert!(refusal.starts_with(&wanted), "{refusal}");
     }
-    let reason = choose(Vec::new(), environment(&[("ETCD_LOG_LEVEL", "loud")])).expect_err("is no level");
+    let reason = choose(Vec::new(), environment(&[("ETCD_LOG_LEVEL", "loud")])).expect_err("bad level");
     assert!(reason.contains("for ETCD_LOG_LEVEL"), "{reason}");
 }
 
@@ -197,7 +197,7 @@ discovery-config:
       username: kim
 "#,
     );
-    let Chosen { config, file, .. } = chosen.expect("is good");
+    let Chosen { config, file, .. } = chosen.expect("is valid");
     assert!(file.expect("is used").ends_with("etcd.yml"));
     assert_eq!((config.name.as_str(), config.data_dir.as_path()), ("infra0", Path::new("/var/lib/etcd")));
     assert_eq!((config.wal_dir, config.heartbeat_ms), (None, 200));
@@ -220,10 +220,10 @@ discovery-config:
 #[test]
 fn a_file_may_be_json_or_empty() {
     let json =
-        from_file(r#"{"name": "a", "client-transport-security": {"auto-tls": true}}"#).expect("is good");
+        from_file(r#"{"name": "a", "client-transport-security": {"auto-tls": true}}"#).expect("is valid");
     assert_eq!(json.config.name, "a");
     assert!(json.config.client_tls.auto_tls);
-    assert_eq!(from_file("# nothing\n").expect("is good").config.name, "default");
+    assert_eq!(from_file("# nothing\n").expect("is valid").config.name, "default");
 }
 
 #[test]
@@ -240,9 +240,9 @@ fn a_bad_file_is_rejected_with_key_and_line() {
         assert!(refusal.contains(&format!(" at line {line}, ")) && refusal.contains("; path="), "{refusal}");
         assert_eq!(refusal.lines().count(), 1, "{refusal}");
     }
-    let refusal = from_file("name: a\n  b: c\n").expect_err("is no YAML");
+    let refusal = from_file("name: a\n  b: c\n").expect_err("invalid YAML");
     assert!(refusal.starts_with("invalid configuration file: "), "{refusal}");
-    let refusal = from_file("heartbeat-interval: soon").expect_err("is no number");
+    let refusal = from_file("heartbeat-interval: soon").expect_err("not a number");
     let wanted = "invalid value \"soon\" for heartbeat-interval: expected a whole number; path=";
     assert!(refusal.starts_with(wanted), "{refusal}");
     let refusal = choose(flags(&[("config-file", "/nowhere/etcd.yml")]), Vec::new()).expect_err("is absent");
@@ -250,7 +250,7 @@ fn a_bad_file_is_rejected_with_key_and_line() {
 }
 
 #[test]
-fn the_table_names_nothing_twice() {
+fn flags_and_config_file_keys_are_unique() {
     let flags: HashSet<_> = SETTINGS.iter().map(|setting| setting.flag).collect();
     let paths: HashSet<_> = SETTINGS.iter().map(Setting::path).collect();
     assert_eq!((flags.len(), paths.len()), (SETTINGS.len(), SETTINGS.len()));
@@ -270,12 +270,12 @@ fn the_defaults_in_the_help_are_the_real_ones() {
     }
     let mut config = Config::default();
     let rotation = Setting::find("log-rotation-config-json").expect("is there");
-    (rotation.set)(&mut config, rotation.default).expect("is good");
+    (rotation.set)(&mut config, rotation.default).expect("is valid");
     assert_eq!(config.log_rotation, Config::default().log_rotation);
 }
 
 #[test]
-fn usual_start_lines_have_the_expected_settings() {
+fn common_etcd_command_lines_give_the_expected_settings() {
     for line in START_LINES {
         let dir = tempfile::tempdir().expect("temp dir");
         let place = dir.path().to_str().expect("is text");

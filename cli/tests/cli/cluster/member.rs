@@ -18,7 +18,7 @@ pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(Instant::now() < until, "never came: {what}");
+        assert!(Instant::now() < until, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
@@ -99,7 +99,7 @@ pub struct Members(pub Vec<Member>);
 impl Members {
     /// Returns the members of a new cluster, named m0, m1 and so on, without starting them.
     pub fn prepare(count: usize, token: &str) -> Self {
-        let folder = Rc::new(tempfile::tempdir().expect("there is room for a folder"));
+        let folder = Rc::new(tempfile::tempdir().expect("a temporary directory"));
         let members = (0..count).map(|at| Member::new(&format!("m{at}"), token, &folder));
         let mut members = Self(members.collect());
         let initial_cluster = members.initial_cluster();

@@ -13,7 +13,7 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 const REMOVE_DATA: &str = "data-dir used by this member must be removed";
 
 #[test]
-fn three_members_started_by_flags_serve_as_one() {
+fn three_members_started_by_flags_form_one_cluster() {
     let members = Members::start(3, "one");
     let list = run_json(&members.endpoints(), ["member", "list"]);
     let mut names: Vec<_> = list["members"].as_array().unwrap().iter().map(|m| m["name"].clone()).collect();
@@ -57,7 +57,7 @@ fn a_leader_that_receives_sigterm_hands_over_leadership() {
 }
 
 #[test]
-fn a_member_that_is_killed_comes_back_with_everything() {
+fn a_killed_member_restarts_with_all_keys() {
     let mut members = Members::start(3, "one");
     for round in 0..3 {
         let leader = members.leader();
@@ -98,7 +98,7 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
     let mut members = Members::start(3, "one");
     run_text(&members.endpoints(), ["put", "a", "1"]);
     let (endpoints, last) = (members.endpoints(), members.0[0].endpoint());
-    eventually("the key at the last one", || {
+    eventually("the key on the last member", || {
         (run_text(&last, ["get", "a", "--consistency", "s"]) == "a\n1\n").then_some(())
     });
     for gone in &mut members.0[1..] {
@@ -106,7 +106,7 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
     }
     let list = run_text(&endpoints, ["member", "list", "--consistency", "s"]);
     assert_eq!(list.lines().count(), 3);
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("backup.db");
     let file = file.to_str().expect("is text");
     assert!(run_text(&last, ["snapshot", "save", file]).starts_with("Snapshot saved at "));
@@ -173,7 +173,7 @@ fn a_member_with_the_data_of_another_cluster_is_rejected() {
 
     let stranger = &mut other.0[at];
     stranger.spawn();
-    eventually("the refusal in the stranger's log", || {
+    eventually("the refusal in the foreign member's log", || {
         stranger.log().contains("members belong to different clusters").then_some(())
     });
     eventually("the refusal in a member's log", || {
@@ -215,7 +215,7 @@ fn a_member_that_cannot_start_logs_the_reason_and_fails() {
 }
 
 #[test]
-fn a_member_is_added_started_as_the_command_says_and_promoted() {
+fn a_member_is_added_started_with_the_printed_flags_and_promoted() {
     let members = Members::start(3, "one");
     let mut fourth = members.joiner("m3");
     let url = fourth.process.settings.peer_url();
@@ -261,7 +261,7 @@ fn a_rejected_member_change_names_the_unreachable_member() {
     // the killed member.
     let url = members.0[leader].process.settings.peer_url();
     let endpoint = members.0[leader].endpoint();
-    let refused = eventually("the loss to be noticed", || {
+    let refused = eventually("detection of the failure", || {
         let add = ["--endpoints", &endpoint, "member", "add", "other", "--peer-urls", &url];
         let error = failure(&support::folkmoot(add).output().unwrap(), 1);
         error.contains("unreachable for").then_some(error)

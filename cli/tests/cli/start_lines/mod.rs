@@ -73,7 +73,7 @@ fn spawn_and_wait_until_ready(command: &mut Command, log: &Path) -> Process {
 
 #[test]
 fn no_password_token_or_value_reaches_a_log_a_metric_or_an_error() {
-    let (folder, port) = (tempfile::tempdir().expect("there is room"), Port::reserve().expect("is free"));
+    let (folder, port) = (tempfile::tempdir().expect("temp dir"), Port::reserve().expect("is free"));
     let (log, address) = (folder.path().join("log"), port.address());
     let flags = format!(
         "serve --listen-client-urls http://0.0.0.0:{} --advertise-client-urls http://{address} --bcrypt-cost 4 \
@@ -116,11 +116,11 @@ fn no_password_token_or_value_reaches_a_log_a_metric_or_an_error() {
 }
 
 #[test]
-fn usual_start_lines_start_a_member() {
+fn common_etcd_command_lines_start_a_member() {
     for line in START_LINES {
         let reserved = [(); 3].map(|()| Port::reserve().expect("there are free ports"));
         let ports = reserved.each_ref().map(|port| port.address().port());
-        let folder = tempfile::tempdir().expect("there is room for a folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         // Keep the data in a subdirectory, because the test writes its log to the folder itself.
         let data_dir = folder.path().join("data");
         let data_dir = data_dir.to_str().expect("is text");
@@ -168,9 +168,9 @@ fn usual_start_lines_start_a_member() {
 }
 
 #[test]
-fn members_of_a_new_cluster_find_each_other_in_a_store() {
+fn members_of_a_new_cluster_bootstrap_through_a_discovery_service() {
     let registry = Server::start();
-    let folder = tempfile::tempdir().expect("there is room for a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let start = |name: &str| {
         let ports = [(); 2].map(|()| Port::reserve().expect("there are free ports"));
         let [client, peer] = ports.each_ref().map(|port| format!("http://{}", port.address()));
@@ -198,10 +198,10 @@ fn members_of_a_new_cluster_find_each_other_in_a_store() {
 }
 
 #[test]
-fn the_version_is_etcds_for_programs_that_look_for_etcd() {
+fn version_output_has_etcds_format_when_invoked_as_etcd() {
     let version = text(&run(folkmoot(["--version"]).arg0("/usr/local/bin/etcd"), ""));
     let first = version.lines().next().expect("has lines");
-    let number = first.strip_prefix("etcd Version: ").expect("begins as etcd's");
+    let number = first.strip_prefix("etcd Version: ").expect("has etcd's prefix");
     assert_eq!(number.split('.').count(), 3, "{first}");
     assert_eq!(version.lines().count(), 4);
     let tool = text(&run(folkmoot(["version"]).arg0("etcdctl"), ""));
@@ -209,7 +209,7 @@ fn the_version_is_etcds_for_programs_that_look_for_etcd() {
 }
 
 #[test]
-fn a_log_has_only_json_lines_also_before_the_settings_are_known() {
+fn log_lines_are_json_even_before_the_settings_are_parsed() {
     let lines: [(&[&str], &str); 3] =
         [(&["stray"], ""), (&[], "soon"), (&["--auto-compaction-mode=x"], "100")];
     for (words, variable) in lines {

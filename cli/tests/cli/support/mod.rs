@@ -24,13 +24,13 @@ pub struct Process(Child);
 
 impl Process {
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.0.id() as i32).expect("a child has a number");
-        kill_process(pid, signal).expect("the child is there");
+        let pid = Pid::from_raw(self.0.id() as i32).expect("a valid pid");
+        kill_process(pid, signal).expect("the child exists");
     }
 
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        self.0.wait().expect("the child is ours")
+        self.0.wait().expect("waiting for the child")
     }
 
     /// Returns standard output, line by line.
@@ -104,7 +104,7 @@ pub struct Server {
 impl Server {
     /// Starts the member and waits until it serves.
     pub fn start() -> Self {
-        Self::start_in(tempfile::tempdir().expect("there is room for a folder"))
+        Self::start_in(tempfile::tempdir().expect("a temporary directory"))
     }
 
     /// Starts the member with the data directory `data` in this folder.
@@ -121,7 +121,7 @@ impl Server {
         if kind == Kind::Folkmoot {
             return Some(Self::start());
         }
-        let folder = tempfile::tempdir().expect("there is room for a folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut member = member_as(kind, folder.path().join("data"))?;
         member.start().expect("etcd starts");
         let server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
@@ -201,7 +201,7 @@ pub fn etcdctl<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(endpoint: &str, argum
 pub fn eventually(what: &str, mut look: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(30);
     while !look() {
-        assert!(Instant::now() < until, "never came: {what}");
+        assert!(Instant::now() < until, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -214,7 +214,7 @@ pub fn spawn(command: &mut Command) -> Process {
 
 /// Starts a command whose standard error goes to a file, because an unread pipe would fill up and block the command.
 pub fn spawn_with_log(command: &mut Command, log: &Path) -> Process {
-    let log = File::create(log).expect("there is room for a log");
+    let log = File::create(log).expect("the log file is created");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     Process(command.spawn().expect("the binary was built"))
 }
@@ -227,7 +227,7 @@ pub fn run(command: &mut Command, input: &str) -> Output {
     // The command may exit without reading its input.
     let _ = stdin.write_all(input.as_bytes());
     drop(stdin);
-    child.wait_with_output().expect("the child is ours")
+    child.wait_with_output().expect("waiting for the child")
 }
 
 /// Returns the output of a command, which must have succeeded.
@@ -240,6 +240,6 @@ pub fn text(output: &Output) -> String {
 pub fn failure(output: &Output, code: i32) -> String {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     let text = String::from_utf8(output.stderr.clone()).expect("is text");
-    assert!(code != 1 || text.lines().count() == 1, "one line, not: {text}");
+    assert!(code != 1 || text.lines().count() == 1, "expected one line: {text}");
     text.trim_end().to_owned()
 }

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_followed_to_where_they_are_written() {
+    fn re_exports_are_resolved_to_their_definitions() {
         let folder = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("tests/python/pond");
         let surface = surface(&folder, "").unwrap();
         let names: Vec<_> = surface.names.keys().map(String::as_str).collect();
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_beside_it_is_read_by_its_name() {
+    fn a_submodule_is_read_by_its_name() {
         let folder = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("tests/python/pond");
         let surface = surface(&folder, "sync").unwrap();
         assert!(surface.has("Client.open") && !surface.has("quack"), "{surface:?}");

@@ -100,7 +100,7 @@ fn apply_reads_nothing_for_responses_and_writes_the_same_on_every_member() {
 }
 
 #[test]
-fn a_large_answer_shows_each_step_of_its_command_whenever_it_is_read() {
+fn a_deferred_txn_response_shows_the_state_at_each_operation() {
     let mut world = with_many_keys();
     world.store_batches(100);
     let all = || RequestOp::Range(range("k", "l"));
@@ -135,7 +135,7 @@ fn a_large_answer_shows_each_step_of_its_command_whenever_it_is_read() {
 }
 
 #[test]
-fn an_answer_that_outgrows_its_bound_is_refused_before_and_leaves_the_write_after() {
+fn an_oversized_response_is_refused_up_front_or_dropped_after_apply() {
     let mut world = World::new(1 << 30);
     world.put("large", &"x".repeat(1 << 20));
     let reads = |count| {
@@ -154,7 +154,7 @@ fn an_answer_that_outgrows_its_bound_is_refused_before_and_leaves_the_write_afte
 }
 
 #[test]
-fn an_answer_whose_past_was_compacted_meanwhile_is_refused() {
+fn a_deferred_response_fails_if_its_revision_was_compacted() {
     let mut world = with_many_keys();
     let request = then(vec![RequestOp::Put(put("x", "1")), RequestOp::Range(at(3, range("k", "l")))]);
     let mut rows = WriteBatch::new();
@@ -164,7 +164,7 @@ fn an_answer_whose_past_was_compacted_meanwhile_is_refused() {
 }
 
 #[test]
-fn the_estimate_counts_what_applying_reads() {
+fn the_size_estimate_counts_the_bytes_that_a_txn_reads() {
     let mut world = World::new(1 << 30);
     for number in 0..10 {
         world.put(&format!("k{number}"), &"x".repeat(1000));
@@ -184,14 +184,14 @@ fn the_estimate_counts_what_applying_reads() {
     assert!(!fits(then(vec![RequestOp::DeleteRange(deleting("k", "l"))]), 10_000));
     assert!(fits(then(vec![RequestOp::DeleteRange(delete("k", "l"))]), 0));
     let oldest = RangeRequest { limit: 1, sort_target: 2, ..range("k", "l") };
-    assert!(fits(then(vec![RequestOp::Range(oldest)]), 2000), "a limit counts");
+    assert!(fits(then(vec![RequestOp::Range(oldest)]), 2000), "a limit lowers the estimate");
     let inner = then(vec![RequestOp::Range(range("k", "l"))]);
     assert!(!fits(then(vec![RequestOp::Txn(inner.clone())]), 10_000));
 
     let same = Compare { target: 3, key: b("k"), range_end: b("l"), ..Compare::default() };
     let on_values = TxnRequest { compare: vec![same.clone()], ..then(vec![write()]) };
-    assert!(!fits(on_values, 10_000), "conditions on values read them");
+    assert!(!fits(on_values, 10_000), "value compares read the values");
     let absent = Compare { target: 0, key: b("none"), ..same };
     let other_branch = TxnRequest { compare: vec![Compare { result: 3, ..absent }], ..inner };
-    assert!(fits(other_branch, 2000), "the branch that will not run counts nothing");
+    assert!(fits(other_branch, 2000), "the branch not taken costs nothing");
 }

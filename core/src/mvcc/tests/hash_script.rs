@@ -90,7 +90,7 @@ fn play(script: &str, store_every: usize, collect: bool) -> usize {
 }
 
 #[test]
-fn checksums_equal_those_of_etcd_however_far_rows_are_stored_and_removed() {
+fn checksums_match_etcd_at_any_stage_of_storage_and_compaction() {
     let scripts = [
         include_str!("hash_scripts/1.txt"),
         include_str!("hash_scripts/2.txt"),
@@ -107,7 +107,7 @@ fn checksums_equal_those_of_etcd_however_far_rows_are_stored_and_removed() {
 }
 
 #[test]
-fn a_checksum_of_nothing_is_that_of_the_bucket_name() {
+fn an_empty_store_has_the_checksum_of_the_bucket_name() {
     let world = World::new(0);
     let hash = world.store.reader().hash_kv(0).unwrap();
     let name = crc32c::crc32c(b"key");

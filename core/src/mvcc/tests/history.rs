@@ -23,7 +23,7 @@ fn last(world: &World, revision: i64) -> Event {
 }
 
 #[test]
-fn batches_are_whole_revisions_in_order_stored_or_not() {
+fn batches_are_whole_revisions_in_order_whether_stored_or_not() {
     let mut world = world();
     for stored in 0..=5 {
         let reader = world.store.reader();
@@ -31,7 +31,7 @@ fn batches_are_whole_revisions_in_order_stored_or_not() {
         assert_eq!(batches(1, 7, 100, 1 << 20), [(2, 1), (3, 1), (4, 1), (5, 2), (6, 1)], "stored={stored}");
         assert_eq!(batches(4, 6, 100, 1 << 20), [(4, 1), (5, 2)]);
         assert_eq!(batches(4, 7, 2, 1 << 20), [(4, 1), (5, 2)]);
-        assert_eq!(batches(5, 7, 100, 1), [(5, 2)], "at least one, and whole");
+        assert_eq!(batches(5, 7, 100, 1), [(5, 2)], "at least one whole revision");
         assert_eq!(batches(7, 7, 100, 100), []);
         world.store_batches(1);
     }
@@ -64,7 +64,7 @@ fn events_read_back_equal_those_delivered_live() {
 }
 
 #[test]
-fn the_record_before_an_event_is_found_until_it_is_compacted() {
+fn prev_kv_is_available_until_it_is_compacted() {
     let mut world = world();
     let reader = world.store.reader();
     assert_eq!(reader.prev_kv(&last(&world, 2)).unwrap(), None, "created");
@@ -78,13 +78,13 @@ fn the_record_before_an_event_is_found_until_it_is_compacted() {
     world.compact(4).unwrap();
     assert!(reader.prev_kv(&deletion).unwrap().is_some(), "the compacted revision itself is readable");
     world.compact(5).unwrap();
-    assert_eq!(reader.prev_kv(&deletion).unwrap(), None, "as soon as it is compacted");
+    assert_eq!(reader.prev_kv(&deletion).unwrap(), None, "absent right after the compaction");
     world.collect_all_garbage();
     assert_eq!(reader.prev_kv(&deletion).unwrap(), None);
 }
 
 #[test]
-fn compacted_revisions_are_refused_and_a_watcher_of_the_compacted_revision_gets_its_deletions() {
+fn history_starts_at_the_compact_revision_including_its_deletions() {
     let mut world = world();
     world.compact(5).unwrap();
     world.store_all();

@@ -99,7 +99,7 @@ fn look(tree: &Tree, twin: &Twin, from: &[u8], to: &[u8]) {
 
 proptest! {
     #[test]
-    fn the_tree_does_what_a_sorted_map_does_and_snapshots_stay_as_they_were(
+    fn the_tree_matches_a_sorted_map_and_its_snapshots_are_immutable(
         // Enough initial keys for the tree to have inner nodes below the root.
         start in 0u16..3000,
         with_full_nodes: bool,

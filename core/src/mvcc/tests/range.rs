@@ -19,7 +19,7 @@ fn all() -> RangeRequest {
 }
 
 #[test]
-fn a_new_store_is_at_revision_one_and_its_first_write_makes_two() {
+fn a_new_store_has_revision_one_and_its_first_write_revision_two() {
     let mut world = World::new(0);
     assert_eq!((world.store.revision(), world.store.compact_revision()), (1, -1));
     assert_eq!(world.read(&all()).unwrap(), RangeResponse { revision: 1, ..RangeResponse::default() });
@@ -27,7 +27,7 @@ fn a_new_store_is_at_revision_one_and_its_first_write_makes_two() {
 }
 
 #[test]
-fn a_range_end_of_one_zero_byte_means_all_keys_from_there_and_a_longer_one_is_a_bound() {
+fn only_a_range_end_of_exactly_one_zero_byte_is_open_ended() {
     let world = world();
     assert_eq!(keys(&world.read(&range("b", "\0")).unwrap().kvs), ["b", "c"]);
     assert_eq!(world.read(&range("b", "\0\0")).unwrap().count, 0);
@@ -37,7 +37,7 @@ fn a_range_end_of_one_zero_byte_means_all_keys_from_there_and_a_longer_one_is_a_
 }
 
 #[test]
-fn a_read_of_the_past_carries_the_current_revision() {
+fn a_historical_read_reports_the_current_revision() {
     let world = world();
     let response = world.read(&at(4, range("a", ""))).unwrap();
     assert_eq!((response.revision, response.kvs[0].value.as_ref()), (5, b"3".as_slice()));
@@ -59,7 +59,7 @@ fn the_compacted_revision_itself_can_be_read() {
 }
 
 #[test]
-fn compacting_to_zero_succeeds_once_on_a_store_that_never_was() {
+fn compacting_to_zero_succeeds_once_on_an_uncompacted_store() {
     let mut world = world();
     assert_eq!(world.compact(-1), Err(Error::Compacted));
     assert_eq!(world.compact(0), Ok(()));
@@ -70,7 +70,7 @@ fn compacting_to_zero_succeeds_once_on_a_store_that_never_was() {
 }
 
 #[test]
-fn the_count_ignores_limit_and_revision_bounds_and_more_does_not() {
+fn limit_and_revision_filters_affect_more_but_not_count() {
     let world = world();
     let response = world.read(&RangeRequest { limit: 2, ..all() }).unwrap();
     assert_eq!((keys(&response.kvs), response.more, response.count), (vec!["a".into(), "b".into()], true, 3));
@@ -86,7 +86,7 @@ fn the_count_ignores_limit_and_revision_bounds_and_more_does_not() {
 }
 
 #[test]
-fn revision_bounds_are_inclusive_and_negative_ones_count() {
+fn revision_filters_are_inclusive_and_may_be_negative() {
     let world = world();
     let found = |request: RangeRequest| keys(&world.read(&request).unwrap().kvs);
     assert_eq!(found(RangeRequest { min_mod_revision: 4, max_mod_revision: 4, ..all() }), ["c"]);
@@ -96,7 +96,7 @@ fn revision_bounds_are_inclusive_and_negative_ones_count() {
 }
 
 #[test]
-fn counting_alone_ignores_everything_else() {
+fn count_only_ignores_limit_and_filters() {
     let world = world();
     let request = RangeRequest { count_only: true, limit: 1, max_mod_revision: 3, keys_only: true, ..all() };
     let expected = RangeResponse { revision: 5, kvs: Vec::new(), more: false, count: 3 };
@@ -105,7 +105,7 @@ fn counting_alone_ignores_everything_else() {
 }
 
 #[test]
-fn sorting_goes_by_each_target_in_each_direction() {
+fn ranges_sort_by_each_target_in_each_direction() {
     let world = world();
     let sorted = |sort_target, sort_order| {
         keys(&world.read(&RangeRequest { sort_target, sort_order, ..all() }).unwrap().kvs).concat()
@@ -120,7 +120,7 @@ fn sorting_goes_by_each_target_in_each_direction() {
 }
 
 #[test]
-fn without_an_order_the_first_keys_are_cut_before_they_are_sorted_by_another_target() {
+fn without_a_sort_order_the_limit_applies_before_sorting() {
     let mut world = World::new(0);
     for (key, value) in [("a", "4"), ("b", "3"), ("c", "2"), ("d", "1")] {
         world.put(key, value);
@@ -144,13 +144,13 @@ fn keys_only_drops_the_lease_too_unless_sorted_by_value() {
 }
 
 #[test]
-fn an_absent_key_is_an_empty_answer() {
+fn an_absent_key_gives_an_empty_response() {
     let response = world().read(&range("x", "")).unwrap();
     assert_eq!(response, RangeResponse { revision: 5, ..RangeResponse::default() });
 }
 
 #[test]
-fn the_past_is_the_same_before_and_after_its_rows_are_stored() {
+fn historical_reads_are_the_same_before_and_after_rows_are_stored() {
     let mut world = world();
     world.delete("b", "");
     world.put("b", "again");
@@ -167,7 +167,7 @@ fn the_past_is_the_same_before_and_after_its_rows_are_stored() {
 }
 
 #[test]
-fn keys_with_many_versions_are_read_at_any_of_them() {
+fn every_version_of_a_key_can_be_read() {
     let mut world = World::new(0);
     for version in 0..40 {
         for key in ["a", "a\0", "b"] {
@@ -185,7 +185,7 @@ fn keys_with_many_versions_are_read_at_any_of_them() {
 }
 
 #[test]
-fn a_store_refuses_rows_that_are_newer_than_it_is() {
+fn a_store_refuses_to_open_with_rows_beyond_its_revision() {
     let mut world = world();
     world.store_all();
     let engine: Arc<dyn Engine> = world.engine.clone();
@@ -197,7 +197,7 @@ fn a_store_refuses_rows_that_are_newer_than_it_is() {
 }
 
 #[test]
-fn a_new_member_of_an_old_store_does_not_go_back_when_its_last_tombstone_is_gone() {
+fn the_revision_survives_a_restart_after_all_keys_are_compacted_away() {
     let mut world = World::new(0);
     world.put("a", "1");
     world.delete("a", "");
@@ -215,7 +215,7 @@ fn a_new_member_of_an_old_store_does_not_go_back_when_its_last_tombstone_is_gone
     world.compact(6).unwrap();
     world.store_all();
     world.collect_all_garbage();
-    assert_eq!(world.rows(Family::Rev), 1, "and goes at the next compaction");
+    assert_eq!(world.rows(Family::Rev), 1, "the next compaction removes the tombstone");
     world.assert_rebuilds();
 }
 

@@ -39,7 +39,7 @@ fn readers_see_whole_commands_while_values_leave_memory_and_rows_are_removed() {
             let expected = if revision == 0 { response.revision } else { revision };
             assert_eq!(first.mod_revision, expected);
             assert_eq!(first.value, format!("value {}", expected - 2));
-            assert!(response.revision >= newest, "a reader never goes back");
+            assert!(response.revision >= newest, "a reader's revision never decreases");
             newest = response.revision;
             reads += 1;
             // A read of a few records under the lock, and a transaction with several reads.
@@ -152,7 +152,7 @@ impl Interrupted {
 }
 
 #[test]
-fn a_read_whose_row_is_removed_under_it_answers_with_the_newer_state() {
+fn a_read_racing_with_compaction_returns_the_newer_state() {
     let (engine, store, reader) = interrupted();
     assert_eq!(values(&reader.range(&range("a", "")).unwrap().kvs), ["old"]);
     engine.before_next_get(&store, "new");
@@ -167,14 +167,14 @@ fn a_read_whose_row_is_removed_under_it_answers_with_the_newer_state() {
 }
 
 #[test]
-fn a_read_that_names_the_current_revision_does_not_answer_with_a_newer_one() {
+fn a_read_pinned_to_the_current_revision_fails_if_compacted_midway() {
     let (engine, store, reader) = interrupted();
     engine.before_next_get(&store, "new");
     assert_eq!(reader.range(&at(2, range("a", ""))), Err(Error::Compacted.into()));
 }
 
 #[test]
-fn a_read_of_the_past_never_shows_what_is_left_after_compaction() {
+fn a_historical_read_fails_if_compacted_midway() {
     let (engine, store, reader) = interrupted();
     // Advance to revision 3. Revision 2 stays readable until the hook compacts it in the middle of a read.
     let mut rows = WriteBatch::new();

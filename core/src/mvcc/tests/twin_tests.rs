@@ -248,7 +248,7 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
     let hash = world.store.reader().hash_kv(0).unwrap();
     world.assert_rebuilds();
     world.collect_all_garbage();
-    assert_eq!(world.store.reader().hash_kv(0).unwrap(), hash, "rows that are stored or gone change no hash");
+    assert_eq!(world.store.reader().hash_kv(0).unwrap(), hash, "storing or removing rows keeps the hash");
     assert_same_history(&world, &twin);
     assert_same_events(&world, &twin);
     world.engine.flush().unwrap();
@@ -256,7 +256,7 @@ fn play(ops: Vec<Op>, value_cache_bytes: usize) {
     assert_eq!(
         hash_at(&world, twin.compact_revision),
         hash_at_compacted,
-        "neither removed rows nor a restart"
+        "neither removed rows nor a restart change the hash"
     );
     assert_same_history(&world, &twin);
     assert_no_garbage(&world, &twin);
@@ -277,7 +277,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_answers_as_its_slow_twin(
+    fn the_store_matches_the_reference_model(
         ops in prop::collection::vec(op(), 1..60),
         value_cache_bytes in prop::sample::select(vec![0usize, 150, 1 << 20]),
     ) {

@@ -29,7 +29,7 @@ impl World {
     fn holds(&mut self, compare: Compare) -> bool {
         let before = self.store.revision();
         let response = self.txn(TxnRequest { compare: vec![compare], ..TxnRequest::default() }).unwrap();
-        assert_eq!(response.revision, before, "a transaction of conditions makes no revision");
+        assert_eq!(response.revision, before, "a compare-only txn creates no revision");
         response.succeeded
     }
 }
@@ -48,7 +48,7 @@ fn a_deleted_key_starts_again_at_version_one() {
 }
 
 #[test]
-fn the_same_value_again_is_a_new_revision_and_an_event() {
+fn a_put_of_the_same_value_creates_a_revision_and_an_event() {
     let mut world = World::new(0);
     world.put("a", "1");
     let (_, events) = world.apply(Step::Put(put("a", "1"))).unwrap();
@@ -58,7 +58,7 @@ fn the_same_value_again_is_a_new_revision_and_an_event() {
 }
 
 #[test]
-fn a_deletion_of_nothing_makes_no_revision_and_no_event() {
+fn deleting_no_keys_creates_no_revision_and_no_event() {
     let mut world = World::new(0);
     world.put("a", "1");
     let (answer, events) = world.apply(Step::Delete(delete("b", "\0"))).unwrap();
@@ -124,7 +124,7 @@ fn the_lease_is_looked_up_before_the_key() {
 }
 
 #[test]
-fn an_absent_key_compares_as_zero_and_its_value_never_compares() {
+fn an_absent_key_compares_as_zero_and_fails_every_value_compare() {
     let mut world = World::new(0);
     world.put("a", "1");
     let (equal, unequal) = (compare_result::EQUAL, compare_result::NOT_EQUAL);
@@ -141,7 +141,7 @@ fn an_absent_key_compares_as_zero_and_its_value_never_compares() {
 }
 
 #[test]
-fn a_condition_on_an_interval_must_hold_for_every_key_and_an_empty_one_is_an_absent_key() {
+fn a_range_compare_must_hold_for_every_key_and_treats_empty_as_absent() {
     let mut world = World::new(0);
     world.put("a", "1");
     world.put("b", "1");
@@ -158,7 +158,7 @@ fn a_condition_on_an_interval_must_hold_for_every_key_and_an_empty_one_is_an_abs
 }
 
 #[test]
-fn numbers_that_do_not_exist_compare_as_etcd_does() {
+fn unknown_enum_values_compare_as_in_etcd() {
     let mut world = World::new(0);
     world.put("a", "1");
     assert!(world.holds(compare(compare_target::VERSION, 17, "a", CompareOperand::Version(9))));
@@ -176,7 +176,7 @@ fn numbers_that_do_not_exist_compare_as_etcd_does() {
 }
 
 #[test]
-fn a_range_after_a_put_in_a_txn_sees_it_and_says_the_new_revision() {
+fn a_range_in_a_txn_sees_an_earlier_put_and_its_revision() {
     let mut world = World::new(0);
     world.put("a", "1");
     let ops = vec![
@@ -201,7 +201,7 @@ fn a_range_after_a_put_in_a_txn_sees_it_and_says_the_new_revision() {
 }
 
 #[test]
-fn the_revision_a_txn_will_make_is_still_in_the_future() {
+fn a_txn_cannot_read_at_the_revision_that_it_creates() {
     let mut world = World::new(0);
     let ops = vec![put_op("a", "1"), range_op(at(2, range("a", "")))];
     assert_eq!(world.txn(then(ops)), Err(Error::FutureRev));
@@ -215,14 +215,14 @@ fn a_negative_revision_inside_a_txn_is_compacted() {
     world.put("a", "1");
     let txn = |revision| then(vec![range_op(at(revision, range("a", "")))]);
     assert_eq!(world.txn(txn(-2)), Err(Error::Compacted));
-    assert!(world.txn(txn(-1)).is_ok(), "the compact revision of a store that never was is -1");
+    assert!(world.txn(txn(-1)).is_ok(), "an uncompacted store has compact revision -1");
     world.compact(1).unwrap();
     assert_eq!(world.txn(txn(-1)), Err(Error::Compacted));
     assert_eq!(world.store.reader().txn_read_only(&txn(-1)), Err(Error::Compacted.into()));
 }
 
 #[test]
-fn checks_see_the_state_before_the_txn() {
+fn key_and_lease_checks_see_the_state_before_the_txn() {
     let mut world = World::new(0);
     let keeps = RequestOp::Put(PutRequest { ignore_value: true, ..put("b", "") });
     assert_eq!(world.txn(then(vec![put_op("a", "1"), keeps])), Err(Error::KeyNotFound));
@@ -230,7 +230,7 @@ fn checks_see_the_state_before_the_txn() {
     assert_eq!(world.txn(then(vec![put_op("a", "1"), no_lease.clone()])), Err(Error::LeaseNotFound));
     assert_eq!(world.store.key_count(), 0);
     let failure = TxnRequest { failure: vec![no_lease], ..then(vec![put_op("a", "1")]) };
-    assert!(world.txn(failure).is_ok(), "what will not run is not checked");
+    assert!(world.txn(failure).is_ok(), "the branch not taken is not checked");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn inner_conditions_see_the_state_before_the_outer_operations() {
     let response = world.txn(then(vec![put_op("a", "1"), RequestOp::Txn(inner)])).unwrap();
     assert_eq!(response.revision, 2);
     let ResponseOp::Txn(inner) = &response.responses[1] else { panic!() };
-    assert_eq!((inner.succeeded, inner.revision), (false, 0), "inner answers have an empty header");
+    assert_eq!((inner.succeeded, inner.revision), (false, 0), "nested txns have an empty header");
     let ResponseOp::Txn(innermost) = &inner.responses[1] else { panic!() };
     let ResponseOp::DeleteRange(deletion) = &innermost.responses[0] else { panic!() };
     assert_eq!((deletion.deleted, deletion.revision), (0, 2), "nothing deleted, but the txn has changes");
@@ -302,7 +302,7 @@ fn an_operation_that_is_not_set_is_refused_before_anything_runs() {
 }
 
 #[test]
-fn the_keys_of_a_lease_go_in_order_under_one_revision() {
+fn the_keys_of_a_lease_are_deleted_in_order_in_one_revision() {
     let mut world = World::new(0);
     for key in ["a", "b", "c"] {
         world.put(key, "");
@@ -321,7 +321,7 @@ fn the_keys_of_a_lease_go_in_order_under_one_revision() {
 }
 
 #[test]
-fn keys_and_values_do_not_hold_on_to_the_entry_they_came_in() {
+fn keys_and_values_are_copied_out_of_their_log_entry() {
     let mut world = World::new(1 << 20);
     let entry = b("..key..value..");
     let inside = |bytes: &Bytes| entry.as_ptr_range().contains(&bytes.as_ptr());
@@ -365,14 +365,14 @@ impl Engine for Broken {
 }
 
 #[test]
-fn a_store_that_was_interrupted_inside_a_command_answers_nothing_more() {
+fn a_store_that_fails_mid_command_refuses_all_later_requests() {
     let engine = Arc::new(Broken(MemoryEngine::new()));
     let mut store = Store::open(engine, 1, -1, Options { value_cache_bytes: 0 }).unwrap();
     let mut rows = WriteBatch::new();
     store.apply_put(put("a", "1"), &lease_exists, &mut rows).unwrap();
     store.stored(2);
     let reader = store.reader();
-    assert!(matches!(reader.range(&range("a", "")), Err(Failure::Fatal(_))), "the value left memory");
+    assert!(matches!(reader.range(&range("a", "")), Err(Failure::Fatal(_))), "the value was evicted");
     assert!(reader.range(&RangeRequest { keys_only: true, ..range("a", "") }).is_ok());
     let needs_value = RequestOp::Put(PutRequest { ignore_value: true, ..put("a", "") });
     let half_way = then(vec![put_op("b", "1"), needs_value]);

@@ -61,16 +61,16 @@ fn a_txn_is_checked_in_etcds_order() {
     assert_eq!(check_txn(&many, 2), Err(Error::TooManyOps));
     assert_eq!(check_txn(&many, 3), Err(Error::EmptyKey));
     let no_compare = TxnRequest { compare: Vec::new(), ..many };
-    assert_eq!(check_txn(&no_compare, 3), Err(Error::EmptyKey), "of the put, before the unset operation");
+    assert_eq!(check_txn(&no_compare, 3), Err(Error::EmptyKey), "precedes the unset operation's error");
     let unset_last = TxnRequest { success: vec![puts("a"), puts("a")], ..no_compare };
-    assert_eq!(check_txn(&unset_last, 3), Err(Error::KeyNotFound), "before the duplicate");
+    assert_eq!(check_txn(&unset_last, 3), Err(Error::KeyNotFound), "precedes the duplicate key error");
     let duplicate = TxnRequest { failure: Vec::new(), ..unset_last };
     assert_eq!(check_txn(&duplicate, 3), Err(Error::DuplicateKey));
     assert_eq!(check_txn(&TxnRequest::default(), 0), Ok(()));
 }
 
 #[test]
-fn inner_txns_have_the_budget_that_the_outer_one_leaves() {
+fn nested_txns_share_the_operation_limit_with_the_outer_txn() {
     let outer = |inner_ops: usize| {
         let keys: Vec<_> = (0..inner_ops).map(|n| reads(&n.to_string())).collect();
         then(vec![inner(keys, Vec::new()), reads("x")])
@@ -90,7 +90,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn a_list_must_not_put_a_key_twice_or_put_and_delete_it() {
+fn a_branch_must_not_put_a_key_twice_or_put_and_delete_it() {
     let duplicate = Err(Error::DuplicateKey);
     assert_eq!(check(vec![puts("a"), puts("b")]), Ok(()));
     assert_eq!(check(vec![puts("a"), puts("a")]), duplicate);
@@ -123,14 +123,14 @@ fn merged_deletions_keep_their_gaps() {
 }
 
 #[test]
-fn puts_of_inner_txns_conflict_with_the_outer_list_and_with_each_other() {
+fn nested_puts_conflict_with_the_outer_branch_and_with_each_other() {
     let duplicate = Err(Error::DuplicateKey);
     assert_eq!(check(vec![puts("a"), inner(vec![puts("a")], vec![])]), duplicate);
     assert_eq!(check(vec![inner(vec![], vec![puts("a")]), puts("a")]), duplicate);
     assert_eq!(check(vec![puts("a"), inner(vec![deletes("a", "")], vec![])]), duplicate);
     assert_eq!(check(vec![deletes("a", "b"), inner(vec![], vec![puts("a")])]), duplicate);
     assert_eq!(check(vec![inner(vec![puts("a")], vec![]), inner(vec![], vec![puts("a")])]), duplicate);
-    assert_eq!(check(vec![inner(vec![puts("a")], vec![puts("a")])]), Ok(()), "only one of the two runs");
+    assert_eq!(check(vec![inner(vec![puts("a")], vec![puts("a")])]), Ok(()), "only one branch runs");
     let both_and_deleted = vec![deletes("a", ""), inner(vec![], vec![puts("a")])];
     assert_eq!(check(both_and_deleted), duplicate);
     let deep = inner(vec![inner(vec![puts("a")], vec![])], vec![]);
@@ -138,14 +138,14 @@ fn puts_of_inner_txns_conflict_with_the_outer_list_and_with_each_other() {
 }
 
 #[test]
-fn deletions_of_inner_txns_meet_only_what_comes_after_them() {
+fn nested_deletions_conflict_only_with_later_nested_puts() {
     let (put_a, delete_a) = (|| inner(vec![puts("a")], vec![]), || inner(vec![deletes("a", "")], vec![]));
     assert_eq!(check(vec![delete_a(), put_a()]), Err(Error::DuplicateKey));
-    assert_eq!(check(vec![put_a(), delete_a()]), Ok(()), "etcd does not look back");
+    assert_eq!(check(vec![put_a(), delete_a()]), Ok(()), "etcd ignores earlier nested puts");
 }
 
 #[test]
-fn one_inner_txn_makes_a_txn_a_write() {
+fn a_txn_with_a_nested_txn_is_not_read_only() {
     assert!(is_read_only(&then(vec![reads("a")])));
     assert!(is_read_only(&TxnRequest::default()));
     assert!(!is_read_only(&then(vec![inner(vec![reads("a")], vec![])])));
@@ -157,7 +157,7 @@ fn one_inner_txn_makes_a_txn_a_write() {
 }
 
 #[test]
-fn the_cost_is_that_of_the_dearer_branch() {
+fn the_quota_cost_of_a_txn_is_that_of_its_larger_branch() {
     assert_eq!(quota_cost_put(&put("key", "value")), 256 + 3 + 5);
     let cheap = || vec![puts("a"), deletes("x", ""), reads("y")];
     let dear = vec![puts("a"), inner(vec![], vec![puts("b"), puts("c")])];
@@ -181,7 +181,7 @@ fn flat_conflict(ops: &[RequestOp]) -> bool {
 
 proptest! {
     #[test]
-    fn the_duplicate_check_finds_what_comparing_everything_finds(
+    fn the_duplicate_check_matches_a_brute_force_check(
         ops in prop::collection::vec((0usize..3, "[a-h]{1,2}", "[a-h]{0,2}"), 0..8),
     ) {
         let ops: Vec<_> = ops.iter().map(|(kind, key, end)| match kind {

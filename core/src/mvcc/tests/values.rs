@@ -10,7 +10,7 @@ fn in_memory(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_value_stays_until_it_is_stored_and_then_the_oldest_go_first() {
+fn only_stored_values_are_evicted_oldest_first() {
     // Enough for two values of ten bytes with their overhead.
     let mut world = World::new(374);
     for key in ["a", "b", "c", "d"] {
@@ -25,7 +25,7 @@ fn a_value_stays_until_it_is_stored_and_then_the_oldest_go_first() {
 }
 
 #[test]
-fn an_overwritten_or_deleted_value_frees_its_share() {
+fn an_overwritten_or_deleted_value_frees_its_cache_space() {
     let mut world = World::new(374);
     world.put("a", "ten bytes.");
     world.put("b", "ten bytes.");
@@ -38,7 +38,7 @@ fn an_overwritten_or_deleted_value_frees_its_share() {
 }
 
 #[test]
-fn empty_values_cost_nothing_and_are_known_after_a_restart() {
+fn empty_values_cost_nothing_and_are_cached_after_a_restart() {
     let mut world = World::new(0);
     world.put("a", "");
     world.store_all();
@@ -50,7 +50,7 @@ fn empty_values_cost_nothing_and_are_known_after_a_restart() {
 }
 
 #[test]
-fn a_key_that_is_overwritten_for_ever_does_not_fill_the_queue() {
+fn a_hot_key_does_not_fill_the_eviction_queue() {
     let mut world = World::new(1 << 20);
     world.put("seldom", "value");
     for round in 0..10_000 {

@@ -127,7 +127,7 @@ impl Member {
 
     pub async fn next(&mut self) -> Event {
         let next = timeout(PATIENCE, self.events.recv()).await;
-        next.unwrap_or_else(|_| panic!("member {} waits in vain", self.id)).expect("the member runs")
+        next.unwrap_or_else(|_| panic!("member {} got no event", self.id)).expect("the member runs")
     }
 
     /// Waits for an event that `wanted` accepts, and skips the others.

@@ -65,7 +65,7 @@ try await test("a cancelled waiter leaves the queue, and a dropped guard unlocks
     try await eventually { try await first.contenders().isEmpty }
 }
 
-try await test("a thousand random cancels of each call leave nothing") { client in
+try await test("random cancellations leak nothing") { client in
     let session = try await client.session(ttl: .seconds(300))
     let calls: [@Sendable () async throws -> Void] = [
         { try await session.mutex("m").withLock { _ in } },

@@ -184,17 +184,17 @@ mod tests {
     }
 
     #[test]
-    fn cf_6_what_is_written_is_read_back_and_private() {
+    fn cf_6_the_cache_file_round_trips_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         cache(dir.path()).write(&cached()).unwrap();
         assert_eq!(cache(dir.path()).read(), Some(cached()));
         let mode = fs::metadata(dir.path().join("abc/gw.json")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(fs::read_dir(dir.path().join("abc")).unwrap().count(), 1, "nothing else is left");
+        assert_eq!(fs::read_dir(dir.path().join("abc")).unwrap().count(), 1, "no temporary file");
     }
 
     #[test]
-    fn cf_6_a_damaged_or_newer_file_is_no_file() {
+    fn cf_6_a_damaged_or_newer_cache_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let cache = cache(dir.path());
         cache.write(&cached()).unwrap();
@@ -212,12 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn cf_6_what_is_not_this_configuration_of_this_store_is_no_configuration() {
+    fn cf_6_the_cache_of_another_configuration_or_cluster_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let plain = cache(dir.path());
         plain.write(&cached()).unwrap();
         let moved = Cache { endpoints: vec!["http://c:2379".into()], ..plain.clone() };
-        assert_eq!(moved.read(), Some(cached()), "there is no other store");
+        assert_eq!(moved.read(), Some(cached()), "only one cluster is cached");
         let tenant = Cache { prefix: "t1/".into(), ..plain.clone() };
         let over = |base: &str| Cache { namespaces: vec![base.into(), "gw".into()], ..plain.clone() };
         for other in [&tenant, &over("eu")] {

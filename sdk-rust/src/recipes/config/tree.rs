@@ -481,13 +481,13 @@ mod tests {
     }
 
     #[test]
-    fn cf_3_anchors_of_yaml_are_expanded() {
+    fn cf_3_yaml_anchors_are_expanded() {
         let tree = build(&items(&[("_.yaml", "a: &x\n  k: 1\nb: *x\n")])).unwrap();
         assert_eq!(tree, json!({"a": {"k": 1}, "b": {"k": 1}}));
     }
 
     #[test]
-    fn items_that_contradict_each_other_are_refused_and_both_are_named() {
+    fn conflicting_items_are_rejected_with_both_paths() {
         let clashes = [
             [("a", "1"), ("a/b", "2")],
             [("limits.json", "{\"rps\":1}"), ("limits/rps", "2")],
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_refused_only_for_what_it_contradicts() {
+    fn a_change_is_rejected_only_for_conflicts_that_involve_it() {
         let broken = [("a", "1"), ("a/b", "2"), ("c.json", "{"), ("d", "1")];
         let with = |path, text| check(&items(&[&broken[..], &[(path, text)]].concat()), &[path]);
         with("e", "1").unwrap();
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_of_yaml_may_begin_with_a_zero() {
+    fn yaml_integers_may_have_leading_zeros() {
         let text = "a: 009698\nmode: 0644\nlist: [&x -007, +08, *x]\nno: '0644'\nfloat: 007.50\né: 00";
         let wanted = json!({
             "a": 9698, "mode": 644, "list": [-7, 8, -7], "no": "0644", "float": 7.5, "é": 0,
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_no_part_of_the_text() {
+    fn a_byte_order_mark_is_stripped_except_in_txt_items() {
         for (path, text) in [("a.json", "1"), ("a.yaml", "1"), ("a.toml", "b = 1"), ("a", "1")] {
             let marked = build(&items(&[(path, &format!("\u{feff}{text}"))])).unwrap();
             assert_eq!(marked, build(&items(&[(path, text)])).unwrap());
@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn cf_9_what_is_above_covers_what_is_below_by_path() {
+    fn cf_9_an_overlay_overrides_its_base_path_by_path() {
         let mut base = json!({"a": {"x": 1, "y": 2}, "l": [1, 2]});
         overlay(&mut base, json!({"a": {"y": 3}, "l": [9], "n": 1}));
         assert_eq!(base, json!({"a": {"x": 1, "y": 3}, "l": [9], "n": 1}));

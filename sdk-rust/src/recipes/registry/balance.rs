@@ -357,20 +357,20 @@ mod tests {
     }
 
     #[test]
-    fn lb_1_turns_are_spread_evenly_by_weight() {
+    fn lb_1_round_robin_spreads_picks_evenly_by_weight() {
         let mut engine = engine(Policy::RoundRobin, &[5, 1, 1, 0]);
         assert_eq!(picks(&mut engine, 7), ["0", "0", "1", "0", "2", "0", "0"]);
     }
 
     #[test]
-    fn lb_2_chance_follows_the_weights() {
+    fn lb_2_random_picks_follow_the_weights() {
         let picks = picks(&mut engine(Policy::WeightedRandom, &[30, 10, 0]), 4000);
         assert!((2800..3200).contains(&share(&picks, "0")), "{}", share(&picks, "0"));
         assert_eq!(share(&picks, "2"), 0);
     }
 
     #[test]
-    fn lb_3_the_less_loaded_of_two_is_taken() {
+    fn lb_3_the_less_loaded_of_two_instances_is_picked() {
         let mut engine = engine(Policy::P2c, &[1, 1]);
         let mut rng = StdRng::seed_from_u64(1);
         engine.pick(at(0), b"", &mut rng);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn lb_3_one_that_was_slow_once_is_tried_again() {
+    fn lb_3_an_instance_that_was_slow_once_is_tried_again() {
         let mut engine = engine(Policy::P2c, &[1, 1]);
         let mut rng = StdRng::seed_from_u64(1);
         done(&mut engine, "0", Outcome::Success, Duration::from_millis(100), at(0));
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn lb_3_one_that_fails_at_once_does_not_look_idle() {
+    fn lb_3_an_instance_that_fails_fast_does_not_look_idle() {
         let mut engine = engine(Policy::P2c, &[1, 1, 1, 1]);
         let mut rng = StdRng::seed_from_u64(1);
         let dead = ["2", "3"];
@@ -412,22 +412,22 @@ mod tests {
         // longer happen.
         assert!(failures < 40, "{failures}");
         let host = engine.hosts.iter().find(|host| host.instance.id == "2").unwrap();
-        assert!(host.latency > 0.015, "a quick failure is no quick answer: {}", host.latency);
+        assert!(host.latency > 0.015, "a fast failure must not lower the latency: {}", host.latency);
     }
 
     #[test]
-    fn lb_4_a_key_keeps_its_instance_when_others_go() {
+    fn lb_4_a_key_keeps_its_instance_when_another_instance_leaves() {
         let mut all = engine(Policy::RingHash, &[1, 1, 1, 1]);
         let before = picks(&mut all, 400);
         let mut fewer = engine(Policy::RingHash, &[1, 1, 1]);
         let after = picks(&mut fewer, 400);
         let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
-        assert_eq!(moved, share(&before, "3"), "only keys of the one that went");
+        assert_eq!(moved, share(&before, "3"), "only keys of the removed instance move");
         assert!((60..140).contains(&moved));
     }
 
     #[test]
-    fn lb_5_the_own_zone_is_preferred_when_it_can_carry_its_part() {
+    fn lb_5_the_local_zone_is_preferred_if_it_has_enough_instances() {
         let mut engine = engine(Policy::RoundRobin, &[1; 6]);
         engine.zone = "a".into();
         let zoned = |zones: [&str; 6]| -> Vec<Instance> {
@@ -441,25 +441,25 @@ mod tests {
         let chosen = picks(&mut engine, 60);
         assert_eq!(share(&chosen, "3") + share(&chosen, "4") + share(&chosen, "5"), 0);
         engine.set(zoned(["a", "b", "b", "b", "b", "b"]));
-        assert!(share(&picks(&mut engine, 60), "0") < 20, "one instance is not a zone");
+        assert!(share(&picks(&mut engine, 60), "0") < 20, "one local instance is too few");
     }
 
     #[test]
-    fn lb_7_five_failures_in_a_row_take_an_instance_out_but_never_too_many() {
+    fn lb_7_five_consecutive_failures_eject_an_instance_up_to_the_ejection_limit() {
         let mut engine = engine(Policy::RoundRobin, &[1, 1, 1]);
         for id in ["0", "1"] {
             (0..5).for_each(|_| done(&mut engine, id, Outcome::Failure, Duration::ZERO, at(0)));
         }
         let chosen = picks(&mut engine, 20);
         assert_eq!(share(&chosen, "0"), 0);
-        assert_eq!(share(&chosen, "1"), 10, "only one may be out at a time");
+        assert_eq!(share(&chosen, "1"), 10, "only one instance may be ejected at a time");
         let mut rng = StdRng::seed_from_u64(1);
         let later: Vec<_> = (0..9).filter_map(|_| engine.pick(at(30), b"", &mut rng)).map(|i| i.id).collect();
-        assert!(share(&later, "0") > 0, "it is back after thirty seconds");
+        assert!(share(&later, "0") > 0, "the ejection ends after 30 s");
     }
 
     #[test]
-    fn lb_7_what_was_experienced_with_an_earlier_start_says_nothing_of_the_present_one() {
+    fn lb_7_failures_of_an_earlier_incarnation_are_ignored() {
         let mut engine = engine(Policy::RoundRobin, &[1, 1]);
         let of = |incarnation: &str| {
             let mut instance = Instance::new("s", "h0:1").id("0");
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn lb_7_whoever_succeeds_much_less_often_is_taken_out() {
+    fn lb_7_an_instance_with_a_low_success_rate_is_ejected() {
         let mut engine = engine(Policy::RoundRobin, &[1; 10]);
         for id in 0..10 {
             for n in 0..100 {
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn lb_8_with_less_than_half_usable_health_is_ignored() {
+    fn lb_8_health_is_ignored_if_fewer_than_half_of_the_instances_are_usable() {
         let mut engine = engine(Policy::RoundRobin, &[1; 4]);
         let with = |health: [Health; 4]| -> Vec<Instance> {
             health
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn lb_10_nothing_to_pick_is_nothing() {
+    fn lb_10_a_pick_fails_without_a_usable_instance() {
         assert!(picks(&mut engine(Policy::P2c, &[]), 1).is_empty());
         assert!(picks(&mut engine(Policy::RoundRobin, &[0]), 1).is_empty());
     }

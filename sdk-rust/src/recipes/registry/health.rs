@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn r_3_health_changes_after_three_bad_answers_or_two_good_ones() {
+    fn r_3_health_changes_after_three_failed_or_two_passed_checks() {
         let mut health = Hysteresis { shown: Health::Up, bad: 0, good: 0 };
         let mut on = |answers: &[Health]| answers.iter().map(|answer| health.on(*answer)).collect::<Vec<_>>();
         use Health::{Down, Up};

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_health_changes_nothing_else() {
+    fn changing_the_health_preserves_other_fields() {
         let foreign = br#"{"Op":0,"Addr":"h:1","Metadata":{"health":"UP","more":[1,2]}}"#;
         let json: serde_json::Value =
             serde_json::from_slice(&Instance::with_health(foreign, Health::Draining).unwrap()).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_its_bytes() {
+    fn a_record_round_trips_through_json() {
         let instance =
             Instance::new("gateway", "10.0.3.7:8080").id("gw").weight(7).zone("a").attr("p", "http");
         let text = instance.encode();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_write_gets_defaults() {
+    fn records_of_other_clients_get_default_values() {
         for text in [
             r#"{"Op":0,"Addr":"h:1"}"#,
             r#"{"Op":0,"Addr":"h:1","Metadata":null}"#,
@@ -272,13 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_two_parts() {
+    fn an_address_may_be_ipv6_or_have_no_port() {
         assert_eq!(Instance::new("s", "[::1]:80").addr(), "[::1]:80");
         assert_eq!(Instance::new("s", "host").addr(), "host");
     }
 
     #[test]
-    fn unique_names_grow_with_time() {
+    fn generated_ids_sort_by_creation_time() {
         let first = unique();
         assert_eq!(first.len(), 26);
         std::thread::sleep(std::time::Duration::from_millis(2));

@@ -341,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s_12_a_balancer_of_another_process_picks_nobody() {
+    fn s_12_a_balancer_inherited_through_fork_fails_to_pick() {
         let balancer = |pid| {
             let mut engine = Engine::new(Policy::RoundRobin, String::new());
             engine.set([Instance::new("gw", "h:1")]);

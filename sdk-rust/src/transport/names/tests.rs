@@ -227,7 +227,7 @@ async fn look_again(client: &Client) {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn c_1_the_addresses_of_a_host_are_members_that_come_and_go() {
+async fn c_1_endpoints_follow_the_a_records_of_a_host() {
     let (dns, members) = (Dns::start().await, members(3).await);
     let members: Vec<_> = members.iter().collect();
     let port = members[0].port;
@@ -247,18 +247,18 @@ async fn c_1_the_addresses_of_a_host_are_members_that_come_and_go() {
     assert_eq!(call(&client, 4, &members).await, [0, 2, 2]);
     dns.set_addresses("store.test", &[]);
     look_again(&client).await;
-    assert_eq!(call(&client, 4, &members).await, [0, 2, 2], "nothing leaves what was known");
+    assert_eq!(call(&client, 4, &members).await, [0, 2, 2], "an empty answer keeps the endpoints");
     dns.fail();
     look_again(&client).await;
-    assert_eq!(call(&client, 4, &members).await, [0, 2, 2], "a failure leaves what was known");
+    assert_eq!(call(&client, 4, &members).await, [0, 2, 2], "a DNS error keeps the endpoints");
     dns.set_addresses("store.test", &[1]);
     look_again(&client).await;
-    assert_eq!(call(&client, 4, &members).await, [4, 0, 0], "one that was gone is back");
+    assert_eq!(call(&client, 4, &members).await, [4, 0, 0], "a removed address is used again");
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn c_1_a_member_that_fails_has_its_name_looked_up_again() {
+async fn c_1_a_member_failure_triggers_a_new_dns_lookup() {
     let (dns, mut members) = (Dns::start().await, members(2).await);
     dns.set_addresses("store.test", &[1]);
     let endpoint = format!("dns:///store.test:{}", members[0].port);
@@ -270,11 +270,11 @@ async fn c_1_a_member_that_fails_has_its_name_looked_up_again() {
             client.get("k").await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, until_the_second_is_asked).await.expect("it is asked in the end");
+    tokio::time::timeout(PATIENCE, until_the_second_is_asked).await.expect("the new member is used");
 }
 
 #[tokio::test]
-async fn c_1_the_targets_of_srv_records_are_members_that_come_and_go() {
+async fn c_1_endpoints_follow_srv_records() {
     let dns = Dns::start().await;
     let members = [Member::start().await, Member::start().await, Member::start().await];
     let [one, two, three] = members.each_ref().map(|member| member.port);
@@ -286,19 +286,19 @@ async fn c_1_the_targets_of_srv_records_are_members_that_come_and_go() {
         let target = |priority, port| Record::Srv(priority, "localhost", port);
         dns.set(records, vec![target(7, one), target(7, two), target(8, three)]);
         let client = connect(&dns, &[endpoint]).await.unwrap();
-        assert_eq!(call(&client, 4, &members).await, [2, 2, 0], "the first priority alone is asked");
+        assert_eq!(call(&client, 4, &members).await, [2, 2, 0], "only the best priority is used");
         dns.set(records, vec![target(7, three), target(9, one)]);
         look_again(&client).await;
         assert_eq!(call(&client, 4, &members).await, [0, 0, 4]);
         assert_eq!(client.endpoints().unwrap(), [format!("http://localhost:{three}")]);
         dns.set(records, vec![Record::Srv(0, ".", 0)]);
         look_again(&client).await;
-        assert_eq!(call(&client, 4, &members).await, [0, 0, 4], "nothing leaves what was known");
+        assert_eq!(call(&client, 4, &members).await, [0, 0, 4], "an empty answer keeps the endpoints");
     }
 }
 
 #[tokio::test]
-async fn c_1_a_name_that_is_not_found_at_first_is_an_error_that_names_the_endpoint() {
+async fn c_1_connect_fails_with_the_endpoint_if_its_name_does_not_resolve() {
     let dns = Dns::start().await;
     for (endpoint, advice) in [
         ("dns:///nowhere.test:2379", "check the name and its records"),
@@ -311,7 +311,7 @@ async fn c_1_a_name_that_is_not_found_at_first_is_an_error_that_names_the_endpoi
 }
 
 #[tokio::test]
-async fn c_1_a_client_that_does_not_wait_begins_once_its_name_is_found() {
+async fn c_1_a_lazy_client_connects_once_its_name_resolves() {
     let (dns, member) = (Dns::start().await, Member::start().await);
     let builder = Client::builder().endpoints(["dns+srv://store.test"]).name_server(dns.address);
     let client = builder.request_timeout(PATIENCE).connect_lazy().unwrap();
@@ -338,7 +338,7 @@ async fn c_1_names_and_urls_may_be_mixed() {
 
 #[cfg(feature = "tls")]
 #[tokio::test]
-async fn c_1_a_certificate_must_be_for_the_name_that_was_given() {
+async fn c_1_a_certificate_must_match_the_configured_name() {
     use rcgen::{CertificateParams, KeyPair};
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
@@ -384,7 +384,7 @@ async fn c_1_a_certificate_must_be_for_the_name_that_was_given() {
     for endpoint in [format!("dns:///other.test:{port}"), "dns+srv://other.test".to_owned()] {
         let client = connect(&endpoint, Duration::from_secs(1));
         client.connections().unwrap().names_looked_up().await.unwrap();
-        let refused = client.get("k").await.expect_err("the name is another");
+        let refused = client.get("k").await.expect_err("the name does not match");
         assert!(refused.to_string().contains("not valid for"), "{refused}");
         assert!(member.asked().is_empty());
     }

@@ -118,7 +118,7 @@ async fn ask(channel: &UnaryChannel, request: &PutRequest) -> Result<PutRequest,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_calls_at_once_get_their_own_answers() {
+async fn concurrent_calls_get_their_own_responses() {
     let channel = member(echo).await;
     // Send more calls than the initial limit, which applies until the member announces its own.
     for round in 0..10 {
@@ -131,7 +131,7 @@ async fn many_calls_at_once_get_their_own_answers() {
 }
 
 #[tokio::test]
-async fn a_message_larger_than_every_window_holds_up_no_small_one() {
+async fn a_message_above_the_flow_control_window_and_a_small_one_both_complete() {
     let channel = member(echo).await;
     let (large, small) = (request(vec![7; 9 << 20]), request("small"));
     let (first, second) = tokio::join!(ask(&channel, &large), ask(&channel, &small));
@@ -139,7 +139,7 @@ async fn a_message_larger_than_every_window_holds_up_no_small_one() {
 }
 
 #[tokio::test]
-async fn an_answer_in_crumbs_is_joined() {
+async fn a_response_in_one_byte_frames_is_reassembled() {
     let crumbs = |(body, respond): Asked| async move {
         answer(respond, &body.chunks(1).map(Bytes::copy_from_slice).collect::<Vec<_>>(), FINE);
     };
@@ -148,7 +148,7 @@ async fn an_answer_in_crumbs_is_joined() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_the_members_word_and_the_connection_lives_on() {
+async fn an_error_status_is_returned_and_keeps_the_connection_open() {
     let connections = Arc::new(AtomicUsize::new(0));
     let counted = connections.clone();
     let channel = behind(move |socket| {
@@ -178,7 +178,7 @@ async fn fault_of(manner: fn(Asked)) -> Fault {
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_the_rules_leaves_it_open_what_was_done() {
+async fn a_malformed_response_leaves_the_outcome_unknown() {
     let manners: [fn(Asked); 9] = [
         |(body, respond)| answer(respond, &[body], &[]),
         |(_, respond)| answer(respond, &[], FINE),
@@ -197,7 +197,7 @@ async fn an_answer_that_breaks_the_rules_leaves_it_open_what_was_done() {
 }
 
 #[tokio::test]
-async fn details_that_are_not_base64_do_no_harm() {
+async fn status_details_with_invalid_base64_are_ignored() {
     let manner: fn(Asked) = |(_, respond)| {
         refuse(respond, 200, &[("grpc-status", "3"), ("grpc-status-details-bin", "?!")]);
     };
@@ -205,12 +205,12 @@ async fn details_that_are_not_base64_do_no_harm() {
 }
 
 #[tokio::test]
-async fn a_stream_that_was_refused_was_not_worked_on() {
+async fn a_refused_stream_counts_as_not_sent() {
     assert_eq!(fault_of(|(_, mut respond)| respond.send_reset(Reason::REFUSED_STREAM)).await, Fault::NotSent);
 }
 
 #[tokio::test]
-async fn who_cannot_be_reached_has_got_nothing() {
+async fn a_call_to_an_unreachable_member_counts_as_not_sent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     drop(listener);
@@ -224,7 +224,7 @@ async fn who_cannot_be_reached_has_got_nothing() {
 }
 
 #[tokio::test]
-async fn a_lost_connection_ends_its_calls_and_the_next_call_makes_another() {
+async fn a_lost_connection_fails_its_calls_and_the_next_call_reconnects() {
     let (lose, calls) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
     let (lost, counted) = (lose.clone(), calls.clone());
     let channel = behind(move |socket| {
@@ -262,7 +262,7 @@ async fn a_lost_connection_ends_its_calls_and_the_next_call_makes_another() {
 }
 
 #[tokio::test]
-async fn what_waits_for_its_turn_when_a_connection_is_lost_goes_out_on_the_next() {
+async fn queued_calls_are_sent_on_the_next_connection_after_a_connection_loss() {
     const AT_ONCE: usize = 5;
     let (lose, connections, open) =
         (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -320,7 +320,7 @@ async fn what_waits_for_its_turn_when_a_connection_is_lost_goes_out_on_the_next(
 }
 
 #[tokio::test]
-async fn a_member_that_says_good_bye_finishes_what_is_open_and_gets_nothing_new() {
+async fn after_goaway_open_calls_finish_and_new_calls_use_a_new_connection() {
     let connections = Arc::new(AtomicUsize::new(0));
     let counted = connections.clone();
     let channel = behind(move |socket| {
@@ -345,7 +345,7 @@ async fn a_member_that_says_good_bye_finishes_what_is_open_and_gets_nothing_new(
 }
 
 #[tokio::test]
-async fn who_does_not_speak_http2_ends_the_call() {
+async fn a_call_to_a_non_http2_server_fails() {
     // The server sends: nothing, HTTP/1.1, SETTINGS on a non-zero stream, an oversized frame, a server push.
     let words: [&[u8]; 5] = [
         b"",
@@ -369,7 +369,7 @@ async fn who_does_not_speak_http2_ends_the_call() {
 }
 
 #[tokio::test]
-async fn a_call_that_is_given_up_is_called_off() {
+async fn a_dropped_call_resets_its_stream() {
     let (told, heard) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (tell, hear) = (told.clone(), heard.clone());
     let channel = member(move |(_, mut respond)| {
@@ -387,11 +387,11 @@ async fn a_call_that_is_given_up_is_called_off() {
         answer = ask(&channel, &request) => panic!("{answer:?}"),
         () = told.notified() => {}
     }
-    tokio::time::timeout(Duration::from_secs(60), heard.notified()).await.expect("the member is told");
+    tokio::time::timeout(Duration::from_secs(60), heard.notified()).await.expect("the stream is reset");
 }
 
 #[tokio::test]
-async fn a_member_that_became_silent_is_left() {
+async fn the_connection_to_an_unresponsive_member_is_closed() {
     let channel = behind(|mut socket| async move {
         let _ = socket.read_to_end(&mut Vec::new()).await;
     })
@@ -421,7 +421,7 @@ async fn slow_member(told: Arc<Semaphore>) -> UnaryChannel {
 }
 
 #[tokio::test]
-async fn a_call_that_nobody_polls_holds_up_no_other() {
+async fn an_unpolled_call_does_not_block_other_calls() {
     let told = Arc::new(Semaphore::new(1));
     let channel = slow_member(told.clone()).await;
     let request = request("");
@@ -430,7 +430,7 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     let mut open = Box::pin(join_all((0..2).map(|_| ask(&channel, &request))));
     assert!((&mut open).now_or_never().is_none());
     let mut left = Box::pin(ask(&channel, &request));
-    assert!((&mut left).now_or_never().is_none(), "it waits for its turn");
+    assert!((&mut left).now_or_never().is_none(), "the call waits for a permit");
     told.add_permits(10);
     open.await;
     for _ in 0..5 {
@@ -440,7 +440,7 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
 }
 
 #[tokio::test]
-async fn a_call_that_is_late_says_whether_it_has_gone_out() {
+async fn a_timed_out_call_reports_whether_it_was_sent() {
     let told = Arc::new(Semaphore::new(1));
     let channel = slow_member(told).await;
     let request = request("");

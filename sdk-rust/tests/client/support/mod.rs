@@ -24,7 +24,7 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
         if let Some(seen) = look().await {
             return seen;
         }
-        assert!(Instant::now() < until, "never came: {what}");
+        assert!(Instant::now() < until, "timed out while waiting for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -33,7 +33,7 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
 pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(output) => output,
-        Err(_) => panic!("never came: {what}"),
+        Err(_) => panic!("timed out while waiting for {what}"),
     }
 }
 
@@ -92,7 +92,7 @@ impl Server {
 
     /// Configures a single-member cluster without starting it.
     pub fn prepare(kind: Kind, name: &str) -> Self {
-        let folder = tempfile::tempdir().expect("there is room for a folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path: PathBuf = match kind {
             Kind::Etcd => "etcd".into(),
             Kind::Folkmoot => folkmoot().expect("was found"),
@@ -135,7 +135,7 @@ impl Server {
     /// Replaces the store with an empty one that has another cluster id.
     pub fn wipe(&mut self) {
         self.kill();
-        std::fs::remove_dir_all(&self.process.settings.data_dir).expect("is there");
+        std::fs::remove_dir_all(&self.process.settings.data_dir).expect("the data directory exists");
         // Change the initial cluster token, from which the cluster id is derived.
         self.process.settings.token.push('+');
         self.restart();
@@ -189,7 +189,7 @@ impl Cluster {
             members.iter().find(|member| member.peer_urls[0] == url).map(|member| member.id)
         })
         .await;
-        eventually("its removal", async || match client.member_remove(id).await {
+        eventually("the removal of the member", async || match client.member_remove(id).await {
             Ok(_) => Some(()),
             Err(error) => (error.kind() == ErrorKind::NotFound).then_some(()),
         })

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_dropped_was_cancelled() {
+    fn a_dropped_call_counts_as_cancelled() {
         let metrics = Arc::new(RuntimeMetrics::new(false, Arc::default()));
         drop(Call::begin(&metrics, "/etcdserverpb.Watch/Watch"));
         let frames = VecDeque::from([Frame::trailers(status("0"))]);

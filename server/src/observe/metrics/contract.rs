@@ -42,7 +42,7 @@ fn covers(pattern: &str, name: &str) -> bool {
 }
 
 #[test]
-fn etcds_metrics_are_there_with_type_and_labels_or_listed_as_missing() {
+fn every_etcd_metric_is_exported_alike_or_listed_as_missing() {
     let missing = missing_by_runbook();
     let mut covering = vec![false; missing.len()];
     for line in ETCD_METRICS.lines() {
@@ -62,7 +62,7 @@ fn etcds_metrics_are_there_with_type_and_labels_or_listed_as_missing() {
         patterns.into_iter().for_each(|index| covering[index] = true);
     }
     for (pattern, covers) in missing.iter().zip(covering) {
-        assert!(covers, "{pattern} is no metric of etcd");
+        assert!(covers, "{pattern} matches no etcd metric");
     }
 }
 
@@ -115,7 +115,7 @@ fn check_query(query: &str) {
 }
 
 #[test]
-fn names_are_found_in_queries() {
+fn metric_names_are_extracted_from_queries() {
     let query = "sum by (grpc_code) (rate(a_b{job=\"etcd_no\",k!=\"y\"}[5m])) / etcd_yes > folkmoot_z{}";
     assert_eq!(selections(query), [("a_b", vec!["job", "k"]), ("etcd_yes", vec![]), ("folkmoot_z", vec![])]);
 }
@@ -147,7 +147,7 @@ fn the_dashboard_shows_only_metrics_that_exist() {
 }
 
 #[test]
-fn every_alert_uses_metrics_that_exist_and_leads_to_its_paragraph() {
+fn every_alert_uses_existing_metrics_and_links_to_its_runbook_section() {
     let (alerts, runbook) = (read("deploy/alerts.yaml"), runbook());
     let mut names = Vec::new();
     for alert in alerts.split("- alert: ").skip(1) {
@@ -156,9 +156,9 @@ fn every_alert_uses_metrics_that_exist_and_leads_to_its_paragraph() {
         check_query(query.lines().next().expect("has a line"));
         let link = format!("docs/operations.md#{}", name.to_lowercase());
         assert!(alert.lines().any(|line| line.contains("runbook_url: ") && line.ends_with(&link)), "{name}");
-        assert!(runbook.contains(&format!("\n### {name}\n")), "{name} has no paragraph");
+        assert!(runbook.contains(&format!("\n### {name}\n")), "{name} has no runbook section");
         names.push(name);
     }
     let paragraphs = runbook.lines().filter_map(|line| line.strip_prefix("### Folkmoot"));
-    assert_eq!(paragraphs.count(), names.len(), "a paragraph without an alert");
+    assert_eq!(paragraphs.count(), names.len(), "a runbook section has no alert");
 }

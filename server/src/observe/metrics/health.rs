@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_result_of_a_check_counts_as_its_state() {
+    fn a_check_records_its_counts_and_its_last_result() {
         let health = HealthMetrics::default();
         health.checked("readyz", "non_learner", true);
         health.checked("readyz", "non_learner", false);

@@ -200,7 +200,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_bound_belongs_to_its_bucket() {
+    fn bucket_upper_bounds_are_inclusive() {
         let histogram = Histogram::in_seconds(MS, 3);
         for duration in [Duration::ZERO, MS, MS + Duration::from_nanos(1), 2 * MS, 3 * MS, 4 * MS, 5 * MS] {
             histogram.observe(duration);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_bounds_count_as_doubling_ones_do() {
+    fn explicit_and_exponential_bounds_give_the_same_counts() {
         let listed = Histogram::with_bounds(&[1_000_000, 2_000_000, 4_000_000]);
         let doubling = Histogram::in_seconds(MS, 3);
         for micros in [0, 999, 1000, 1001, 2000, 2001, 3999, 4000, 4001, 100_000] {

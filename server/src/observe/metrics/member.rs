@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_sends_late_heartbeats() {
+    fn late_heartbeats_are_counted_only_on_the_leader() {
         let core = CoreMetrics::new(MemberId(7), 100 * MS);
         core.woke(101 * MS, Some(MemberId(8)));
         core.woke(100 * MS, Some(MemberId(7)));

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_snapshot_ends_once() {
+    fn each_snapshot_is_counted_once_as_sent_or_failed() {
         let table = PeerTable::default();
         let peer = table.of(MemberId(2));
         peer.snapshot_begins();

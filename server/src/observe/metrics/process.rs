@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_a_process_are_read_from_its_files() {
+    fn process_metrics_are_read_from_procfs() {
         let proc = tempfile::tempdir().expect("temp dir");
         let write = |path: &str, text: &str| {
             let path = proc.path().join(path);

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_create_a_version() {
+    fn unrecognized_client_versions_share_the_label_unknown() {
         let metrics = metrics();
         for version in ["3.4", "3.15", "3.16", "3.007", "4.1", "3.", "\u{e9}vil"] {
             let version = HeaderValue::from_bytes(version.as_bytes()).expect("a header");
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_a_result_has_failed() {
+    fn a_command_without_a_result_counts_as_failed() {
         let metrics = metrics();
         let (one, two) =
             (metrics.proposal(Kind::Put, Instant::now()), metrics.proposal(Kind::Put, Instant::now()));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_read_index_need_not_fail() {
+    fn slow_and_failed_read_indexes_are_counted_separately() {
         let metrics = metrics();
         metrics.read_index(SLOW_READ_INDEX, true);
         metrics.read_index(Duration::ZERO, false);

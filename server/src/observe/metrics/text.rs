@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_contain_those_below_them() {
+    fn buckets_are_cumulative() {
         let histogram = Histogram::in_seconds(Duration::from_millis(1), 2);
         for millis in [1, 2, 9] {
             histogram.observe(Duration::from_millis(millis));

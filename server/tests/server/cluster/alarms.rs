@@ -14,7 +14,7 @@ async fn alarms(cluster: &Cluster, at: usize) -> Vec<pb::AlarmMember> {
 }
 
 #[tokio::test]
-async fn a_member_that_outgrows_its_quota_stops_writes_on_all_though_nobody_asked_it() {
+async fn a_member_over_its_quota_stops_writes_cluster_wide_even_without_clients() {
     // Only this member has a quota, and it is exceeded from the beginning.
     let cluster = Cluster::start_with(3, |at, config| {
         if at == 1 {
@@ -64,7 +64,7 @@ async fn an_alarm_is_kept_over_restarts_and_changes_of_the_leader() {
     let other = (leader + 1) % 3;
     assert_status(cluster.try_put(other, "a").await, Code::ResourceExhausted, NO_SPACE);
     cluster.start_again(&[leader]);
-    let status = eventually("the alarm on who was away", async || {
+    let status = eventually("the alarm on the restarted member", async || {
         let status = cluster.status(leader).await;
         (!status.errors.is_empty()).then_some(status)
     })

@@ -8,7 +8,7 @@ use folkmoot_server::{Server, StartError};
 use super::support::Cluster;
 
 #[tokio::test]
-async fn three_static_members_form_a_cluster_that_all_describe_alike() {
+async fn three_static_members_form_a_cluster_and_report_the_same_membership() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     let members = cluster.wait_for_members(3).await;
@@ -61,7 +61,7 @@ async fn a_write_at_any_member_is_seen_by_the_next_read_at_any_other() {
 }
 
 #[tokio::test]
-async fn the_last_of_three_members_goes_on_alone_if_told_to() {
+async fn force_new_cluster_lets_the_last_of_three_members_serve_alone() {
     let mut cluster = Cluster::start(3);
     cluster.put(1, "a", "1").await;
     cluster.wait_for_value(0, "a", "1").await;
@@ -76,14 +76,14 @@ async fn the_last_of_three_members_goes_on_alone_if_told_to() {
 }
 
 #[tokio::test]
-async fn new_members_that_are_told_to_go_on_alone_form_their_cluster() {
+async fn force_new_cluster_has_no_effect_on_a_first_start() {
     let cluster = Cluster::start_with(3, |_, config| config.force_new_cluster = true);
     assert_eq!(cluster.wait_for_members(3).await.len(), 3);
     cluster.put(2, "a", "1").await;
 }
 
 #[tokio::test]
-async fn a_cluster_of_five_goes_on_without_two() {
+async fn a_five_member_cluster_tolerates_two_failures() {
     let mut cluster = Cluster::start(5);
     assert_eq!(cluster.wait_for_members(5).await.len(), 5);
     cluster.put(4, "a", "1").await;

@@ -26,7 +26,7 @@ fn damage(data_dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_leader_with_a_damaged_table_stops_and_the_next_one_brings_a_newcomer_up() {
+async fn a_leader_with_a_corrupt_sst_stops_and_the_next_leader_sends_the_snapshot() {
     let mut cluster = Cluster::start_with(3, |_, config| config.storage_engine = Some(EngineKind::RocksDb));
     let value: String = (0..2_000).map(|number| format!("{number:x}")).collect();
     let leader = cluster.leader().await;
@@ -69,7 +69,7 @@ async fn stopped_engine(cluster: &mut Cluster, at: usize) -> std::sync::Arc<dyn 
 /// Stops a member and changes one bit of the state hash that it has stored.
 async fn falsify(cluster: &mut Cluster, at: usize) {
     let engine = stopped_engine(cluster, at).await;
-    let mut applied = Applied::load(&*engine).unwrap().expect("it has applied something");
+    let mut applied = Applied::load(&*engine).unwrap().expect("an applied position");
     applied.chain_hash ^= 1;
     let mut rows = WriteBatch::new();
     applied.write(&mut rows);
@@ -78,7 +78,7 @@ async fn falsify(cluster: &mut Cluster, at: usize) {
 }
 
 #[tokio::test]
-async fn a_member_whose_state_differs_stops_serving_until_it_has_taken_anothers() {
+async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
     const CORRUPT: &str = "etcdserver: corrupt cluster";
     let mut cluster = Cluster::start(3);
     let wrong = cluster.follower().await;
@@ -89,7 +89,7 @@ async fn a_member_whose_state_differs_stops_serving_until_it_has_taken_anothers(
     falsify(&mut cluster, wrong).await;
     cluster.start_again(&[wrong]);
     let raised = [format!("memberID:{id} alarm:CORRUPT ")];
-    let what = "the alarm of the member that is wrong";
+    let what = "the corrupt member's alarm";
     eventually(what, async || (cluster.status(other).await.errors == raised).then_some(())).await;
     assert_status(cluster.read(wrong, "a", true).await, Code::DataLoss, CORRUPT);
     assert_status(cluster.try_put(other, "b").await, Code::DataLoss, CORRUPT);
@@ -109,7 +109,7 @@ async fn a_member_whose_state_differs_stops_serving_until_it_has_taken_anothers(
     config.auto_repair = true;
     cluster.start_again(&[wrong]);
     assert_eq!(cluster.get(wrong, "a").await.as_deref(), Some("2"));
-    eventually("a write without a word of the operator", async || cluster.try_put(wrong, "a").await.ok())
+    eventually("a write after the member repairs itself", async || cluster.try_put(wrong, "a").await.ok())
         .await;
 }
 

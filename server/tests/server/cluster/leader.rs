@@ -11,7 +11,7 @@ const NOT_LEADER: &str = "etcdserver: not leader";
 const BAD_TRANSFEREE: &str = "etcdserver: bad leader transferee";
 
 #[tokio::test]
-async fn writes_go_on_when_the_leader_is_lost_and_it_comes_back_as_a_follower() {
+async fn writes_continue_after_leader_loss_and_the_old_leader_rejoins_as_follower() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     cluster.put(leader, "a", "1").await;
@@ -30,7 +30,7 @@ async fn writes_go_on_when_the_leader_is_lost_and_it_comes_back_as_a_follower() 
 }
 
 #[tokio::test]
-async fn a_leader_that_stops_hands_over_so_that_nobody_waits_for_an_election() {
+async fn a_stopping_leader_transfers_leadership_without_an_election_timeout() {
     // An election without a transfer would take at least two seconds.
     let mut cluster = Cluster::start_with(3, |_, config| config.election_ms = 2000);
     let leader = cluster.leader().await;
@@ -46,11 +46,11 @@ async fn a_leader_that_stops_hands_over_so_that_nobody_waits_for_an_election() {
 }
 
 #[tokio::test]
-async fn leadership_moves_to_a_follower_and_everybody_sees_it() {
+async fn leadership_moves_to_a_follower_and_all_members_report_it() {
     let cluster = Cluster::start(3);
     for _ in 0..3 {
         // On a busy machine an election may change the leader in the meantime; if so, retry the transfer.
-        let target = eventually("a move of leadership", async || {
+        let target = eventually("a leadership transfer", async || {
             let leader = cluster.leader().await;
             let target = (leader + 1) % 3;
             cluster.move_leader(leader, cluster.id(target)).await.ok().map(|()| target)
@@ -84,12 +84,12 @@ async fn leadership_moves_only_from_the_leader_and_only_to_a_voter() {
     let learner = cluster.join(leader, true).await;
     let refused = cluster.move_leader(leader, cluster.id(learner)).await;
     assert_status(refused, Code::FailedPrecondition, BAD_TRANSFEREE);
-    cluster.move_leader(leader, cluster.id(leader)).await.expect("it leads already");
+    cluster.move_leader(leader, cluster.id(leader)).await.expect("a transfer to the leader is a no-op");
     assert_eq!(cluster.leader().await, leader);
 }
 
 #[tokio::test]
-async fn a_move_to_a_member_that_is_gone_fails_in_the_end_and_the_leader_goes_on() {
+async fn a_transfer_to_a_stopped_member_times_out_and_writes_continue() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     let gone = (leader + 1) % 3;

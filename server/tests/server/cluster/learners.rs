@@ -57,7 +57,7 @@ async fn a_learner_is_promoted_once_it_has_caught_up() {
     assert!(members.iter().all(|member| !member.is_learner));
     let again = cluster.promote(follower, added.id).await;
     assert_status(again, Code::FailedPrecondition, "etcdserver: can only promote a learner member");
-    eventually("the end of learning", async || (!cluster.status(3).await.is_learner).then_some(())).await;
+    eventually("the voter status", async || (!cluster.status(3).await.is_learner).then_some(())).await;
     assert_eq!(cluster.get(3, "k0").await.as_deref(), Some("v"));
     cluster.put(3, "a", "1").await;
     let members = cluster.wait_for_members(4).await;
@@ -107,7 +107,7 @@ async fn a_learner_serves_serializable_ranges_its_status_and_snapshots_and_nothi
 }
 
 #[tokio::test]
-async fn a_learner_is_removed_like_anybody_else() {
+async fn a_learner_can_be_removed() {
     let mut cluster = Cluster::start(1);
     let learner = cluster.join(0, true).await;
     let id = cluster.id(learner);

@@ -31,7 +31,7 @@ async fn keep(cluster: &Cluster, at: usize, id: i64) -> i64 {
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_looked_at_kept_and_revoked_at_any_member() {
+async fn a_lease_is_granted_queried_renewed_and_revoked_through_any_member() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -64,7 +64,7 @@ async fn a_lease_is_granted_looked_at_kept_and_revoked_at_any_member() {
 }
 
 #[tokio::test]
-async fn a_lease_survives_the_loss_of_the_leader_and_ends_after_it() {
+async fn a_lease_survives_leader_loss_and_expires_under_the_new_leader() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -77,7 +77,7 @@ async fn a_lease_survives_the_loss_of_the_leader_and_ends_after_it() {
     cluster.lose(leader).await;
     // Renewals wait until the election is over.
     assert_eq!(keep(&cluster, two, kept).await, 3);
-    let gone_after = eventually("the end of the lease", async || {
+    let gone_after = eventually("the lease to expire", async || {
         assert_eq!(keep(&cluster, one, kept).await, 3);
         let gone = cluster.get(two, "left").await.is_none();
         gone.then(|| asked.elapsed())
@@ -90,7 +90,7 @@ async fn a_lease_survives_the_loss_of_the_leader_and_ends_after_it() {
     // The restarted member applies the deletion that the others committed, but must not expire any lease on its own.
     assert_eq!(cluster.get(leader, "left").await, None);
     assert_eq!(keep(&cluster, leader, kept).await, 3);
-    eventually("the end of the other lease", async || {
+    eventually("the other lease to expire", async || {
         cluster.get(leader, "kept").await.is_none().then_some(())
     })
     .await;
@@ -110,6 +110,6 @@ async fn a_lease_is_not_shortened_by_moving_leadership() {
         assert!(info.ttl >= 1 || granted.elapsed() > Duration::from_secs(3), "{info:?}");
     }
     let gone_after =
-        eventually("the end", async || cluster.get(0, "a").await.is_none().then(|| granted.elapsed())).await;
+        eventually("expiry", async || cluster.get(0, "a").await.is_none().then(|| granted.elapsed())).await;
     assert!(gone_after >= Duration::from_secs(4), "{gone_after:?}");
 }

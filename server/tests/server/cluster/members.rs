@@ -9,7 +9,7 @@ use super::support::{Cluster, eventually, free_port, peer_url};
 use crate::common::assert_status;
 
 #[tokio::test]
-async fn a_member_is_added_joins_by_a_snapshot_and_serves_what_was_there() {
+async fn an_added_member_joins_by_snapshot_and_serves_existing_keys() {
     let mut cluster = Cluster::start(1);
     for number in 0..50 {
         cluster.put(0, &format!("k{number}"), "old").await;
@@ -41,7 +41,7 @@ async fn a_member_is_added_joins_by_a_snapshot_and_serves_what_was_there() {
 }
 
 #[tokio::test]
-async fn a_restart_of_all_members_keeps_changes_of_the_members() {
+async fn membership_changes_survive_a_restart_of_all_members() {
     let mut cluster = Cluster::start(3);
     let added = cluster.join(0, false).await;
     let gone = cluster.leader().await;
@@ -65,7 +65,7 @@ async fn a_restart_of_all_members_keeps_changes_of_the_members() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_away_while_another_was_replaced_hears_of_the_new_leader() {
+async fn a_member_offline_during_a_replacement_follows_the_unknown_new_leader() {
     // The strict check would reject a new member while another one is offline.
     let mut cluster = Cluster::start_with(3, |_, config| config.strict_reconfig_check = false);
     let away = cluster.follower().await;
@@ -114,7 +114,7 @@ async fn peer_urls_that_could_not_be_dialled_are_refused() {
 }
 
 #[tokio::test]
-async fn new_peer_urls_change_nothing_else_and_the_member_is_found_there() {
+async fn updating_peer_urls_changes_nothing_else_and_peers_use_them() {
     let mut cluster = Cluster::start(3);
     let before = cluster.wait_for_members(3).await;
     let moved = cluster.follower().await;
@@ -141,7 +141,7 @@ async fn new_peer_urls_change_nothing_else_and_the_member_is_found_there() {
 }
 
 #[tokio::test]
-async fn what_is_no_sensible_change_is_refused_in_etcds_words() {
+async fn invalid_membership_changes_are_refused_with_etcds_messages() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     let own_url = cluster.nodes[0].config.initial_advertise_peer_urls[0].clone();
@@ -179,7 +179,7 @@ async fn what_is_no_sensible_change_is_refused_in_etcds_words() {
 }
 
 #[tokio::test]
-async fn members_change_only_while_a_majority_has_been_in_touch_for_a_while() {
+async fn membership_changes_require_a_stably_connected_majority() {
     let mut cluster = Cluster::start_with(3, |_, config| config.strict_reconfig_check = true);
     let started = Instant::now();
     let at = cluster.follower().await;
@@ -204,7 +204,7 @@ async fn members_change_only_while_a_majority_has_been_in_touch_for_a_while() {
     let (lost_id, healthy_id) = (cluster.id(lost), cluster.id((leader + 2) % 3));
     cluster.lose(lost).await;
     let own_url = cluster.nodes[leader].config.initial_advertise_peer_urls[0].clone();
-    eventually("the loss to be noticed", async || {
+    eventually("detection of the failure", async || {
         let refused = cluster.add(leader, &own_url, false).await.expect_err("the URL is taken");
         (refused.message() == "etcdserver: unhealthy cluster").then_some(())
     })

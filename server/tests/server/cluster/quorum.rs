@@ -41,7 +41,7 @@ async fn http_get(cluster: &Cluster, at: usize, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn without_a_majority_what_needs_one_times_out_and_the_rest_is_served() {
+async fn without_a_quorum_only_requests_that_need_it_time_out() {
     let (mut cluster, left) = lonely().await;
     let (mut kv, mut again, mut lease) =
         (cluster.kv(left).await, cluster.kv(left).await, cluster.lease(left).await);
@@ -84,7 +84,7 @@ async fn without_a_majority_what_needs_one_times_out_and_the_rest_is_served() {
 }
 
 #[tokio::test]
-async fn a_client_that_needs_a_leader_is_told_at_once_that_there_is_none() {
+async fn require_leader_calls_fail_at_once_without_a_leader() {
     let (cluster, left) = lonely().await;
     let serializable = pb::RangeRequest { key: bytes("a"), serializable: true, ..Default::default() };
     let refused = cluster.kv(left).await.range(needing_a_leader(serializable)).await;
@@ -98,7 +98,7 @@ async fn a_client_that_needs_a_leader_is_told_at_once_that_there_is_none() {
 }
 
 #[tokio::test]
-async fn a_watch_that_needs_a_leader_ends_when_there_is_none_for_a_while_and_others_go_on() {
+async fn only_require_leader_watches_end_after_a_period_without_a_leader() {
     let mut cluster = Cluster::start(3);
     let left = cluster.leader().await;
     let create = pb::WatchRequest {
@@ -122,7 +122,7 @@ async fn a_watch_that_needs_a_leader_ends_when_there_is_none_for_a_while_and_oth
     for at in others {
         cluster.lose(at).await;
     }
-    let ended = tokio::time::timeout(Duration::from_secs(60), needy.message()).await.expect("it ends");
+    let ended = tokio::time::timeout(Duration::from_secs(60), needy.message()).await.expect("ends");
     assert_status(ended, Code::Unavailable, NO_LEADER);
     cluster.start_again(&others);
     cluster.put(left, "a", "1").await;

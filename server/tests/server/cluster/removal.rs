@@ -7,7 +7,7 @@ use super::support::{Cluster, eventually};
 use crate::common::assert_status;
 
 #[tokio::test]
-async fn a_follower_that_is_removed_notices_and_the_rest_goes_on() {
+async fn a_removed_follower_detects_its_removal_and_the_cluster_continues() {
     let mut cluster = Cluster::start(3);
     cluster.put(0, "a", "1").await;
     let gone = cluster.follower().await;
@@ -19,7 +19,7 @@ async fn a_follower_that_is_removed_notices_and_the_rest_goes_on() {
     assert!(response.members.iter().all(|member| member.id != id));
     cluster.server(gone).removed().await;
     // Besides being rejected by the others, the member must have applied its own removal.
-    eventually("the removal on who was removed", async || {
+    eventually("the member to apply its own removal", async || {
         (cluster.members(gone).await.len() == 2).then_some(())
     })
     .await;
@@ -53,28 +53,28 @@ async fn remove_and_go_on(cluster: &mut Cluster, at: usize, through: usize) {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_removed_hands_over() {
+async fn a_removed_leader_transfers_leadership() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     remove_and_go_on(&mut cluster, leader, (leader + 1) % 3).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_is_asked_to_remove_itself_answers_that_it_was_removed() {
+async fn a_leader_acknowledges_a_request_to_remove_itself() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     remove_and_go_on(&mut cluster, leader, leader).await;
 }
 
 #[tokio::test]
-async fn a_follower_that_is_asked_to_remove_itself_answers_that_it_was_removed() {
+async fn a_follower_acknowledges_a_request_to_remove_itself() {
     let mut cluster = Cluster::start(3);
     let follower = cluster.follower().await;
     remove_and_go_on(&mut cluster, follower, follower).await;
 }
 
 #[tokio::test]
-async fn a_member_that_was_removed_while_it_was_away_is_told_by_the_others() {
+async fn a_member_removed_while_offline_is_notified_by_its_peers() {
     let mut cluster = Cluster::start(3);
     let gone = cluster.follower().await;
     let (id, other) = (cluster.id(gone), (gone + 1) % 3);

@@ -15,7 +15,7 @@ fn refusal(config: Config) -> String {
     let start = || Server::start(config).map(|_| ()).map_err(|error| error.to_string());
     // Use a separate thread: if the member waited for its peers instead of refusing, `start` would never return.
     thread::spawn(move || sender.send(start()));
-    receiver.recv_timeout(PATIENCE).expect("it says something").expect_err("is refused")
+    receiver.recv_timeout(PATIENCE).expect("start returns").expect_err("is refused")
 }
 
 fn assert_says(text: &str, parts: &[&str]) {
@@ -25,7 +25,7 @@ fn assert_says(text: &str, parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn an_initial_cluster_that_makes_no_sense_is_refused_before_anything_is_written() {
+async fn an_invalid_initial_cluster_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let (port, other) = (free_port(), free_port());
     let own = config_of("a", dir.path().join("a"), port);
@@ -44,7 +44,7 @@ async fn an_initial_cluster_that_makes_no_sense_is_refused_before_anything_is_wr
 }
 
 #[tokio::test]
-async fn who_joins_must_name_the_members_that_there_are() {
+async fn a_joining_member_must_list_the_current_members() {
     let cluster = Cluster::start(3);
     cluster.wait_for_members(3).await;
     let port = free_port();
@@ -65,7 +65,7 @@ async fn who_joins_must_name_the_members_that_there_are() {
 }
 
 #[tokio::test]
-async fn who_joins_under_the_name_of_another_member_is_told_so() {
+async fn joining_under_the_name_of_another_member_is_refused() {
     let cluster = Cluster::start(1);
     cluster.wait_for_members(1).await;
     let port = free_port();
@@ -81,13 +81,13 @@ async fn who_joins_under_the_name_of_another_member_is_told_so() {
     // If `--initial-cluster` lists the first member under a different name, the two entries stay distinct.
     let initial_cluster = format!("{},m0={}", others.replace("m0=", "first="), peer_url(port));
     let told_apart = Config { initial_cluster, ..joiner };
-    let starts = move || Server::start(told_apart).expect("it starts").shutdown();
+    let starts = move || Server::start(told_apart).expect("the member starts").shutdown();
     tokio::task::spawn_blocking(starts).await.expect("no panic").expect("no failure");
     cluster.put(0, "a", "1").await;
 }
 
 #[tokio::test]
-async fn a_member_of_a_static_cluster_that_lost_its_data_does_not_start_from_nothing() {
+async fn a_static_member_that_lost_its_data_refuses_to_start() {
     let mut cluster = Cluster::start(3);
     cluster.wait_for_members(3).await;
     let at = cluster.follower().await;
@@ -103,7 +103,7 @@ async fn a_member_of_a_static_cluster_that_lost_its_data_does_not_start_from_not
 }
 
 #[tokio::test]
-async fn who_starts_a_cluster_anew_that_has_changed_since_it_began_is_told_what_to_do() {
+async fn bootstrapping_into_a_reconfigured_cluster_is_refused_with_instructions() {
     let mut cluster = Cluster::start(3);
     let added = cluster.join(0, false).await;
     cluster.wait_for_members(4).await;
@@ -171,7 +171,7 @@ fn middle(log: &[u8]) -> usize {
 }
 
 #[tokio::test]
-async fn a_log_with_damage_in_the_middle_is_refused_and_the_others_go_on() {
+async fn a_log_corrupt_in_the_middle_is_refused_and_the_cluster_continues() {
     let text = refusal_with_log(|segment| {
         let mut log = fs::read(segment).unwrap();
         // Corrupt a whole range, because a single flipped byte could land in the padding between frames.
@@ -186,7 +186,7 @@ async fn a_log_with_damage_in_the_middle_is_refused_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_cut_is_refused_and_the_others_go_on() {
+async fn a_truncated_log_is_refused_and_the_cluster_continues() {
     let text = refusal_with_log(|segment| {
         let log = fs::read(segment).unwrap();
         fs::write(segment, &log[..middle(&log)]).unwrap();
@@ -196,7 +196,7 @@ async fn a_log_that_was_cut_is_refused_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_member_does_not_take_the_place_of_another() {
+async fn the_member_id_comes_from_the_data_directory_not_from_flags() {
     let dir = tempfile::tempdir().unwrap();
     let configs = configs(&dir, 2);
     // Without an initial cluster the first member forms a cluster of its own.

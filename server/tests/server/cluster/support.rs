@@ -28,7 +28,7 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
         if let Some(seen) = look().await {
             return seen;
         }
-        assert!(Instant::now() < until, "never came: {what}");
+        assert!(Instant::now() < until, "timed out waiting for {what}");
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -293,7 +293,7 @@ impl Cluster {
 
     /// Waits until all running voters list the same `count` members, each with its name.
     pub async fn wait_for_members(&self, count: usize) -> Vec<pb::Member> {
-        eventually("the same members on all", async || {
+        eventually("the same member list on all voters", async || {
             let mut lists = Vec::new();
             for at in self.running() {
                 if !self.status(at).await.is_learner {

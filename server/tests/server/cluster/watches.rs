@@ -25,7 +25,7 @@ async fn revisions(watcher: &mut Watcher, last: i64) -> Vec<i64> {
     let mut seen = Vec::new();
     while seen.last() != Some(&last) {
         let response = tokio::time::timeout(Duration::from_secs(60), watcher.next()).await;
-        let response = response.unwrap_or_else(|_| panic!("{last} never came after {seen:?}"));
+        let response = response.unwrap_or_else(|_| panic!("timed out before {last}: {seen:?}"));
         assert!(!response.canceled, "{response:?}");
         seen.extend(response.events.iter().map(|event| event.kv.as_ref().expect("a key").mod_revision));
     }
@@ -62,7 +62,7 @@ async fn a_watch_on_a_follower_misses_nothing_while_leaders_come_and_go() {
 
 // The proxy must run while this test waits for the members to start.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
+async fn a_watch_continues_across_a_snapshot_and_sees_every_revision_once() {
     // Member 2 sits behind a proxy that the test can cut. The others retain few log entries, so member 2 will need a
     // snapshot.
     let dir = tempfile::tempdir().unwrap();
@@ -88,7 +88,7 @@ async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
     let mut watcher = watch_all(&cluster, 2, 0).await;
 
     proxy.set(Faults::CUT);
-    eventually("the cut", async || (proxy.connection_count() == 0).then_some(())).await;
+    eventually("the partition", async || (proxy.connection_count() == 0).then_some(())).await;
     // Member 2 may have been the leader.
     eventually("a leader among the others", async || {
         let status = cluster.status(0).await;
@@ -111,7 +111,7 @@ async fn a_watch_goes_on_over_a_snapshot_and_sees_every_revision_once() {
 }
 
 #[tokio::test]
-async fn a_watch_of_what_was_compacted_while_its_member_was_away_is_told_so() {
+async fn a_watch_of_revisions_compacted_while_its_member_was_offline_is_cancelled() {
     let mut cluster = Cluster::start_with(3, |_, config| config.snapshot_catchup_entries = 2);
     let away = cluster.follower().await;
     let other = (away + 1) % 3;

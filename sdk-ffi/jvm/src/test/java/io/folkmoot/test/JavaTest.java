@@ -52,7 +52,7 @@ class JavaTest extends WithStore {
     }
 
     @Test
-    void thousandRandomCancelsOfEachCallLeaveNothing() throws Exception {
+    void randomCancellationsLeakNothing() throws Exception {
         var registry = store.registry("r");
         var instance = NewInstance.of("s", "host:1").ttl(TTL).drain(Duration.ZERO);
         try (var session = store.session(Duration.ofMinutes(5))) {
@@ -83,7 +83,7 @@ class JavaTest extends WithStore {
     }
 
     @Test
-    void garbageCollectionReleasesWhatWasNotClosed() throws Exception {
+    void garbageCollectionReleasesUnclosedObjects() throws Exception {
         var held = new ArrayList<Object>();
         held.add(store.session().mutex("m").lock());
         held.add(store.session().election("e").campaign("v"));
@@ -193,7 +193,7 @@ class JavaTest extends WithStore {
     }
 
     @Test
-    void unusableLibrariesAreNamed(@TempDir Path folder) throws Exception {
+    void loadErrorsIdentifyTheUnusableLibrary(@TempDir Path folder) throws Exception {
         Path source = Files.writeString(folder.resolve("old.c"), "const char *folkmoot_version() { return \"0.0.1\"; }");
         Path old = folder.resolve("old.so");
         assertEquals(0, new ProcessBuilder("cc", "-shared", "-fPIC", "-o", "" + old, "" + source).start().waitFor());

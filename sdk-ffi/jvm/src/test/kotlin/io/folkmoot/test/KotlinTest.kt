@@ -58,7 +58,7 @@ class KotlinTest : WithStore() {
     }
 
     @Test
-    fun `thousand random cancels of each call leave nothing`(): Unit = runBlocking {
+    fun `random cancellations leak nothing`(): Unit = runBlocking {
         client.session(5.minutes).use { session ->
             cancelAtRandom { session.mutex("m").withLock {} }
             cancelAtRandom { session.mutex("m${random.nextLong()}").tryLock().use {} }
@@ -81,7 +81,7 @@ class KotlinTest : WithStore() {
     }
 
     @Test
-    fun `garbage collection releases what was not closed`() {
+    fun `garbage collection releases unclosed objects`() {
         val held = mutableListOf<Any>()
         runBlocking {
             held += client.session().mutex("m").lock()
