@@ -2,8 +2,8 @@
 //!
 //! By default a link behaves like a TCP connection: messages arrive once and in order, unless the link is cut, in which
 //! case they are lost or delivered late. Three faults are harsher than the real transport ([`NetFault::Duplicate`],
-//! [`NetFault::Reorder`] and [`NetFault::Replay`]); Raft must tolerate them. Messages are never damaged on the way,
-//! because the transport has checksums, but bytes from outside the cluster may arrive.
+//! [`NetFault::Reorder`] and [`NetFault::Replay`]); Raft must tolerate them. A link never corrupts a message,
+//! because the real transport's checksums would detect that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -154,8 +154,8 @@ impl Network {
                 _ => {}
             }
         }
-        // Forwarded commands are neither duplicated nor replayed here, since the real transport does neither.
-        // `World::replay_forwards` replays them into a later term.
+        // Unlike Raft messages, forwarded commands rely on the transport to deliver them at most once in a term.
+        // `World::replay_forwards` tests separately that a replay in a later term is harmless.
         let repeats = !matches!(message.first(), Some(&FORWARD | &MEMBERSHIP));
         if !repeats {
             (twice, replay) = (0.0, 0);

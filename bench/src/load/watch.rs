@@ -1,8 +1,8 @@
 //! The fan-out workload: many watchers of one key, one writer.
 //!
 //! Each value carries the start time of its put, and each event at each watcher counts as one operation. Without a
-//! fixed rate (closed loop), at most `in_flight` puts are on their way to the watchers: the next put starts when all
-//! watchers have received an earlier one. A writer that runs ahead of the watchers would only measure its own backlog.
+//! fixed rate (closed loop), put `n` starts once all watchers have received put `n - in_flight`. A writer without this
+//! limit would only measure its own backlog.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

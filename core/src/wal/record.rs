@@ -33,7 +33,7 @@ pub enum Record<'a> {
         /// Payload.
         data: &'a [u8],
     },
-    /// The hard state from this record on.
+    /// A new hard state, which replaces the previous one.
     HardState(HardState),
     /// Discards all entries, because a snapshot was installed at this point. The log continues after it.
     Reset(LogPoint),
@@ -249,9 +249,9 @@ mod tests {
     }
 
     proptest! {
+        // The bytes are below 5, so that some inputs have valid record types and lengths.
         #[test]
         fn arbitrary_bytes_give_at_most_one_error(bytes in proptest::collection::vec(0u8..5, 0..200)) {
-            // Small byte values sometimes form valid lengths.
             let mut errors = 0;
             for record in records(&bytes) {
                 errors += usize::from(record.is_err());
