@@ -378,7 +378,9 @@ export function txnResult(out: native.TxnOut): TxnResult {
 export function fencedTxn(held: {
   commit(txn: native.TxnIn, cancel?: number | undefined | null): Promise<native.TxnOut>
 }): Txn {
-  return new FencedTxn(async (txn, options) => txnResult(await call(options, (cancel) => held.commit(txn, cancel))))
+  return new FencedTxn(async (txn, options) =>
+    txnResult(await call(options, (cancel) => held.commit(txn, cancel))),
+  )
 }
 
 /** A change of one key. */
