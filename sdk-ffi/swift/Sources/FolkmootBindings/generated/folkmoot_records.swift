@@ -2901,7 +2901,7 @@ public func FfiConverterTypeSessionOptions_lift(_ buf: RustBuffer) throws -> Ses
 }
 
 /**
- * A transaction: the first list of operations is applied if all conditions hold, otherwise the second.
+ * A transaction: applies the `and_then` operations if all conditions hold, and the `or_else` operations otherwise.
  *
  * All operations take effect at one revision.
  */
@@ -3037,11 +3037,11 @@ public func FfiConverterTypeTxnResponse_lift(_ buf: RustBuffer) throws -> TxnRes
  */
 public struct WaiterOptions: Equatable, Hashable {
     /**
-     * Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
+     * Value of the waiter's key: the description of a lock's owner, or the value that a candidate proclaims.
      */
     public var value: Bytes
     /**
-     * Delay before it takes over from a holder whose lease has ended.
+     * Delay before the waiter takes over from a holder whose lease has ended.
      */
     public var lockDelay: TimeInterval
 
@@ -3049,10 +3049,10 @@ public struct WaiterOptions: Equatable, Hashable {
     // declare one manually.
     public init(
         /**
-         * Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
+         * Value of the waiter's key: the description of a lock's owner, or the value that a candidate proclaims.
          */value: Bytes,
         /**
-         * Delay before it takes over from a holder whose lease has ended.
+         * Delay before the waiter takes over from a holder whose lease has ended.
          */lockDelay: TimeInterval) {
         self.value = value
         self.lockDelay = lockDelay
@@ -3179,7 +3179,7 @@ public func FfiConverterTypeWatchBatch_lift(_ buf: RustBuffer) throws -> WatchBa
 }
 
 /**
- * Largest number of unread batches of a watch, and of bytes in them.
+ * Buffer limits for a watch: the maximum number of unread batches, and their maximum total size in bytes.
  */
 public struct WatchBuffer: Equatable, Hashable {
     public var batches: UInt64

@@ -2727,7 +2727,7 @@ public object FfiConverterTypeSessionOptions: FfiConverterRustBuffer<SessionOpti
 }
 
 /**
- * A transaction: the first list of operations is applied if all conditions hold, otherwise the second.
+ * A transaction: applies the `and_then` operations if all conditions hold, and the `or_else` operations otherwise.
  *
  * All operations take effect at one revision.
  */
@@ -2822,12 +2822,12 @@ public object FfiConverterTypeTxnResponse: FfiConverterRustBuffer<TxnResponse> {
  */
 data class WaiterOptions (
     /**
-     * Value of its key: the description of a lock's owner, or the value that a candidate proclaims.
+     * Value of the waiter's key: the description of a lock's owner, or the value that a candidate proclaims.
      */
     val `value`: Bytes
     ,
     /**
-     * Delay before it takes over from a holder whose lease has ended.
+     * Delay before the waiter takes over from a holder whose lease has ended.
      */
     val `lockDelay`: java.time.Duration
 
@@ -2912,7 +2912,7 @@ public object FfiConverterTypeWatchBatch: FfiConverterRustBuffer<WatchBatch> {
 }
 
 /**
- * Largest number of unread batches of a watch, and of bytes in them.
+ * Buffer limits for a watch: the maximum number of unread batches, and their maximum total size in bytes.
  */
 data class WatchBuffer (
     val `batches`: kotlin.ULong
