@@ -173,7 +173,7 @@ impl Tree {
         let mut node = &self.root;
         loop {
             match node.as_ref() {
-                Node::Leaf(records) => return records.search(key).ok().map(|at| &records[at]),
+                Node::Leaf(records) => return records.find(key).map(|at| &records[at]),
                 Node::Inner(children) => node = &children[child_at(children, key)].node,
             }
         }
@@ -184,7 +184,7 @@ impl Tree {
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {
-                Node::Leaf(records) => return records.search(key).ok().map(|at| &mut records[at]),
+                Node::Leaf(records) => return records.find(key).map(|at| &mut records[at]),
                 Node::Inner(children) => {
                     let at = child_at(children, key);
                     node = &mut children[at].node;
@@ -340,7 +340,7 @@ fn upsert_in(
 
 fn remove_in(node: &mut Arc<Node>, key: &[u8]) -> Option<Live> {
     match Arc::make_mut(node) {
-        Node::Leaf(records) => records.search(key).ok().map(|at| records.remove(at)),
+        Node::Leaf(records) => records.find(key).map(|at| records.remove(at)),
         Node::Inner(children) => {
             let at = child_at(children, key);
             let removed = remove_in(&mut children[at].node, key)?;

@@ -13,7 +13,7 @@ pub(super) const NODE_MAX: usize = 32;
 /// Number of slots by which a full item list grows. Doubling the capacity would leave half of it unused.
 const NODE_ROOM: usize = 4;
 /// Maximum number of prefix bytes stored in a node.
-const PREFIX_BYTES_MAX: usize = 24;
+const PREFIX_BYTES_MAX: usize = 36;
 
 /// An item that is sorted by a key.
 pub(super) trait Keyed {
@@ -109,6 +109,17 @@ impl<T: Keyed> Sorted<T> {
             Ordering::Greater => return Err(self.items.len()),
             Ordering::Equal => {}
         }
+        self.search_within_prefix(key)
+    }
+
+    /// Returns the position of `key`. Faster than [`Self::search`], because it does not read the shared prefix: a key
+    /// without that prefix equals no item anyway.
+    pub fn find(&self, key: &[u8]) -> Option<usize> {
+        self.search_within_prefix(key).ok()
+    }
+
+    /// Like [`Self::search`], but the position in `Err` is right only if `key` has the shared prefix.
+    fn search_within_prefix(&self, key: &[u8]) -> Result<usize, usize> {
         let heads = &self.heads[..self.items.len()];
         let sought = head(key, self.shared);
         let start = heads.partition_point(|head| *head < sought);
@@ -186,6 +197,7 @@ impl<T: Keyed> Sorted<T> {
             assert_eq!(item.key()[..at_hand], self.prefix[..at_hand]);
             assert_eq!(self.heads[at], head(item.key(), self.shared));
             assert_eq!(self.search(item.key()), Ok(at));
+            assert_eq!(self.find(item.key()), Some(at));
         }
     }
 }

@@ -56,9 +56,9 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
         (0u16..2000).prop_map(|n| n.to_be_bytes().to_vec()),
         prop::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..4),
         // Keys whose shared prefix is close to the maximum prefix length that a node stores.
-        (20usize..33, prop::option::of(0u16..300)).prop_map(|(same, n)| {
+        (32usize..45, prop::option::of(0u16..300)).prop_map(|(same, n)| {
             let rest = n.map(u16::to_be_bytes);
-            [&[7; 33][..same], rest.as_ref().map_or(&[][..], |rest| rest)].concat()
+            [&[7; 45][..same], rest.as_ref().map_or(&[][..], |rest| rest)].concat()
         }),
     ]
 }
