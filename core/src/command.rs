@@ -196,6 +196,11 @@ impl EntryBuilder {
         Self { buf, count: 0 }
     }
 
+    /// Allocates memory for commands whose bodies have this many bytes, with a margin for their headers.
+    pub fn reserve(&mut self, body_bytes: usize) {
+        self.buf.reserve(body_bytes + body_bytes / 16);
+    }
+
     /// Appends a command with the origin's request number.
     pub fn push(&mut self, request: u64, command: &Command) {
         let kind = command.kind as u8;

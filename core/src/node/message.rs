@@ -33,7 +33,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::Uncounted;
 use crate::command::{get_uv, put_uv};
 use crate::error::Error;
+use crate::raft::Outgoing;
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
+
+/// Kind number of [`Message::Raft`].
+const RAFT: u8 = 1;
 
 /// Message from one member to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,13 +148,18 @@ pub struct LeaseReply {
 }
 
 impl Message {
+    /// Encodes a [`Self::Raft`] message without copying its entries a second time.
+    pub fn encode_raft(message: &Outgoing) -> Bytes {
+        message.encode_after(RAFT)
+    }
+
     /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         let mut buf = BytesMut::with_capacity(32);
         match self {
             Self::Raft(message) => {
                 buf.reserve(message.len() + 1);
-                buf.put_u8(1);
+                buf.put_u8(RAFT);
                 buf.put_slice(message);
             }
             Self::Forward { term, entry } | Self::Membership { term, entry } => {
@@ -229,7 +238,7 @@ impl Message {
     /// Decodes a message. Returns `None` if it is malformed or of an unknown kind.
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
         let kind = bytes.try_get_u8().ok()?;
-        if kind == 1 {
+        if kind == RAFT {
             return Some(Self::Raft(bytes));
         }
         let first = bytes.try_get_u64_le().ok()?;

@@ -420,7 +420,7 @@ impl Node {
     fn emit_consensus(&mut self, out: &mut Vec<Output>) {
         out.extend(self.notices.drain(..).map(|(to, message)| Output::Send { to, message }));
         for (to, message) in self.ready.messages.drain(..) {
-            out.push(Output::Send { to, message: Message::Raft(message).encode() });
+            out.push(Output::Send { to, message: Message::encode_raft(&message) });
         }
         if let Some((number, batch, sync)) = self.ready.wal.take() {
             self.upkeep.logged(batch.bytes.len());

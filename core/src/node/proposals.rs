@@ -99,6 +99,13 @@ impl Proposals {
                 let next = EntryBuilder::new(self.origin, self.boot);
                 entries.push(std::mem::replace(&mut builder, next).finish());
             }
+            if builder.count() == 0 {
+                // Otherwise an entry with large commands is copied several times as it grows.
+                let commands =
+                    std::iter::once(&waiting).chain(&self.waiting).take(limits::ENTRY_COMMANDS_MAX);
+                let bytes: usize = commands.map(|waiting| waiting.command.body.len()).sum();
+                builder.reserve(bytes.min(limits::ENTRY_BYTES_TARGET));
+            }
             builder.push(self.first_request + self.in_flight.len() as u64, &waiting.command);
             self.in_flight.push_back(Some(InFlight { waiting, term, copies: false }));
         }

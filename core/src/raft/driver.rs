@@ -71,8 +71,8 @@ pub struct CommittedEntry {
 pub struct Ready {
     /// A log write: its number, the records, and whether it must be synced.
     pub wal: Option<(u64, WalBatch, bool)>,
-    /// Encoded messages to send, with their receivers.
-    pub messages: Vec<(MemberId, Bytes)>,
+    /// Messages to send, with their receivers.
+    pub messages: Vec<(MemberId, Outgoing)>,
     /// Committed entries to apply, in order.
     pub committed: Vec<CommittedEntry>,
     /// Confirmed read-index requests. Each read may run once the given index is applied.
@@ -81,6 +81,20 @@ pub struct Ready {
     pub snapshots: Vec<(MemberId, u64, Bytes)>,
     /// A snapshot to install. There is no further output until [`RaftDriver::installed`] is called.
     pub install: Option<SnapshotPoint>,
+}
+
+/// A message for the `raft` of another member.
+#[derive(Debug)]
+pub struct Outgoing(Message);
+
+impl Outgoing {
+    /// Returns `prefix` followed by the encoded message.
+    pub fn encode_after(&self, prefix: u8) -> Bytes {
+        let mut bytes = Vec::with_capacity(1 + self.0.encoded_len());
+        bytes.push(prefix);
+        self.0.encode(&mut bytes).expect("a vector grows as needed");
+        bytes.into()
+    }
 }
 
 /// Tasks that this member is ready to take on.
@@ -564,10 +578,11 @@ fn split_by_durability(messages: Vec<Message>, state_waits: bool) -> (Vec<Messag
 
 pub(super) fn send(messages: Vec<Message>, out: &mut Ready) {
     for message in messages {
-        let (to, bytes) = (MemberId(message.to), Bytes::from(message.encode_to_vec()));
-        match message.msg_type == MessageType::MsgSnapshot as i32 {
-            true => out.snapshots.push((to, snapshot_id(message.get_snapshot()), bytes)),
-            false => out.messages.push((to, bytes)),
+        let to = MemberId(message.to);
+        if message.msg_type == MessageType::MsgSnapshot as i32 {
+            out.snapshots.push((to, snapshot_id(message.get_snapshot()), message.encode_to_vec().into()));
+        } else {
+            out.messages.push((to, Outgoing(message)));
         }
     }
 }

@@ -20,7 +20,9 @@ mod start;
 mod status;
 mod tail;
 
-pub use driver::{CommittedEntry, ConfState, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready};
+pub use driver::{
+    CommittedEntry, ConfState, Outgoing, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready,
+};
 pub use ingress::Refused;
 pub use membership::{MembershipChange, membership_entry, membership_payload};
 pub use snapshot::{Arrival, SnapshotPoint};
