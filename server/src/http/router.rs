@@ -134,7 +134,6 @@ impl hyper::service::Service<Request<Incoming>> for Router {
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let services = Arc::clone(&self.services);
         let client = Arc::clone(&self.client);
-        let websocket = Arc::clone(&self.websocket);
         let (serves, is_grpc) = (self.serves, is_grpc(&request));
         let counted = Call::begin(services.node.metrics(), request.uri().path());
         let open = client.usage().begin_call();
@@ -144,15 +143,22 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         if let Some(refusal) = serves.refuse(is_grpc) {
             return Box::pin(std::future::ready(Ok(counted.respond(SentBody::wrap(refusal, open)))));
         }
-        Box::pin(work::call(client, async move {
-            let response = if is_grpc {
+        // One future for each protocol, because a future takes the memory of its largest branch.
+        if is_grpc {
+            return Box::pin(work::call(client, async move {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
-                services.answer(RequestBody::of(request, limit, idle_timeout, services.node.metrics())).await
-            } else if serves == Serves::Metrics {
+                let request = RequestBody::of(request, limit, idle_timeout, services.node.metrics());
+                let response = services.answer(request).await;
+                Ok(counted.respond(SentBody::wrap(response, open)))
+            }));
+        }
+        let websocket = Arc::clone(&self.websocket);
+        Box::pin(work::call(client, async move {
+            let response = if serves == Serves::Metrics {
                 // As in etcd, skip the CORS and `Host` checks: Prometheus may scrape this machine under any host name.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
             } else {
-                Box::pin(services.answer_plain(request, &websocket)).await
+                services.answer_plain(request, &websocket).await
             };
             Ok(counted.respond(SentBody::wrap(response, open)))
         }))
