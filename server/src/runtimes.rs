@@ -110,6 +110,7 @@ async fn serve(
     spawn_task("replies", fatal_handler, Arc::clone(&reply_queue).deliver());
     spawn_task("timeouts", fatal_handler, Arc::clone(&reply_queue).expire(node.settings().request_timeout));
     spawn_task("reads", fatal_handler, node.carry_reads());
+    spawn_task("core-wakes", fatal_handler, node.wake_core());
     spawn_task("watch-wakes", fatal_handler, wake_queue.deliver());
     tokio::spawn(crate::upkeep::release_memory_from_time_to_time(config.release_memory));
     let router = Router::new(node.clone());

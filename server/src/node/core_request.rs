@@ -7,18 +7,22 @@ use super::inbox::{Inbox, Refused};
 use super::reply_queue::{ReplyQueue, WaitEnd};
 use crate::observe::metrics::{Limit, limited};
 
-/// Sends a request to the core and waits for the reply.
+/// Sends a request to the core and waits for the reply. `wake` must cause a call of [`Inbox::wake`].
 ///
 /// # Errors
 /// The core's own error; `TooManyRequests` if the inbox is full; `Stopped`; [`WaitEnd::Expired`].
 pub async fn ask(
     reply_queue: &ReplyQueue,
     inbox: &Inbox,
+    wake: impl FnOnce(),
     input: impl FnOnce(Slot) -> Input,
 ) -> Result<Reply, WaitEnd> {
     let wait = reply_queue.wait();
     match inbox.request(input(wait.slot())) {
-        Ok(()) => wait.await,
+        Ok(()) => {
+            wake();
+            wait.await
+        }
         Err(Refused::Full) => {
             limited(Limit::PendingRequests);
             Err(WaitEnd::Answer(Error::TooManyRequests))

@@ -11,7 +11,7 @@ use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_storage::{DataDir, EngineSlot};
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::core_request::ask;
 use super::inbox::Inbox;
@@ -93,6 +93,8 @@ pub struct NodeHandle {
     reply_queue: Arc<ReplyQueue>,
     wake_queue: Arc<WakeQueue>,
     reads: Arc<ReadBatcher>,
+    /// Notified when this runtime has added a request to the core's inbox.
+    requested: Arc<Notify>,
     metrics: Arc<RuntimeMetrics>,
 }
 
@@ -140,12 +142,26 @@ impl NodeHandle {
         let metrics = shared.metrics.add_runtime(Arc::clone(&wake_queue));
         let (replies, inbox) = (Arc::clone(&reply_queue), Arc::clone(&shared.inbox));
         let reads = Arc::new(ReadBatcher::new(replies, inbox, Arc::clone(&metrics)));
-        Self { shared, reply_queue, wake_queue, reads, metrics }
+        Self { shared, reply_queue, wake_queue, reads, requested: Arc::default(), metrics }
     }
 
     /// Runs the read-index requests of this handle and never returns. Spawn it once, on the handle's runtime.
     pub fn carry_reads(&self) -> impl Future<Output = ()> + Send + 'static {
         Arc::clone(&self.reads).work()
+    }
+
+    /// Wakes the core thread for the requests of this handle, and never returns. Spawn it once, on the handle's runtime.
+    ///
+    /// The task runs after the tasks that are already runnable, so their requests share one wake-up, one log entry and
+    /// one sync.
+    pub fn wake_core(&self) -> impl Future<Output = ()> + Send + 'static {
+        let (requested, inbox) = (Arc::clone(&self.requested), Arc::clone(&self.shared.inbox));
+        async move {
+            loop {
+                requested.notified().await;
+                inbox.wake();
+            }
+        }
     }
 
     /// Returns the cluster id.
@@ -491,7 +507,7 @@ impl NodeHandle {
     }
 
     async fn ask(&self, input: impl FnOnce(Slot) -> Input) -> Result<Reply, WaitEnd> {
-        ask(&self.reply_queue, &self.shared.inbox, input).await
+        ask(&self.reply_queue, &self.shared.inbox, || self.requested.notify_one(), input).await
     }
 }
 

@@ -51,7 +51,7 @@ impl Inbox {
         Self::default()
     }
 
-    /// Adds a client request.
+    /// Adds a client request. The caller must call [`Self::wake`] soon afterwards; one call covers many requests.
     pub fn request(&self, input: Input) -> Result<(), Refused> {
         let mut queues = self.queues.lock();
         if queues.closed {
@@ -66,9 +66,12 @@ impl Inbox {
         }
         queues.request_bytes += bytes;
         queues.requests.push(input);
-        drop(queues);
-        self.filled.notify_one();
         Ok(())
+    }
+
+    /// Wakes the core thread if it is waiting for inputs.
+    pub fn wake(&self) {
+        self.filled.notify_one();
     }
 
     /// Adds a message from another member. Returns `false` if the core thread is behind: the message is still queued,

@@ -61,8 +61,8 @@ impl ReadBatcher {
             let batcher = Arc::clone(&self);
             let mut request = Box::pin(async move {
                 let start = Instant::now();
-                let result =
-                    ask(&batcher.reply_queue, &batcher.inbox, |slot| Input::ReadIndex { slot }).await;
+                let (replies, inbox) = (&batcher.reply_queue, &batcher.inbox);
+                let result = ask(replies, inbox, || inbox.wake(), |slot| Input::ReadIndex { slot }).await;
                 batcher.metrics.read_index(start.elapsed(), result.is_ok());
                 batcher.reply_queue.end_all(&slots, &result);
             });
