@@ -2,8 +2,8 @@
 
 use folkmoot_core::env::Family;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, LogLevel, LruCacheOptions,
-    Options, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, LogLevel, Options,
+    WriteBufferManager,
 };
 
 use crate::engine::EngineOptions;
@@ -43,11 +43,9 @@ pub(super) fn database(
     env.lower_thread_pool_cpu_priority();
     db.set_env(&env);
 
-    let mut cache = LruCacheOptions::default();
-    cache.set_capacity(options.block_cache_bytes);
-    // Use few shards, so that each is big enough to hold a large SST file's index.
-    cache.set_num_shard_bits(2);
-    Ok((db, Cache::new_lru_cache_opts(&cache), write_buffers))
+    // Unlike the LRU cache, this one takes no lock and updates no list for a lookup. With an entry size of 0, its table
+    // grows as needed. A capacity of 0 would abort the process.
+    Ok((db, Cache::new_hyper_clock_cache(options.block_cache_bytes.max(1), 0), write_buffers))
 }
 
 /// Returns the options of a family.
