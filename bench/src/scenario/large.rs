@@ -22,6 +22,8 @@ const PREFIX: &str = "bench/large/objects/";
 /// Number of keys in the small store that the large one is compared with.
 const SMALL_KEYS: u64 = 100_000;
 const GETS_FOR: Duration = Duration::from_secs(5);
+/// Time until a member has returned the memory that it used to replay its log. Folkmoot does so every 10 s.
+const RELEASED_AFTER: Duration = Duration::from_secs(12);
 
 /// Runs the scenario on each server binary in `args`.
 pub async fn large(args: &LargeArgs) -> Result<ExitCode, String> {
@@ -110,6 +112,7 @@ async fn measure(args: &LargeArgs, mut cluster: Cluster) -> Result<Results, Erro
     cluster.kill().await?;
     let restart_s = cluster.start().await?.as_secs_f64();
     let member = &cluster.members()[0];
+    tokio::time::sleep(RELEASED_AFTER).await;
     let started_bytes = member.settled_memory().await?.rss_bytes;
     let during_compaction = if args.compact { Some(compact(args, member).await?) } else { None };
     Ok(Results {
