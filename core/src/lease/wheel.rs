@@ -18,6 +18,8 @@ const SLOT_COUNT: u64 = 600;
 /// The timing wheel; see the module.
 pub(super) struct Wheel {
     slots: Vec<Vec<LeaseId>>,
+    /// Number of ids in `slots`.
+    len: usize,
     /// Oldest slot that has not fully elapsed, counted from time 0.
     current: u64,
     /// Ids from elapsed slots, oldest first, each paired with its slot number.
@@ -31,7 +33,12 @@ fn slot_of(time: Instant64) -> u64 {
 impl Wheel {
     /// Creates an empty wheel that starts at `now`.
     pub(super) fn new(now: Instant64) -> Self {
-        Self { slots: vec![Vec::new(); SLOT_COUNT as usize], current: slot_of(now), passed: VecDeque::new() }
+        Self {
+            slots: vec![Vec::new(); SLOT_COUNT as usize],
+            len: 0,
+            current: slot_of(now),
+            passed: VecDeque::new(),
+        }
     }
 
     /// Inserts an id into the slot of its deadline, or into the last slot if the deadline is further away. Returns
@@ -42,6 +49,7 @@ impl Wheel {
             self.passed.push_back((id, slot));
         } else {
             self.slots[(slot % SLOT_COUNT) as usize].push(id);
+            self.len += 1;
         }
         slot
     }
@@ -53,6 +61,7 @@ impl Wheel {
         for slot in self.current..target.min(self.current.saturating_add(SLOT_COUNT)) {
             // `take` instead of `drain` releases the slot's memory after a peak.
             let ids = std::mem::take(&mut self.slots[(slot % SLOT_COUNT) as usize]);
+            self.len -= ids.len();
             self.passed.extend(ids.into_iter().map(|id| (id, slot)));
         }
         self.current = self.current.max(target);
@@ -71,6 +80,10 @@ impl Wheel {
     pub(super) fn next_due(&self) -> Option<Instant64> {
         if !self.passed.is_empty() {
             return Some(Instant64(0));
+        }
+        // The core calls this in every turn, and would otherwise scan all slots of an empty wheel.
+        if self.len == 0 {
+            return None;
         }
         (self.current..self.current + SLOT_COUNT)
             .find(|slot| !self.slots[(slot % SLOT_COUNT) as usize].is_empty())
