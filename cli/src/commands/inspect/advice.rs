@@ -88,9 +88,7 @@ fn alarmed(members: &[MemberReport], revision: i64, alarm: &AlarmMember) -> Advi
     match alarm.alarm() {
         AlarmType::Nospace => advice(
             format!("{label} has no space left, so writes fail: free some, then clear the alarm"),
-            format!(
-                "folkmoot compact {revision} --physical; folkmoot defrag --cluster; folkmoot alarm disarm"
-            ),
+            format!("{}; folkmoot alarm disarm", free_space(revision)),
         ),
         AlarmType::Corrupt => advice(
             format!(
@@ -149,9 +147,16 @@ fn nearly_full(member: &MemberReport, status: &StatusResponse, revision: i64) ->
                  --quota-backend-bytes",
                 member.label()
             ),
-            format!("folkmoot compact {revision} --physical; folkmoot defrag --cluster"),
+            free_space(revision),
         )
     })
+}
+
+/// Returns the commands that remove the history before `revision` from the disks. On a large store, each of them takes
+/// longer than the default timeout.
+fn free_space(revision: i64) -> String {
+    const TIMEOUT: &str = "--command-timeout 10m";
+    format!("folkmoot compact {revision} --physical {TIMEOUT}; folkmoot defrag --cluster {TIMEOUT}")
 }
 
 fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> {

@@ -169,7 +169,7 @@ settings! {
             |config, text| text_into(&mut config.auto_compaction_mode, text);
         "auto-compaction-retention" "AMOUNT" "0" "History to keep: a duration, a number of hours, or a number of revisions; 0 keeps all" =>
             |config, text| text_into(&mut config.auto_compaction_retention, text);
-        "compaction-batch-limit" "N" "0" "Rows to examine per step of a compaction; 0 is 1000" =>
+        "compaction-batch-limit" "N" "0" "Rows to examine per step of a compaction, fewer if they are large and clients write; 0 is 1000" =>
             |config, text| number_into(&mut config.compaction_batch_limit, text);
         "compaction-sleep-interval" DURATION "0" "Pause between the steps of a compaction; 0 is 10ms" =>
             |config, text| duration_into(&mut config.compaction_sleep_interval, text);
