@@ -71,7 +71,8 @@ pub fn run(
     }
 }
 
-/// Appends the batches, then syncs them. The steps are timed separately, because only the sync reflects disk latency.
+/// Appends the batches, then syncs them. The reported time of a sync includes the write: with direct I/O, the write is
+/// the part that waits for the disk.
 fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics) -> Result<(), StorageError> {
     let start = Instant::now();
     metrics.writing.start(start);
@@ -86,7 +87,7 @@ fn append(wal: &mut Wal, batches: &[WalBatch], sync: bool, metrics: &LogMetrics)
         wal.append([], true)?;
         let synced = Instant::now();
         metrics.syncing.stop(synced);
-        metrics.synced(synced - written);
+        metrics.synced(synced - start);
     }
     Ok(())
 }

@@ -100,7 +100,8 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<Opened, StartError> {
     let alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
     let kept = if alone { 0 } else { limits::tail_entries_for_lagging(config.kept_entries()) };
     let discard_through = LogIndex(applied.index.0.saturating_sub(kept as u64));
-    let wal_options = WalOptions { discard_through, ..WalOptions::default() };
+    let direct_io = !config.unsafe_no_fsync;
+    let wal_options = WalOptions { discard_through, direct_io, ..WalOptions::default() };
     let (mut wal, mut recovered) = Wal::open_with(&dir.wal_dir(), identity.into(), wal_options)?;
     // Ignore `--force-new-cluster` on a member without data: it would turn each new member into a separate cluster.
     if config.force_new_cluster

@@ -12,6 +12,7 @@ use std::time::Duration;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
+use super::pages::is_aligned;
 use crate::disk_room::DiskRoom;
 
 /// Number of attempts to reserve space for a new segment on a full disk. Retrying helps because a RocksDB compaction
@@ -63,17 +64,49 @@ pub trait WalFile: Send {
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     dir: PathBuf,
+    direct_io: bool,
+}
+
+/// An open file of a [`RealDisk`].
+#[derive(Debug)]
+pub struct RealFile {
+    buffered: File,
+    /// The same file, opened for direct I/O.
+    direct: Option<File>,
 }
 
 impl RealDisk {
     /// Uses the directory `dir`, which must exist.
     pub fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned() }
+        Self { dir: dir.to_owned(), direct_io: false }
+    }
+
+    /// Like [`Self::new`], but writes of whole pages bypass the page cache if the file system supports that.
+    pub fn direct(dir: &Path) -> Self {
+        Self { direct_io: true, ..Self::new(dir) }
+    }
+
+    fn open_with(&self, name: &str, options: &OpenOptions) -> io::Result<RealFile> {
+        let path = self.path(name);
+        let buffered = options.open(&path)?;
+        Ok(RealFile { buffered, direct: self.direct_io.then(|| open_direct(&path)).flatten() })
     }
 }
 
+/// Opens an existing file for direct writes. Returns `None` on any error, because buffered writes work as well.
+#[cfg(target_os = "linux")]
+fn open_direct(path: &Path) -> Option<File> {
+    let direct = rustix::fs::OFlags::DIRECT.bits().cast_signed();
+    OpenOptions::new().write(true).custom_flags(direct).open(path).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_direct(_: &Path) -> Option<File> {
+    None
+}
+
 impl Disk for RealDisk {
-    type File = File;
+    type File = RealFile;
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
@@ -98,13 +131,12 @@ impl Disk for RealDisk {
         fs::read(self.path(name))
     }
 
-    fn open(&self, name: &str) -> io::Result<File> {
-        OpenOptions::new().read(true).write(true).open(self.path(name))
+    fn open(&self, name: &str) -> io::Result<RealFile> {
+        self.open_with(name, OpenOptions::new().read(true).write(true))
     }
 
-    fn create(&self, name: &str) -> io::Result<File> {
-        let path = self.path(name);
-        OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
+    fn create(&self, name: &str) -> io::Result<RealFile> {
+        self.open_with(name, OpenOptions::new().read(true).write(true).create_new(true).mode(0o600))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -132,17 +164,24 @@ impl Disk for RealDisk {
     }
 }
 
-impl WalFile for File {
+impl WalFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        if let Some(direct) = self.direct.as_ref().filter(|_| is_aligned(bytes, offset)) {
+            match direct.write_all_at(bytes, offset) {
+                // The file system needs a larger alignment, or rejects direct I/O only when it is used.
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {}
+                written => return written,
+            }
+        }
+        self.buffered.write_all_at(bytes, offset)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         for _ in 0..ROOM_TRIES {
-            match rustix::fs::fallocate(self, FallocateFlags::empty(), 0, bytes) {
+            match rustix::fs::fallocate(&self.buffered, FallocateFlags::empty(), 0, bytes) {
                 // Nothing was written yet, so a retry is safe.
                 Err(Errno::NOSPC) => std::thread::sleep(ROOM_PAUSE),
-                Err(Errno::OPNOTSUPP) => return self.set_len(bytes),
+                Err(Errno::OPNOTSUPP) => return self.buffered.set_len(bytes),
                 other => return Ok(other?),
             }
         }
@@ -150,6 +189,7 @@ impl WalFile for File {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        File::sync_data(self)
+        // A sync applies to the file, whichever descriptor has written to it.
+        self.buffered.sync_data()
     }
 }

@@ -14,10 +14,14 @@
 //!   retry could falsely succeed.
 //! - Recovered frames that might exist only in the page cache are rewritten and synced before [`Wal::open`] returns.
 //!
+//! Frames are written as whole pages, with direct I/O where the file system supports it. The log is read only at a
+//! start, so the page cache would cost a copy of each entry and displace the engine's files for no benefit.
+//!
 //! The log assumes that the disk writes each 512-byte sector atomically. It also assumes that only one process uses it,
 //! which the data directory's lock ensures.
 
 mod disk;
+mod pages;
 #[cfg(test)]
 mod sim_disk;
 mod spare;
@@ -34,17 +38,16 @@ use folkmoot_core::wal::{
     WalBatch, encode_frame, frame_bytes, records,
 };
 
+use self::pages::{PAGE_BYTES, Pages, partial_page};
 use self::spare::{Spare, SparePool, SpareThread};
 use crate::error::{IoContext, StorageError};
 
 pub use self::disk::{Disk, RealDisk, WalFile};
 
-/// Writes are padded to whole pages, so that the OS never needs a read-modify-write on a recycled file.
-const PAGE_BYTES: usize = 4096;
 /// Batches are merged into one frame up to about this size.
 const FRAME_BYTES_TARGET: usize = 16 << 20;
 /// The write buffer is freed after use if it has grown beyond this capacity.
-const BUFFER_BYTES_KEPT: usize = 1 << 20;
+const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// Size of a new segment while the disk has no space for a full-sized one. The segment is made larger if its first
 /// frame would not fit.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
@@ -60,6 +63,9 @@ pub struct WalOptions {
     pub first_segment_bytes: u64,
     /// Entries up to this index are left out of [`Recovered`], because the engine has already persisted their effects.
     pub discard_through: LogIndex,
+    /// Whether to bypass the page cache, if the file system supports that. Each write then waits for the disk, even
+    /// without a sync.
+    pub direct_io: bool,
 }
 
 impl Default for WalOptions {
@@ -68,6 +74,7 @@ impl Default for WalOptions {
             segment_bytes: WAL_SEGMENT_BYTES as u64,
             first_segment_bytes: 1 << 20,
             discard_through: LogIndex(0),
+            direct_io: true,
         }
     }
 }
@@ -82,7 +89,7 @@ pub struct Wal<D: Disk = RealDisk> {
     next_frame: u64,
     /// Number of the last frame that is known to be durable.
     synced: u64,
-    buffer: Vec<u8>,
+    buffer: Pages,
     spares: SparePool<D>,
     spare_bytes: u64,
     spare_thread: Option<SpareThread>,
@@ -104,6 +111,8 @@ struct Current<D: Disk> {
     path: PathBuf,
     bytes: u64,
     offset: u64,
+    /// The bytes from the last page boundary up to `offset`. The next write starts with them.
+    partial_page: Vec<u8>,
     salt: Salt,
 }
 
@@ -119,7 +128,8 @@ impl Wal {
         identity: Identity,
         options: WalOptions,
     ) -> Result<(Self, Recovered), StorageError> {
-        let (mut wal, recovered) = Self::open_on(RealDisk::new(dir), identity, options)?;
+        let disk = if options.direct_io { RealDisk::direct(dir) } else { RealDisk::new(dir) };
+        let (mut wal, recovered) = Self::open_on(disk, identity, options)?;
         let thread = SpareThread::spawn(wal.spares.clone()).context("start a thread", dir)?;
         wal.spare_thread = Some(thread);
         Ok((wal, recovered))
@@ -172,7 +182,9 @@ impl<D: Disk> Wal<D> {
                 // A crash may have happened between a rename and its sync.
                 disk.sync_dir().context("sync the log's directory", &dir)?;
                 let (bytes, offset, salt) = (tail.segment_bytes, tail.offset, tail.salt);
-                (Current { file, path, bytes, offset, salt }, tail.next_frame)
+                let end = usize::try_from(offset).expect("the segment is in memory");
+                let partial_page = partial_page(&newest[..end]).to_vec();
+                (Current { file, path, bytes, offset, partial_page, salt }, tail.next_frame)
             }
             _ => {
                 let first_bytes = options.first_segment_bytes.min(options.segment_bytes);
@@ -188,7 +200,7 @@ impl<D: Disk> Wal<D> {
             current,
             next_frame,
             synced: next_frame - 1,
-            buffer: Vec::new(),
+            buffer: Pages::default(),
             spares,
             spare_bytes: options.segment_bytes,
             spare_thread: None,
@@ -286,17 +298,20 @@ impl<D: Disk> Wal<D> {
             }
         }
         let current = &mut self.current;
-        self.buffer.clear();
-        encode_frame(&mut self.buffer, current.salt, self.next_frame, self.synced, parts);
-        let end = current.offset + self.buffer.len() as u64;
+        let (start, end) = (current.offset - current.partial_page.len() as u64, current.offset + frame);
+        let length = |end: u64| usize::try_from(end - start).expect("a frame fits into memory");
         let page_end = end.next_multiple_of(PAGE_BYTES as u64).min(current.bytes);
-        let padding = usize::try_from(page_end - end).expect("less than a page");
-        self.buffer.resize(self.buffer.len() + padding, 0);
-        current.file.write_at(&self.buffer, current.offset).context("write to the log", &current.path)?;
+        self.buffer.fill(length(page_end), |bytes| {
+            bytes.extend_from_slice(&current.partial_page);
+            encode_frame(bytes, current.salt, self.next_frame, self.synced, parts);
+        });
+        let pages = self.buffer.as_slice();
+        current.file.write_at(pages, start).context("write to the log", &current.path)?;
         current.offset = end;
+        partial_page(&pages[..length(end)]).clone_into(&mut current.partial_page);
         self.next_frame += 1;
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
-            self.buffer = Vec::new();
+            self.buffer = Pages::default();
         }
         // Request a spare segment once the current one is half full: early enough to have it ready in time, and late
         // enough that a mostly idle member never prepares one.
@@ -432,10 +447,12 @@ fn start_segment<D: Disk>(
         last: chain.last,
     };
     let spare_path = disk.path(&spare.name);
-    let mut page = header.encode().to_vec();
-    page.resize(PAGE_BYTES.min(usize::try_from(spare.bytes).unwrap_or(PAGE_BYTES)), 0);
+    let partial_page = header.encode().to_vec();
+    let mut page = Pages::default();
+    let page_bytes = PAGE_BYTES.min(usize::try_from(spare.bytes).unwrap_or(PAGE_BYTES));
+    page.fill(page_bytes, |bytes| bytes.extend_from_slice(&partial_page));
     let file = disk.open(&spare.name).context("open a log segment", &spare_path)?;
-    file.write_at(&page, 0).context("write a log segment", &spare_path)?;
+    file.write_at(page.as_slice(), 0).context("write a log segment", &spare_path)?;
     file.sync_data().context("sync a log segment", &spare_path)?;
     let name = segment_name(sequence, false);
     let path = disk.path(&name);
@@ -444,7 +461,7 @@ fn start_segment<D: Disk>(
     chain.open_segment(sequence);
     segments.insert(sequence, Segment { name, bytes: spare.bytes });
     let offset = SEGMENT_HEADER_BYTES as u64;
-    Ok(Current { file, path, bytes: spare.bytes, offset, salt: header.salt() })
+    Ok(Current { file, path, bytes: spare.bytes, offset, partial_page, salt: header.salt() })
 }
 
 /// Rewrites the frames that may exist only in the page cache, and zeroes the remains of an interrupted write after the

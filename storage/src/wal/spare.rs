@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use super::disk::{Disk, WalFile};
+use super::pages::Pages;
 use crate::error::{IoContext, StorageError};
 use crate::thread::lower_current_thread;
 
@@ -149,7 +150,8 @@ impl<D: Disk> SparePool<D> {
     }
 
     fn fill(&self, file: &D::File, bytes: u64) -> std::io::Result<bool> {
-        let zeros = vec![0; FILL_BYTES.min(usize::try_from(bytes).unwrap_or(FILL_BYTES))];
+        let zeros = Pages::zeroed(FILL_BYTES.min(usize::try_from(bytes).unwrap_or(FILL_BYTES)));
+        let zeros = zeros.as_slice();
         let mut offset = 0;
         while offset < bytes {
             if self.closed.load(Ordering::Relaxed) {

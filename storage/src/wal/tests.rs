@@ -26,8 +26,12 @@ fn indexes(recovered: &Recovered) -> Vec<u64> {
     recovered.entries.iter().map(|entry| entry.index.0).collect()
 }
 
-const SMALL: WalOptions =
-    WalOptions { segment_bytes: 8192, first_segment_bytes: 4096, discard_through: LogIndex(0) };
+const SMALL: WalOptions = WalOptions {
+    segment_bytes: 8192,
+    first_segment_bytes: 4096,
+    discard_through: LogIndex(0),
+    direct_io: true,
+};
 
 mod on_real_files {
     use super::*;
@@ -69,7 +73,7 @@ mod on_real_files {
     #[test]
     fn full_segments_rotate_and_purged_segments_are_recycled() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (mut wal, _) = Wal::open_on(RealDisk::new(dir.path()), identity(), SMALL).expect("open");
+        let (mut wal, _) = Wal::open_on(RealDisk::direct(dir.path()), identity(), SMALL).expect("open");
         let data = [7; 1000];
         for index in 1..=40 {
             wal.append(&[entry(index, 1, &data)], true).expect("append");
@@ -82,7 +86,7 @@ mod on_real_files {
             wal.append(&[entry(index, 1, &data)], true).expect("append");
         }
         drop(wal);
-        let (wal, recovered) = Wal::open_on(RealDisk::new(dir.path()), identity(), SMALL).expect("open");
+        let (wal, recovered) = Wal::open_on(RealDisk::direct(dir.path()), identity(), SMALL).expect("open");
         assert!(recovered.start.index <= LogIndex(20));
         assert_eq!(recovered.last().index, LogIndex(60));
         assert_eq!(recovered.hard_state.commit, LogIndex(40));
@@ -93,11 +97,11 @@ mod on_real_files {
     #[test]
     fn a_batch_larger_than_a_segment_gets_a_segment_of_its_own() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (mut wal, _) = Wal::open_on(RealDisk::new(dir.path()), identity(), SMALL).expect("open");
+        let (mut wal, _) = Wal::open_on(RealDisk::direct(dir.path()), identity(), SMALL).expect("open");
         wal.append(&[entry(1, 1, &vec![1; 100_000])], true).expect("append");
         wal.append(&[entry(2, 1, b"")], true).expect("append");
         drop(wal);
-        let (_, recovered) = Wal::open_on(RealDisk::new(dir.path()), identity(), SMALL).expect("open");
+        let (_, recovered) = Wal::open_on(RealDisk::direct(dir.path()), identity(), SMALL).expect("open");
         assert_eq!(recovered.entries[0].data.len(), 100_000);
         assert_eq!(indexes(&recovered), [1, 2]);
     }

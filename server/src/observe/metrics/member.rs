@@ -23,7 +23,7 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 pub struct LogMetrics {
     /// Durations of writes, without their syncs.
     pub writes: Histogram,
-    /// Durations of syncs.
+    /// Durations of syncs, including the write before each.
     pub syncs: Histogram,
     /// Bytes written.
     pub written_bytes: Counter,
