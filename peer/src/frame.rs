@@ -22,8 +22,8 @@ use bytes::{Buf, Bytes, BytesMut};
 pub const HEADER_BYTES: usize = 24;
 
 /// Payloads up to this size are copied out of the receive buffer: a slice of it would keep the whole buffer in memory
-/// until the message is dropped.
-const COPY_BYTES_MAX: usize = 4 * 1024;
+/// until the message is dropped, and Raft keeps the entries of a message for a long time.
+const COPY_BYTES_MAX: usize = 32 * 1024;
 
 /// Type of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -236,7 +236,7 @@ mod tests {
 
     use super::*;
 
-    const MAX: usize = 20_000;
+    const MAX: usize = 50_000;
 
     fn salt(number: u32) -> Salt {
         Salt::of_handshake(number, !number).0

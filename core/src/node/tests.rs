@@ -327,10 +327,10 @@ fn a_heartbeat_with_a_commit_index_beyond_the_log_is_fatal() {
 }
 
 fn raft_heartbeat(from: MemberId, to: MemberId, commit: u64) -> Bytes {
-    use prost_raft::Message as _;
-    use raft::eraftpb::{Message, MessageType};
-    let mut message = Message { from: from.0, to: to.0, term: 1, commit, ..Message::default() };
-    message.set_msg_type(MessageType::MsgHeartbeat);
+    use crate::raft::wire::Message;
+    use prost::Message as _;
+    let msg_type = raft::eraftpb::MessageType::MsgHeartbeat as i32;
+    let message = Message { msg_type, from: from.0, to: to.0, term: 1, commit, ..Message::default() };
     message.encode_to_vec().into()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use prost_raft::Message as _;
+use prost::Message as _;
 use raft::RawNode;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
 
@@ -12,6 +12,7 @@ use super::snapshot::{Installing, SnapshotPoint, snapshot_id};
 use super::start::{StartPoint, recovered_tail};
 use super::status::Role;
 use super::tail::LogTail;
+use super::wire;
 use crate::error::Fatal;
 use crate::limits;
 use crate::mutant::mutant;
@@ -85,7 +86,7 @@ pub struct Ready {
 
 /// A message for the `raft` of another member.
 #[derive(Debug)]
-pub struct Outgoing(Message);
+pub struct Outgoing(wire::Message);
 
 impl Outgoing {
     /// Returns `prefix` followed by the encoded message.
@@ -257,9 +258,8 @@ impl RaftDriver {
     /// Returns `false` if nothing was appended, because this member does not lead, is transferring leadership, or has
     /// too many uncommitted entries.
     pub fn propose(&mut self, payloads: Vec<Vec<u8>>) -> bool {
-        self.propose_entries(
-            payloads.into_iter().map(|data| eraftpb::Entry { data, ..eraftpb::Entry::default() }).collect(),
-        )
+        let entry = |data: Vec<u8>| eraftpb::Entry { data: data.into(), ..eraftpb::Entry::default() };
+        self.propose_entries(payloads.into_iter().map(entry).collect())
     }
 
     /// Appends entries of any type to the leader's log, all of them or none.
@@ -267,7 +267,7 @@ impl RaftDriver {
         if self.role() != Role::Leader || entries.is_empty() {
             return false;
         }
-        let mut message = Message { from: self.config.id.0, entries, ..Message::default() };
+        let mut message = Message { from: self.config.id.0, entries: entries.into(), ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         self.raw.raft.step(message).is_ok()
     }
@@ -301,14 +301,14 @@ impl RaftDriver {
         bytes: bytes::Bytes,
         readiness: Readiness,
     ) -> Result<bool, Refused> {
-        let mut message = ingress::check_buffer(bytes, from, self.config.id, self.last_index().0)?;
-        if message.msg_type == MessageType::MsgSnapshot as i32 {
+        let mut message = ingress::check(bytes, from, self.config.id, self.last_index().0)?;
+        if message.msg_type == MessageType::MsgSnapshot {
             return Err(Refused::BareSnapshot);
         }
-        let asked_to_lead = message.msg_type == MessageType::MsgTimeoutNow as i32;
+        let asked_to_lead = message.msg_type == MessageType::MsgTimeoutNow;
         let must_not = self.campaigns_too_early() || !readiness.to_lead;
         // Drop appends while the engine is behind. The leader slows down and resends them later.
-        let too_much = message.msg_type == MessageType::MsgAppend as i32 && !readiness.to_append;
+        let too_much = message.msg_type == MessageType::MsgAppend && !readiness.to_append;
         if self.installing.is_some() || asked_to_lead && must_not || too_much {
             // Dropping the message has the same effect as losing it in the network.
             return Ok(false);
@@ -410,7 +410,7 @@ impl RaftDriver {
                 records = true;
             }
             write.term = self.raw.raft.term;
-            let changes_voters = |entry: &eraftpb::Entry| entry.entry_type != EntryType::EntryNormal as i32;
+            let changes_voters = |entry: &eraftpb::Entry| entry.entry_type != EntryType::EntryNormal;
             let voters_change = ready.committed_entries().iter().any(changes_voters);
             if voters_change && self.voter_count() == 2 && !mutant!("the_last_but_one_hears_of_its_end_first")
             {
@@ -426,7 +426,7 @@ impl RaftDriver {
                 // own vote alone may not have: after a power failure it could lead in the same term again, with
                 // different entries. Its messages therefore wait until the term is durable. Heartbeats are dropped,
                 // because many would accumulate while a disk is slow.
-                let heartbeat = MessageType::MsgHeartbeat as i32;
+                let heartbeat = MessageType::MsgHeartbeat;
                 let messages = ready.take_messages().into_iter();
                 write.messages.extend(messages.filter(|message| message.msg_type != heartbeat));
             }
@@ -462,7 +462,7 @@ impl RaftDriver {
                     index: LogIndex(entry.index),
                     term: Term(entry.term),
                     conf_change: changes_voters(&entry),
-                    data: entry.data.into(),
+                    data: entry.data,
                 });
             }
             // Sync the commit index when the voter set changes. A member that forgot the change in a restart would
@@ -566,12 +566,8 @@ fn split_by_durability(messages: Vec<Message>, state_waits: bool) -> (Vec<Messag
     messages.into_iter().partition(|message| {
         !state_waits
             && matches!(
-                MessageType::from_i32(message.msg_type),
-                Some(
-                    MessageType::MsgHeartbeatResponse
-                        | MessageType::MsgReadIndex
-                        | MessageType::MsgReadIndexResp
-                )
+                message.msg_type,
+                MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
             )
     })
 }
@@ -579,10 +575,11 @@ fn split_by_durability(messages: Vec<Message>, state_waits: bool) -> (Vec<Messag
 pub(super) fn send(messages: Vec<Message>, out: &mut Ready) {
     for message in messages {
         let to = MemberId(message.to);
-        if message.msg_type == MessageType::MsgSnapshot as i32 {
-            out.snapshots.push((to, snapshot_id(message.get_snapshot()), message.encode_to_vec().into()));
+        if message.msg_type == MessageType::MsgSnapshot {
+            let id = snapshot_id(message.get_snapshot());
+            out.snapshots.push((to, id, wire::Message::from(message).encode_to_vec().into()));
         } else {
-            out.messages.push((to, Outgoing(message)));
+            out.messages.push((to, Outgoing(message.into())));
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Tests of a single [`RaftDriver`] with hand-written messages from other members.
 
-use prost_raft::Message as _;
-use raft::eraftpb::{Entry, Message, MessageType, Snapshot};
+use prost::Message as _;
+use raft::eraftpb::{MessageType, Snapshot};
 
 use super::driver::{ConfState, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready};
 use super::snapshot::Arrival;
 use super::start::StartPoint;
 use super::status::Role;
+use super::wire::{Entry, Message};
 use super::{MembershipChange, Refused};
 use crate::types::{LogIndex, MemberId, Term};
 use crate::wal::{Chain, HardState, LogPoint, Recovered};
@@ -122,7 +123,7 @@ fn a_repair_ignores_a_snapshot_that_lacks_acknowledged_entries() {
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = (index, 2);
         metadata.mut_conf_state().voters = vec![1, 2, 3];
-        let message = Message { snapshot: Some(snapshot), ..message(MessageType::MsgSnapshot) };
+        let message = Message { snapshot: Some(snapshot.into()), ..message(MessageType::MsgSnapshot) };
         driver.snapshot_arrived(PEER, &message.encode_to_vec())
     };
     assert_eq!(arrives(&mut driver, 8), Ok(Arrival::NotNeeded));

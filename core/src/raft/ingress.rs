@@ -1,9 +1,11 @@
-//! Validation of peer messages before `raft` processes them. `raft` panics on unknown enum numbers and on a heartbeat
-//! whose commit index is beyond the log, and it accepts messages addressed to other members.
+//! Validation of peer messages before `raft` processes them. `raft` panics on a heartbeat whose commit index is beyond
+//! the log, and it accepts messages addressed to other members.
 
-use prost_raft::Message as _;
-use raft::eraftpb::{EntryType, Message, MessageType};
+use bytes::Buf;
+use prost::Message as _;
+use raft::eraftpb::{Message, MessageType};
 
+use super::wire;
 use crate::types::MemberId;
 
 /// Reason for dropping a peer's message.
@@ -80,37 +82,27 @@ fn is_well_formed(message: &Message, kind: MessageType) -> bool {
 
 /// Returns whether the message is a follower's response to its leader.
 pub fn is_answer(message: &Message) -> bool {
-    let kinds = [MessageType::MsgAppendResponse, MessageType::MsgHeartbeatResponse];
-    kinds.iter().any(|kind| message.msg_type == *kind as i32)
+    matches!(message.msg_type, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
 }
 
 /// Checks that a current-term response does not refer to an entry beyond `last_index`, the end of the leader's log.
 pub fn check_answer(message: &Message, last_index: u64) -> Result<(), Refused> {
-    let is_answer = message.msg_type == MessageType::MsgAppendResponse as i32;
+    let is_answer = message.msg_type == MessageType::MsgAppendResponse;
     match is_answer && message.index.max(message.request_snapshot) > last_index {
         true => Err(Refused::Inconsistent),
         false => Ok(()),
     }
 }
 
-/// Decodes and checks a message from `from` to `me`, whose log ends at `last_index`.
-pub fn check(bytes: &[u8], from: MemberId, me: MemberId, last_index: u64) -> Result<Message, Refused> {
-    check_buffer(bytes, from, me, last_index)
+/// Decodes a message without checking it. If `bytes` is a [`bytes::Bytes`], the entries are slices of it.
+pub fn decode(bytes: impl Buf) -> Result<Message, Refused> {
+    wire::Message::decode(bytes).map_err(|_| Refused::Undecodable)?.into_raft().ok_or(Refused::UnknownKind)
 }
 
-/// Like [`check`], but accepts any buffer. Passing [`bytes::Bytes`] saves a copy: prost then copies the entries only
-/// once, whereas it copies them twice when decoding from a slice.
-pub fn check_buffer(
-    bytes: impl bytes::Buf,
-    from: MemberId,
-    me: MemberId,
-    last_index: u64,
-) -> Result<Message, Refused> {
-    let message = Message::decode(bytes).map_err(|_| Refused::Undecodable)?;
-    let kind = MessageType::from_i32(message.msg_type).ok_or(Refused::UnknownKind)?;
-    if message.entries.iter().any(|entry| EntryType::from_i32(entry.entry_type).is_none()) {
-        return Err(Refused::UnknownKind);
-    }
+/// Decodes and checks a message from `from` to `me`, whose log ends at `last_index`.
+pub fn check(bytes: impl Buf, from: MemberId, me: MemberId, last_index: u64) -> Result<Message, Refused> {
+    let message = decode(bytes)?;
+    let kind = message.msg_type;
     if message.to != me.0 || message.from != from.0 || from == me {
         return Err(Refused::Misaddressed);
     }
@@ -130,7 +122,7 @@ pub fn check_buffer(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft::eraftpb::Entry;
+    use crate::raft::wire::{Entry, Message};
 
     const ME: MemberId = MemberId(1);
     const PEER: MemberId = MemberId(2);
@@ -140,7 +132,7 @@ mod tests {
     }
 
     fn refused(message: &Message) -> Option<Refused> {
-        check(&message.encode_to_vec(), PEER, ME, 5).err()
+        check(&message.encode_to_vec()[..], PEER, ME, 5).err()
     }
 
     #[test]
@@ -172,13 +164,13 @@ mod tests {
         for entries in [&[(6, 2)][..], &[(5, 1)], &[(5, 4)], &[(5, 3), (6, 2)], &[(5, 2), (5, 2)]] {
             assert_eq!(refused(&append(entries)), Some(Refused::Inconsistent), "{entries:?}");
         }
-        assert_eq!(check(b"\xff\xff", PEER, ME, 5), Err(Refused::Undecodable));
+        assert_eq!(check(&b"\xff\xff"[..], PEER, ME, 5), Err(Refused::Undecodable));
     }
 
     #[test]
     fn messages_that_no_correct_member_sends_are_refused() {
         let kind = |kind: MessageType| message(kind as i32);
-        let text = |data: &[u8]| vec![Entry { data: data.to_vec(), ..Entry::default() }];
+        let text = |data: &[u8]| vec![Entry { data: data.to_vec().into(), ..Entry::default() }];
         let question = Message { term: 0, entries: text(b"q"), ..kind(MessageType::MsgReadIndex) };
         let answer = Message { entries: text(b"q"), ..kind(MessageType::MsgReadIndexResp) };
         let append = kind(MessageType::MsgAppend);
@@ -207,6 +199,7 @@ mod tests {
             assert_eq!(refused(&message), Some(Refused::Inconsistent), "{message:?}");
         }
         let acknowledges = |index| Message { index, ..kind(MessageType::MsgAppendResponse) };
+        let check_answer = |answer: &Message, last| check_answer(&answer.clone().into_raft().unwrap(), last);
         assert_eq!(check_answer(&acknowledges(5), 5), Ok(()));
         assert_eq!(check_answer(&acknowledges(6), 5), Err(Refused::Inconsistent));
         let asks = Message { request_snapshot: 6, ..acknowledges(5) };

@@ -1,11 +1,12 @@
 //! Membership changes in `raft`: one voter or learner at a time, effective when the entry is applied. Joint changes
 //! are not used, because they can get stuck when their leader steps down.
 
-use prost_raft::Message as _;
+use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use super::driver::{ConfState, RaftDriver};
 use super::status::Role;
+use super::wire;
 use crate::error::Fatal;
 use crate::types::{LogIndex, MemberId};
 
@@ -27,7 +28,7 @@ impl MembershipChange {
             Self::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
             Self::Remove(id) => (ConfChangeType::RemoveNode, id),
         };
-        ConfChange { change_type: kind as i32, node_id: id.0, ..ConfChange::default() }
+        ConfChange { change_type: kind, node_id: id.0, ..ConfChange::default() }
     }
 
     /// Returns the voters and learners after the change.
@@ -53,14 +54,15 @@ impl MembershipChange {
 /// # Errors
 /// `Entry` if the bytes cannot be decoded.
 pub fn membership_payload(data: &[u8]) -> Result<Vec<u8>, Fatal> {
-    ConfChange::decode(data)
+    wire::ConfChange::decode(data)
         .map(|change| change.context)
         .map_err(|_| Fatal::Entry("membership change cannot be decoded".into()))
 }
 
 /// Encodes a membership entry that contains the command `payload`.
 pub fn membership_entry(change: MembershipChange, payload: Vec<u8>) -> Vec<u8> {
-    ConfChange { context: payload, ..change.to_raft() }.encode_to_vec()
+    let ConfChange { change_type, node_id, .. } = change.to_raft();
+    wire::ConfChange { change_type: change_type as i32, node_id, context: payload }.encode_to_vec()
 }
 
 impl RaftDriver {
@@ -78,12 +80,8 @@ impl RaftDriver {
         if !self.can_change_membership() {
             return false;
         }
-        let data = membership_entry(change, payload);
-        self.propose_entries(vec![Entry {
-            entry_type: EntryType::EntryConfChange as i32,
-            data,
-            ..Entry::default()
-        }])
+        let data = membership_entry(change, payload).into();
+        self.propose_entries(vec![Entry { entry_type: EntryType::EntryConfChange, data, ..Entry::default() }])
     }
 
     /// Updates the configuration of `raft` after a membership change was applied. A leader that is no longer a voter

@@ -19,6 +19,7 @@ mod snapshot;
 mod start;
 mod status;
 mod tail;
+pub(crate) mod wire;
 
 pub use driver::{
     CommittedEntry, ConfState, Outgoing, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready,

@@ -9,8 +9,7 @@
 //! snapshot, consensus pauses until the engine's rows are replaced. Only then is the log reset to start after the
 //! snapshot. A crash at any point therefore leaves either the old or the new state.
 
-use prost_raft::Message as _;
-use raft::eraftpb::{self, Message, MessageType, Snapshot};
+use raft::eraftpb::{self, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::driver::{ConfState, RaftDriver, Ready, Unpersisted};
@@ -86,7 +85,7 @@ impl RaftDriver {
 
     /// Makes an engine copy that includes everything up to `point` available as a snapshot.
     pub fn offer_snapshot(&mut self, id: u64, point: SnapshotPoint, conf_state: &ConfState) {
-        let mut snapshot = Snapshot { data: id.to_le_bytes().to_vec(), ..Snapshot::default() };
+        let mut snapshot = Snapshot { data: id.to_le_bytes().to_vec().into(), ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = (point.index.0, point.term.0);
         *metadata.mut_conf_state() = to_raft(conf_state);
@@ -117,7 +116,7 @@ impl RaftDriver {
         let checked = ingress::check(bytes, from, self.config.id, self.last_index().0);
         let Ok(message) = checked else { return false };
         let snapshot = message.get_snapshot();
-        message.msg_type == MessageType::MsgSnapshot as i32
+        message.msg_type == MessageType::MsgSnapshot
             && SnapshotPoint::of(snapshot) == point
             && *snapshot.get_metadata().get_conf_state() == to_raft(conf_state)
     }
@@ -125,7 +124,7 @@ impl RaftDriver {
     /// Returns whether a snapshot message was sent in `term` or earlier and refers to an engine copy whose number is at
     /// most `copies`.
     pub fn snapshot_is_of(&self, bytes: &[u8], term: Term, copies: u64) -> bool {
-        Message::decode(bytes)
+        ingress::decode(bytes)
             .is_ok_and(|message| message.term <= term.0 && snapshot_id(message.get_snapshot()) <= copies)
     }
 
@@ -135,7 +134,7 @@ impl RaftDriver {
     /// leadership during the transfer, the message is treated as if the current leader had sent it.
     pub fn snapshot_arrived(&mut self, from: MemberId, bytes: &[u8]) -> Result<Arrival, Refused> {
         let mut message = ingress::check(bytes, from, self.config.id, self.last_index().0)?;
-        if message.msg_type != MessageType::MsgSnapshot as i32 {
+        if message.msg_type != MessageType::MsgSnapshot {
             return Err(Refused::UnknownKind);
         }
         if self.role() == Role::Leader {
@@ -251,7 +250,7 @@ impl RaftDriver {
     /// rewrite is safe because the sender has durably logged everything up to the requested index. It repeats its
     /// request later.
     pub(super) fn read_request_as_answer(&self, message: &mut eraftpb::Message) -> bool {
-        let asks = message.msg_type == MessageType::MsgAppendResponse as i32
+        let asks = message.msg_type == MessageType::MsgAppendResponse
             && message.request_snapshot > self.committed().0;
         if !asks || mutant!("a_snapshot_is_asked_for_that_cannot_be_made") {
             return false;

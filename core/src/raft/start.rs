@@ -5,9 +5,10 @@ use raft::eraftpb;
 
 use super::driver::ConfState;
 use super::tail::LogTail;
+use super::wire;
 use crate::error::Fatal;
 use crate::types::{LogIndex, MemberId};
-use crate::wal::{LogPoint, Recovered};
+use crate::wal::{LogEntry, LogPoint, Recovered};
 
 /// State of the engine at startup.
 #[derive(Clone, Debug)]
@@ -46,7 +47,8 @@ impl StartPoint {
 /// Builds the in-memory log. If the on-disk log must be reset, also returns the position to reset it to.
 ///
 /// # Errors
-/// `Damaged` if the log lacks entries that must have existed according to the engine.
+/// `Damaged` if the log lacks entries that must have existed according to the engine, `Entry` if the type of an
+/// entry is unknown.
 pub fn recovered_tail(
     start: &StartPoint,
     recovered: Recovered,
@@ -63,6 +65,7 @@ pub fn recovered_tail(
         // A vote is valid only in its own term.
         vote: if known.term < applied.term { 0 } else { known.vote },
         commit: known.commit.max(applied.index).min(last).0,
+        ..eraftpb::HardState::default()
     };
     let ids = |members: &[MemberId]| members.iter().map(|id| id.0).collect::<Vec<_>>();
     let conf_state = eraftpb::ConfState {
@@ -76,19 +79,14 @@ pub fn recovered_tail(
     }
     let begin = if recovered.start.index == applied.index { applied } else { recovered.start };
     let mut tail = LogTail::new(begin.index.0, begin.term.0, hard_state, conf_state);
-    tail.append(
-        recovered
-            .entries
-            .into_iter()
-            .map(|entry| eraftpb::Entry {
-                entry_type: i32::from(entry.kind),
-                index: entry.index.0,
-                term: entry.term.0,
-                data: entry.data.into(),
-                ..eraftpb::Entry::default()
-            })
-            .collect(),
-    );
+    let entries = recovered.entries.into_iter().map(|LogEntry { index, term, kind, data }| {
+        wire::Entry { entry_type: kind.into(), index: index.0, term: term.0, data }.into_raft().ok_or_else(|| {
+            Fatal::Entry(format!(
+                "unknown entry type, possibly written by a newer version of folkmoot; type={kind} index={index}"
+            ))
+        })
+    });
+    tail.append(entries.collect::<Result<_, _>>()?);
     debug_assert_eq!(tail.last_index().ok(), Some(last.0));
     Ok((tail, None))
 }

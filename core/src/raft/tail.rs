@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     fn entry(index: u64, term: u64, bytes: usize) -> Entry {
-        Entry { index, term, data: vec![0; bytes], ..Entry::default() }
+        Entry { index, term, data: vec![0; bytes].into(), ..Entry::default() }
     }
 
     fn tail(count: u64) -> LogTail {
