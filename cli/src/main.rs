@@ -15,6 +15,7 @@ use crate::args::{Cli, Command};
 use crate::failure::{Failure, Result};
 use crate::program::Program;
 
+mod allocator;
 mod args;
 mod child;
 mod client;
@@ -30,15 +31,8 @@ mod serve;
 mod signals;
 mod txn_text;
 
-/// mimalloc is built for many small allocations of mixed sizes from several threads.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Returns unused memory to the operating system, both from the calling thread's heap and from the shared pool.
-fn release_memory() {
-    // SAFETY: the function has no preconditions.
-    unsafe { libmimalloc_sys::mi_collect(true) };
-}
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     match run(env::args_os().collect()) {

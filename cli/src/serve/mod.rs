@@ -150,6 +150,7 @@ fn serve(mut config: Config) -> Result<()> {
     // resident. A failure to disable huge pages just costs memory, so it is ignored.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
+    crate::allocator::keep_freed_memory();
     if config.memory_mlock {
         lock_memory()?;
     }
@@ -167,7 +168,7 @@ fn serve(mut config: Config) -> Result<()> {
             let _ = io::stderr().write_all(text.as_bytes());
         }
     };
-    folkmoot_server::run(Config { release_memory: crate::release_memory, ..config }, greet)
+    folkmoot_server::run(Config { release_memory: crate::allocator::release_memory, ..config }, greet)
         .map_err(|error| Failure::new(error.to_string()))
 }
 

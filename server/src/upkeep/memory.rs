@@ -56,7 +56,8 @@ pub async fn release_memory_from_time_to_time(release_memory: fn()) {
     }
 }
 
-/// Releases memory that RocksDB has freed back to the OS. RocksDB uses the C library's allocator.
+/// Releases memory that RocksDB has freed back to the OS. RocksDB uses the C library's allocator, unless the
+/// program replaces it.
 fn trim_c_library() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the function has no preconditions.
