@@ -97,7 +97,7 @@ impl Default for ClientLimits {
             password_threads: 0,
             pending_proposals: limits::PENDING_COMMANDS_MAX,
             pending_bytes: PENDING_BYTES_MAX,
-            write_window_bytes: 2 << 20,
+            write_window_bytes: 4 << 20,
         }
     }
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Fixed overhead added to the size of each write, in bytes.
-const WRITE_BYTES: usize = 1024;
+const WRITE_BYTES: usize = 2048;
 
 /// Counters of the writes to one configured prefix, or to all others.
 #[derive(Clone, Copy, Default, Debug)]
