@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::key::Key;
+use super::content::Content;
 use super::node::{Keyed, NODE_MAX, Sorted};
 use crate::types::{KeyRange, LeaseId, Revision};
 
@@ -22,10 +22,8 @@ const NODE_MIN: usize = NODE_MAX / 4;
 /// and the lease is a raw `i64` id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Live {
-    pub key: Key,
-    /// The value if it is in memory and not empty. Most values of a large store are only in the engine, so the `Bytes`
-    /// sits behind an `Arc` to keep this field the size of one pointer.
-    pub value: Option<Arc<Bytes>>,
+    /// The key, and the value if it is in memory. Most values of a large store are only in the engine.
+    pub content: Content,
     /// Main revision of the put that created the key.
     pub create_revision: i64,
     /// Main revision of the last put.
@@ -40,17 +38,17 @@ pub(super) struct Live {
     pub value_bytes: u32,
 }
 
-const _: () = assert!(size_of::<Live>() <= 64);
+const _: () = assert!(size_of::<Live>() <= 56);
 
 impl Live {
-    /// Converts a value for the field [`Self::value`].
-    pub fn cache(value: &Bytes) -> Option<Arc<Bytes>> {
-        (!value.is_empty()).then(|| Arc::new(value.clone()))
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        self.content.key()
     }
 
     /// Returns the value, unless it must be read from the engine.
     pub fn cached_value(&self) -> Option<Bytes> {
-        self.value.as_deref().cloned().or_else(|| (self.value_bytes == 0).then(Bytes::new))
+        self.content.value().cloned().or_else(|| (self.value_bytes == 0).then(Bytes::new))
     }
 
     /// Returns the revision of the last put.
@@ -71,7 +69,8 @@ enum Node {
 
 #[derive(Clone)]
 struct Child {
-    low: Key,
+    /// A key without a value.
+    low: Content,
     count: usize,
     node: Arc<Node>,
 }
@@ -79,14 +78,14 @@ struct Child {
 impl Keyed for Live {
     #[inline]
     fn key(&self) -> &[u8] {
-        &self.key
+        self.content.key()
     }
 }
 
 impl Keyed for Child {
     #[inline]
     fn key(&self) -> &[u8] {
-        &self.low
+        self.low.key()
     }
 }
 
@@ -101,7 +100,7 @@ impl Node {
     /// Wraps this node, which must not be empty, as an entry of its parent.
     fn into_child(self) -> Child {
         let (low, count) = match &self {
-            Self::Leaf(records) => (records[0].key.clone(), records.len()),
+            Self::Leaf(records) => (records[0].content.without_value(), records.len()),
             Self::Inner(children) => {
                 (children[0].low.clone(), children.iter().map(|child| child.count).sum())
             }
@@ -201,7 +200,7 @@ impl Tree {
         if let Some(right) = grown.split {
             let left_root = self.root.clone();
             let low = match left_root.as_ref() {
-                Node::Leaf(records) => records[0].key.clone(),
+                Node::Leaf(records) => records[0].content.without_value(),
                 Node::Inner(children) => children[0].low.clone(),
             };
             let left = Child { low, count: self.len - right.count, node: left_root };
@@ -256,7 +255,7 @@ impl Tree {
         };
         let one = matches!(range, KeyRange::One(_));
         self.iter_from(range.start()).take_while(move |record| match end {
-            Some(end) => record.key.as_ref() < end || (one && record.key.as_ref() == end),
+            Some(end) => record.key() < end || (one && record.key() == end),
             None => true,
         })
     }
@@ -314,7 +313,7 @@ fn upsert_in(
             }
             Err(at) => {
                 let Some(record) = change(None) else { return Grown { inserted: false, split: None } };
-                debug_assert_eq!(record.key.as_ref(), key);
+                debug_assert_eq!(record.key(), key);
                 let split = records.insert(at, record).map(|upper| Node::Leaf(upper).into_child());
                 Grown { inserted: true, split }
             }
@@ -323,9 +322,9 @@ fn upsert_in(
             let at = child_at(children, key);
             let grown = upsert_in(&mut children[at].node, key, change);
             children[at].count += usize::from(grown.inserted);
-            if grown.inserted && at == 0 && key < children[0].low.as_ref() {
+            if grown.inserted && at == 0 && key < children[0].low.key() {
                 let low = match children[0].node.as_ref() {
-                    Node::Leaf(records) => records[0].key.clone(),
+                    Node::Leaf(records) => records[0].content.without_value(),
                     Node::Inner(children) => children[0].low.clone(),
                 };
                 children.set_first(|child| child.low = low);
@@ -434,15 +433,17 @@ impl Tree {
                         assert_eq!(count, child.count);
                         assert_eq!(*depth.get_or_insert(below), below);
                         let all = Tree { root: child.node.clone(), len: count };
-                        let keys: Vec<_> = all.iter().map(|record| record.key.clone()).collect();
-                        assert!(child.low <= keys[0]);
-                        assert!(children.get(at + 1).is_none_or(|next| *keys.last().unwrap() < next.low));
+                        let keys: Vec<_> = all.iter().map(|record| record.key()).collect();
+                        assert!(child.low.key() <= keys[0] && child.low.value().is_none());
+                        assert!(
+                            children.get(at + 1).is_none_or(|next| *keys.last().unwrap() < next.low.key())
+                        );
                     }
                     (children.iter().map(|child| child.count).sum(), depth.unwrap() + 1)
                 }
             }
         }
         assert_eq!(walk(&self.root, true).0, self.len);
-        assert!(self.iter().is_sorted_by(|a, b| a.key < b.key));
+        assert!(self.iter().is_sorted_by(|a, b| a.key() < b.key()));
     }
 }

@@ -110,7 +110,7 @@ impl Listing {
                 version: live.version,
                 lease: if self.keys_only { None } else { live.lease() },
             };
-            visit(record, [live.key.len(), value_bytes]);
+            visit(record, [live.key().len(), value_bytes]);
         };
         match &self.source {
             Source::Interval(snapshot, keys, left) => snapshot.tree().range(keys).take(*left).for_each(visit),
@@ -189,7 +189,7 @@ impl Piece<'_> {
                 Miss::Failure(failure) => failure,
             })?,
         };
-        self.bytes_left = self.bytes_left.saturating_sub(live.key.len() + value.len());
+        self.bytes_left = self.bytes_left.saturating_sub(live.key().len() + value.len());
         self.kvs.push(record(live, value, self.keys_only));
         Ok(if self.bytes_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }

@@ -19,11 +19,11 @@
 //! - Only [`gc`] deletes rows, and only rows that no revision at or above the compact revision can see.
 
 mod answer;
+mod content;
 mod estimate;
 pub mod gc;
 pub mod hash;
 mod index;
-mod key;
 mod listing;
 mod node;
 mod past;

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::content::Content;
 use super::index::Live;
-use super::key::Key;
 use super::range::View;
 use super::rows::{self, IdxRow, Version};
 use crate::error::Fatal;
@@ -72,8 +72,7 @@ fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
         return;
     }
     past.push(wanted, || Live {
-        key: Key::new(&version.key),
-        value: Live::cache(&version.value),
+        content: Content::new(&version.key, &version.value),
         create_revision: version.create_revision,
         mod_main: version.revision.main,
         version: version.version,
@@ -86,8 +85,7 @@ fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
 /// Returns the record of a version in the engine.
 pub(super) fn stored(key: &[u8], row: IdxRow) -> Live {
     Live {
-        key: Key::new(key),
-        value: None,
+        content: Content::of_key(key),
         create_revision: row.create_revision,
         mod_main: row.revision.main,
         version: row.version,

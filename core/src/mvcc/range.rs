@@ -58,7 +58,7 @@ impl Selected {
 fn record_bytes(request: &RangeRequest, live: &Live) -> usize {
     let value_bytes =
         if request.keys_only && !sorts_by_value(request) { 0 } else { live.value_bytes as usize };
-    ANSWER_KEY_BYTES + live.key.len() + value_bytes
+    ANSWER_KEY_BYTES + live.key().len() + value_bytes
 }
 
 impl View<'_> {
@@ -148,7 +148,7 @@ impl View<'_> {
 pub(super) fn key_value(live: Live, value: Bytes) -> KeyValue {
     KeyValue {
         lease: live.lease(),
-        key: live.key.into(),
+        key: live.content.into_key(),
         value,
         create_revision: live.create_revision,
         mod_revision: live.mod_main,
@@ -163,12 +163,12 @@ pub(super) fn value(engine: &dyn Engine, live: &Live) -> Result<Bytes, Miss> {
     let key = rows::rev_key(live.revision());
     let row = engine.get(Family::Rev, &key)?.ok_or(Miss::Gone)?;
     let version = rows::decode_rev(&key, &row)?;
-    if version.key != live.key.as_ref() || version.tombstone {
+    if version.key != live.key() || version.tombstone {
         return Err(Fatal::Damaged(format!(
             "version row belongs to another key; revision={} sub={} key={}",
             live.mod_main,
             live.mod_sub,
-            live.key.escape_ascii()
+            live.key().escape_ascii()
         ))
         .into());
     }
@@ -218,7 +218,7 @@ fn arrange<'a>(request: &RangeRequest, mut records: Vec<&'a Live>) -> (Vec<&'a L
         sort_target::VERSION => a.version.cmp(&b.version),
         sort_target::CREATE => a.create_revision.cmp(&b.create_revision),
         sort_target::MOD => a.mod_main.cmp(&b.mod_main),
-        _ => a.key.cmp(&b.key),
+        _ => a.key().cmp(b.key()),
     });
     let more = cut(request, &mut records);
     (records, more)

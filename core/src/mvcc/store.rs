@@ -295,7 +295,7 @@ impl Store {
         let state = self.shared.state.read();
         for live in state.tree.iter() {
             if let Some(lease) = live.lease() {
-                visit(lease, &live.key.to_bytes());
+                visit(lease, &live.content.to_key());
             }
         }
     }

@@ -10,8 +10,8 @@ use parking_lot::RwLockWriteGuard;
 
 use super::answer::{DeleteRangeAnswer, PickedDeletion, PickedOp, PickedTxn, Picker, TxnAnswer};
 use super::compare::{self, branch};
+use super::content::Content;
 use super::index::Live;
-use super::key::Key;
 use super::range::View;
 use super::request::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use super::rows::{self, Version};
@@ -111,10 +111,10 @@ impl<'a> Txn<'a> {
         let values = &mut state.values;
         state.tree.upsert(key, |live| match live {
             Some(live) => {
-                kv.key = live.key.to_bytes();
+                kv.key = live.content.to_key();
                 kv.create_revision = live.create_revision;
                 kv.version = live.version + 1;
-                values.removed(live.value.as_deref());
+                values.removed(live.content.value());
                 prev = Some(PrevVersion {
                     revision: live.revision(),
                     create_revision: live.create_revision,
@@ -122,7 +122,7 @@ impl<'a> Txn<'a> {
                     lease: live.lease(),
                     value: live.cached_value(),
                 });
-                live.value = Live::cache(&kv.value);
+                live.content = Content::new(&kv.key, &kv.value);
                 live.mod_main = revision.main;
                 live.mod_sub = revision.sub;
                 live.version = kv.version;
@@ -131,13 +131,11 @@ impl<'a> Txn<'a> {
                 None
             }
             None => {
-                let key = Key::new(key);
-                kv.key = key.to_bytes();
+                kv.key = Bytes::copy_from_slice(key);
                 kv.create_revision = revision.main;
                 kv.version = 1;
                 Some(Live {
-                    key,
-                    value: Live::cache(&kv.value),
+                    content: Content::new(&kv.key, &kv.value),
                     create_revision: revision.main,
                     mod_main: revision.main,
                     version: 1,
@@ -159,8 +157,8 @@ impl<'a> Txn<'a> {
         self.count_delete();
         let prev = picker.deleted(&self.view(), request);
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let doomed: Vec<Key> = self.state.tree.range(&keys).map(|live| live.key.clone()).collect();
-        let deleted = doomed.iter().filter(|key| self.delete(key)).count();
+        let doomed: Vec<Content> = self.state.tree.range(&keys).map(|live| live.content.clone()).collect();
+        let deleted = doomed.iter().filter(|content| self.delete(content.key())).count();
         let deleted = i64::try_from(deleted).unwrap_or(i64::MAX);
         PickedDeletion { revision: self.view().current(), deleted, prev }
     }
@@ -186,7 +184,7 @@ impl<'a> Txn<'a> {
         let revision = self.next_revision();
         let state = &mut *self.state;
         let Some(live) = state.tree.remove(key) else { return false };
-        state.values.removed(live.value.as_deref());
+        state.values.removed(live.content.value());
         state.key_bytes -= key.len();
         let prev = PrevVersion {
             revision: live.revision(),
@@ -195,7 +193,8 @@ impl<'a> Txn<'a> {
             lease: live.lease(),
             value: live.cached_value(),
         };
-        let kv = KeyValue { key: live.key.into(), mod_revision: revision.main, ..KeyValue::default() };
+        let kv =
+            KeyValue { key: live.content.into_key(), mod_revision: revision.main, ..KeyValue::default() };
         self.record(Event { kind: EventKind::Delete, sub: revision.sub, kv, prev: Some(prev) });
         true
     }

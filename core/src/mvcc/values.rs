@@ -43,7 +43,7 @@ impl Values {
 
     /// Subtracts a value from the memory total when its key is deleted or overwritten.
     pub fn removed(&mut self, value: Option<&Bytes>) {
-        if let Some(value) = value.filter(|value| !value.is_empty()) {
+        if let Some(value) = value {
             self.bytes -= value.len() + VALUE_OVERHEAD_BYTES;
             self.count -= 1;
         }
@@ -71,21 +71,19 @@ impl Values {
     }
 
     fn evict(&mut self, tree: &mut Tree, key: &[u8], revision: Revision) {
-        let has_value = |live: &Live| {
-            live.revision() == revision && live.value.as_ref().is_some_and(|value| !value.is_empty())
-        };
+        let has_value = |live: &Live| live.revision() == revision && live.content.value().is_some();
         // Check with `get` first, because `get_mut` copies any tree nodes that are shared with readers.
         if tree.get(key).is_some_and(has_value)
             && let Some(live) = tree.get_mut(key)
         {
-            let value = live.value.take();
-            self.removed(value.as_deref());
+            self.removed(live.content.value());
+            live.content = live.content.without_value();
         }
     }
 
     #[cfg(test)]
     pub fn check(&self, tree: &Tree) {
-        let values = || tree.iter().filter_map(|live| live.value.as_ref()).filter(|value| !value.is_empty());
+        let values = || tree.iter().filter_map(|live| live.content.value());
         assert_eq!(self.count, values().count());
         assert_eq!(self.bytes, values().map(|value| value.len() + VALUE_OVERHEAD_BYTES).sum::<usize>());
     }

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::mvcc::content::Content;
 use crate::mvcc::index::{Live, Tree, TreeBuilder};
-use crate::mvcc::key::Key;
 use crate::types::KeyRange;
 
 fn live(key: &[u8], version: i64) -> Live {
     Live {
-        key: Key::new(key),
-        value: None,
+        content: Content::new(&Bytes::copy_from_slice(key), &"value".into()),
         create_revision: 0,
         mod_main: 0,
         version,
@@ -25,7 +24,7 @@ fn live(key: &[u8], version: i64) -> Live {
 type Twin = BTreeMap<Vec<u8>, i64>;
 
 fn content(tree: &Tree) -> Vec<(Vec<u8>, i64)> {
-    tree.iter().map(|live| (live.key.to_vec(), live.version)).collect()
+    tree.iter().map(|live| (live.key().to_vec(), live.version)).collect()
 }
 
 fn put(tree: &mut Tree, key: &[u8], version: i64) {
@@ -92,7 +91,7 @@ fn look(tree: &Tree, twin: &Twin, from: &[u8], to: &[u8]) {
     ] {
         let expected: Vec<_> = twin.keys().filter(|key| range.contains(key)).cloned().collect();
         assert_eq!(tree.count(&range), expected.len(), "{range:?}");
-        let found: Vec<_> = tree.range(&range).map(|live| live.key.to_vec()).collect();
+        let found: Vec<_> = tree.range(&range).map(|live| live.key().to_vec()).collect();
         assert_eq!(found, expected, "{range:?}");
     }
 }

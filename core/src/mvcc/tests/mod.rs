@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::index::Live;
 use super::*;
 use crate::env::{Engine, Family, MemoryEngine, WriteBatch};
 use crate::error::{Error, Failure};
@@ -239,7 +240,8 @@ impl World {
         theirs.tree.check();
         ours.values.check(&ours.tree);
         let without_values = |state: &super::store::State| -> Vec<_> {
-            state.tree.iter().map(|live| super::index::Live { value: None, ..live.clone() }).collect()
+            let without_value = |live: &Live| Live { content: live.content.without_value(), ..live.clone() };
+            state.tree.iter().map(without_value).collect()
         };
         assert_eq!(without_values(&ours), without_values(&theirs));
     }

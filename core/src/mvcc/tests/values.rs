@@ -5,8 +5,8 @@ use super::*;
 fn in_memory(world: &World) -> Vec<String> {
     let state = world.store.shared.state.read();
     state.values.check(&state.tree);
-    let kept = state.tree.iter().filter(|live| live.value.as_ref().is_some_and(|value| !value.is_empty()));
-    kept.map(|live| live.key.escape_ascii().to_string()).collect()
+    let kept = state.tree.iter().filter(|live| live.content.value().is_some());
+    kept.map(|live| live.key().escape_ascii().to_string()).collect()
 }
 
 #[test]
