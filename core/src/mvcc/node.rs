@@ -122,7 +122,9 @@ impl<T: Keyed> Sorted<T> {
     fn search_within_prefix(&self, key: &[u8]) -> Result<usize, usize> {
         let heads = &self.heads[..self.items.len()];
         let sought = head(key, self.shared);
-        let start = heads.partition_point(|head| *head < sought);
+        // A count loads all cache lines of the heads at once, whereas a binary search waits for one after the other.
+        let start =
+            heads.iter().fold(0u32, |below, head| below.wrapping_add(u32::from(*head < sought))) as usize;
         let alike = heads[start..].iter().take_while(|head| **head == sought).count();
         let alike = &self.items[start..start + alike];
         match alike.binary_search_by(|item| item.key().cmp(key)) {
