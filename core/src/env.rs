@@ -100,6 +100,17 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Returns the space that the rows take.
     fn usage(&self) -> EngineUsage;
+
+    /// Returns row keys, in any order, that divide a large family into parts which are worth scanning concurrently.
+    fn split_points(&self, _family: Family) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
+    /// Calls `task` once for each number below `count`, and returns when all calls have returned. The calls may run
+    /// concurrently and in any order.
+    fn run_tasks(&self, count: usize, task: &(dyn Fn(usize) + Sync)) {
+        (0..count).for_each(task);
+    }
 }
 
 /// Space used by an engine, in bytes.

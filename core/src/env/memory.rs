@@ -106,6 +106,13 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
+    /// Returns every 37th row key, so that even small tests read their rows in parts.
+    fn split_points(&self, family: Family) -> Vec<Vec<u8>> {
+        let state = self.state.read();
+        let keys = state.rows.keys().filter(|(row_family, _)| *row_family == family);
+        keys.step_by(37).map(|(_, key)| key.to_vec()).collect()
+    }
+
     fn usage(&self) -> EngineUsage {
         let bytes =
             self.state.read().rows.iter().map(|((_, key), value)| (key.len() + value.len()) as u64).sum();

@@ -146,15 +146,23 @@ impl TreeBuilder {
         }
     }
 
+    /// Adds the records of `other`. Their keys must be greater than all earlier ones.
+    pub fn append(&mut self, other: Self) {
+        self.close_leaf();
+        self.leaves.extend(other.leaves);
+        self.leaf = other.leaf;
+    }
+
     fn close_leaf(&mut self) {
+        if self.leaf.is_empty() {
+            return;
+        }
         let records = std::mem::replace(&mut self.leaf, Vec::with_capacity(NODE_MAX));
         self.leaves.push(Node::Leaf(Sorted::from(records)).into_child());
     }
 
     pub fn finish(mut self) -> Tree {
-        if !self.leaf.is_empty() {
-            self.close_leaf();
-        }
+        self.close_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {
             level = chunks(level).map(|children| Node::Inner(Sorted::from(children)).into_child()).collect();

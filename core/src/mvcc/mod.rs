@@ -18,6 +18,7 @@
 //! - A value is evicted from memory only after its row is in the engine.
 //! - Only [`gc`] deletes rows, and only rows that no revision at or above the compact revision can see.
 
+mod ages;
 mod answer;
 mod content;
 mod estimate;
@@ -25,6 +26,7 @@ pub mod gc;
 pub mod hash;
 mod index;
 mod listing;
+mod load;
 mod node;
 mod past;
 mod range;

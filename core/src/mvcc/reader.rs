@@ -17,7 +17,7 @@ use super::range::{self, View};
 use super::request::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, sort_target,
 };
-use super::rows::Version;
+use super::rows::{self, Version};
 use super::store::{Miss, Shared, State, StoreCounts};
 use super::txn::check_txn_range;
 use crate::env::Engine;
@@ -82,6 +82,15 @@ impl Reader {
     /// Returns the store's counters, for metrics.
     pub fn counts(&self) -> StoreCounts {
         self.shared.state.read().counts()
+    }
+
+    /// Returns whether the `rev` rows with the keys `first..=last` hold the current values of at most `keys_max` keys.
+    /// The result may be false although they do, and is false for malformed row keys.
+    pub fn is_history(&self, first: &[u8], last: &[u8], keys_max: usize) -> bool {
+        let (Ok(first), Ok(last)) = (rows::decode_rev_key(first), rows::decode_rev_key(last)) else {
+            return false;
+        };
+        self.shared.state.read().ages.has_at_most(keys_max, first.main, last.main)
     }
 
     /// Returns the number of records that a range examines. Costs index look-ups, not a scan.

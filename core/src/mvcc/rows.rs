@@ -23,7 +23,7 @@
 
 use std::ops::ControlFlow;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 
 use crate::command::{get_uv, put_uv};
 use crate::env::{Engine, Family, ScanStep, WriteBatch};
@@ -135,6 +135,13 @@ pub(super) fn idx_key(buf: &mut Vec<u8>, key: &[u8], revision: Revision) {
     buf.clear();
     escape(buf, key);
     push_idx_revision(buf, revision);
+}
+
+/// Returns the key that an `idx` key belongs to, or `None` if it is malformed.
+pub(super) fn key_of_idx_key(row_key: &[u8]) -> Option<Bytes> {
+    let mut key = Vec::new();
+    unescape(&row_key[..row_key.len().checked_sub(REVISION_BYTES)?], &mut key).ok()?;
+    Some(key.into())
 }
 
 fn push_idx_revision(buf: &mut Vec<u8>, revision: Revision) {
@@ -514,7 +521,7 @@ mod tests {
             let mut rows = WriteBatch::new();
             rows.put(Family::Idx, &key, &row);
             engine.write(&rows).unwrap();
-            let everything = KeyRange::From(bytes::Bytes::new());
+            let everything = KeyRange::From(Bytes::new());
             let _ = newest_versions(&engine, &everything, i64::MAX, &mut |_, _| ControlFlow::Continue(()));
         }
     }

@@ -1,24 +1,25 @@
 //! The key store: the index, the revisions, and the changes that the engine has not stored yet.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use super::ages::Ages;
 use super::gc;
-use super::index::{Live, Tree, TreeBuilder};
+use super::index::{Live, Tree};
+use super::load::{Loaded, load};
 use super::range::View;
 use super::reader::Reader;
-use super::rows::{self, Version};
+use super::rows::Version;
 use super::txn::Txn;
 use super::values::Values;
 use crate::env::{Engine, EngineError, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::limits::VALUE_CACHE_BYTES_DEFAULT;
 use crate::mutant::mutant;
-use crate::types::{KeyRange, LeaseId};
+use crate::types::LeaseId;
 
 /// Options of a store.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +58,8 @@ pub struct StoreCounts {
 
 /// Per-key index overhead beyond the record and the key bytes: allocator overhead and unused node capacity.
 const KEY_OVERHEAD_BYTES: usize = 16;
+/// Capacity that the queue of unstored changes keeps while it is empty.
+const UNSTORED_CAPACITY_KEPT: usize = 8192;
 
 /// State shared by the writer and the readers, behind one lock. The writer holds the lock for one command.
 pub(super) struct State {
@@ -78,6 +81,8 @@ pub(super) struct State {
     pub epoch: u64,
     /// Bytes of all live keys.
     pub key_bytes: usize,
+    /// The live keys, counted by the revision of their last put.
+    pub ages: Ages,
     /// Operation counters; [`Self::counts`] fills in the other fields.
     pub operations: StoreCounts,
 }
@@ -147,7 +152,7 @@ impl Store {
         compact_revision: i64,
         options: Options,
     ) -> Result<Self, Fatal> {
-        let (tree, key_bytes) = load_tree(engine.as_ref(), revision, compact_revision)?;
+        let Loaded { tree, key_bytes, ages } = load(engine.as_ref(), revision, compact_revision)?;
         let previous_compact_revision = gc::load_previous(engine.as_ref(), compact_revision)?;
         let revision = match mutant!("revision_is_derived_from_the_rows_left") {
             true => tree.iter().map(|live| live.mod_main).max().unwrap_or(1),
@@ -165,6 +170,7 @@ impl Store {
             closed: false,
             epoch: 0,
             key_bytes,
+            ages,
             operations: StoreCounts::default(),
         };
         let shared = Arc::new(Shared { engine, state: RwLock::new(state) });
@@ -188,7 +194,7 @@ impl Store {
     /// # Errors
     /// As [`Self::open`]. The store stays closed then.
     pub fn reopen(&mut self, revision: i64, compact_revision: i64, options: Options) -> Result<(), Fatal> {
-        let (tree, key_bytes) = load_tree(self.engine(), revision, compact_revision)?;
+        let Loaded { tree, key_bytes, ages } = load(self.engine(), revision, compact_revision)?;
         let previous_compact_revision = gc::load_previous(self.engine(), compact_revision)?;
         self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
@@ -205,6 +211,7 @@ impl Store {
             closed: false,
             epoch,
             key_bytes,
+            ages,
             operations,
         };
         Ok(())
@@ -288,6 +295,10 @@ impl Store {
                 state.values.stored(&mut state.tree, change.key, change.revision);
             }
         }
+        // The replay of a long log makes the queue far larger than any load does.
+        if state.unstored.is_empty() {
+            state.unstored.shrink_to(UNSTORED_CAPACITY_KEPT);
+        }
     }
 
     /// Visits every key that is attached to a lease, in key order.
@@ -299,36 +310,6 @@ impl Store {
             }
         }
     }
-}
-
-/// Builds the index of the live keys from the rows of `engine`, and returns it with the size of all keys in bytes.
-fn load_tree(engine: &dyn Engine, revision: i64, compact_revision: i64) -> Result<(Tree, usize), Fatal> {
-    let mut tree = TreeBuilder::default();
-    let mut key_bytes = 0;
-    let mut too_new = None;
-    let everything = KeyRange::From(Bytes::new());
-    rows::newest_versions(engine, &everything, i64::MAX, &mut |key, row| {
-        if row.revision.main > revision {
-            too_new = Some(row.revision.main);
-            return ControlFlow::Break(());
-        }
-        if !row.tombstone {
-            key_bytes += key.len();
-            tree.push(super::past::stored(key, row));
-        }
-        ControlFlow::Continue(())
-    })?;
-    if let Some(row) = too_new {
-        return Err(Fatal::Damaged(format!(
-            "row is newer than the current revision; row_revision={row} revision={revision}"
-        )));
-    }
-    if compact_revision > revision {
-        return Err(Fatal::Damaged(format!(
-            "compacted revision exceeds the current one; compact_revision={compact_revision} revision={revision}"
-        )));
-    }
-    Ok((tree.finish(), key_bytes))
 }
 
 /// Reason why a read returned no result.

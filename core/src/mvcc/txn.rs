@@ -146,8 +146,10 @@ impl<'a> Txn<'a> {
             }
         });
         values.added(kv.value.len());
-        if prev.is_none() {
-            state.key_bytes += key.len();
+        state.ages.add(revision.main);
+        match &prev {
+            Some(prev) => state.ages.remove(prev.revision.main),
+            None => state.key_bytes += key.len(),
         }
         self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, prev });
     }
@@ -186,6 +188,7 @@ impl<'a> Txn<'a> {
         let Some(live) = state.tree.remove(key) else { return false };
         state.values.removed(live.content.value());
         state.key_bytes -= key.len();
+        state.ages.remove(live.mod_main);
         let prev = PrevVersion {
             revision: live.revision(),
             create_revision: live.create_revision,

@@ -244,6 +244,7 @@ impl World {
             state.tree.iter().map(without_value).collect()
         };
         assert_eq!(without_values(&ours), without_values(&theirs));
+        assert_eq!(ours.ages, theirs.ages);
     }
 
     fn rows(&self, family: Family) -> usize {
