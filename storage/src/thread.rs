@@ -1,6 +1,23 @@
-//! Scheduling priority of the calling thread.
+//! Scheduling priority of the calling thread, and work on several threads.
 
 use rustix::process::setpriority_process;
+
+/// Calls `task` once for each number below `count`, on one thread per processor, but on at most eight. The calling
+/// thread is one of them.
+#[cfg(feature = "rocksdb")]
+pub(crate) fn run_in_parallel(count: usize, task: &(dyn Fn(usize) + Sync)) {
+    const THREADS_MAX: usize = 8;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX).min(count);
+    let numbers = parking_lot::Mutex::new(0..count);
+    let work = || std::iter::from_fn(|| numbers.lock().next()).for_each(task);
+    std::thread::scope(|scope| {
+        for _ in 1..threads {
+            // If a thread cannot start, the others take its tasks.
+            let _ = std::thread::Builder::new().name("load".into()).spawn_scoped(scope, work);
+        }
+        work();
+    });
+}
 
 /// Raises the calling thread's priority. This is meant for the log sync thread: it mostly sleeps, but whenever it has
 /// to wait for a CPU, responses are delayed too.
@@ -28,6 +45,17 @@ pub fn lower_current_thread() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(feature = "rocksdb")]
+    fn each_task_runs_once() {
+        for count in [0, 1, 100] {
+            let ran = parking_lot::Mutex::new(Vec::new());
+            run_in_parallel(count, &|number| ran.lock().push(number));
+            ran.lock().sort_unstable();
+            assert!(ran.into_inner().into_iter().eq(0..count), "count={count}");
+        }
+    }
 
     #[test]
     fn a_priority_change_affects_only_the_calling_thread() {

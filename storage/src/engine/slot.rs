@@ -63,4 +63,12 @@ impl Engine for EngineSlot {
     fn usage(&self) -> EngineUsage {
         self.current().usage()
     }
+
+    fn split_points(&self, family: Family) -> Vec<Vec<u8>> {
+        self.current().split_points(family)
+    }
+
+    fn run_tasks(&self, count: usize, task: &(dyn Fn(usize) + Sync)) {
+        self.current().run_tasks(count, task);
+    }
 }

@@ -23,12 +23,15 @@ use crate::archive::RowSource;
 use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
 use crate::files;
+use crate::thread::run_in_parallel;
 
 /// On average, one in this many point lookups adds its block to the cache. Hot blocks still end up cached, but listing
 /// keys or reading random keys in a large store does not evict a block on every lookup.
 const GETS_PER_CACHED_BLOCK: u32 = 16;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
+/// Only the bounds of SST files of at least this size divide a family into parts.
+const PART_BYTES_MIN: usize = 256 << 10;
 
 /// A database of one member; see the module documentation.
 pub struct RocksEngine {
@@ -213,6 +216,20 @@ impl Engine for RocksEngine {
         let total_bytes = EMPTY_BYTES + memory + tables;
         let live = EMPTY_BYTES + memory + self.property("rocksdb.estimate-live-data-size");
         EngineUsage { total_bytes, live_bytes: live.min(total_bytes) }
+    }
+
+    fn split_points(&self, family: Family) -> Vec<Vec<u8>> {
+        // Without the list of files, the family is scanned as one part.
+        let files = self.db.live_files().unwrap_or_default().into_iter();
+        files
+            .filter(|file| file.column_family_name == family.name() && file.size >= PART_BYTES_MIN)
+            .flat_map(|file| [file.start_key, file.end_key])
+            .flatten()
+            .collect()
+    }
+
+    fn run_tasks(&self, count: usize, task: &(dyn Fn(usize) + Sync)) {
+        run_in_parallel(count, task);
     }
 }
 

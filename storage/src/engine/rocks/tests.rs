@@ -47,6 +47,21 @@ fn a_second_engine_on_the_same_directory_is_refused() {
 }
 
 #[test]
+fn large_files_divide_a_family_after_a_restart() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(dir.path());
+    let value: Vec<u8> = (0..PART_BYTES_MIN).map(|_| rand::random()).collect();
+    for (key, value) in [(b"a", &value[..]), (b"b", b"small")] {
+        put(&engine, Family::Idx, key, value);
+        engine.flush().expect("flush");
+    }
+    drop(engine);
+    let engine = open(dir.path());
+    assert_eq!(engine.split_points(Family::Idx), [b"a", b"a"]);
+    assert!(engine.split_points(Family::Rev).is_empty());
+}
+
+#[test]
 fn a_large_store_gets_larger_write_buffers() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine =
