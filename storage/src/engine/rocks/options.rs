@@ -52,15 +52,19 @@ pub(super) fn database(
 pub(super) fn family(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    // Use small blocks for `rev`, because a point lookup reads and verifies a whole block to return one value. The
-    // other families are only scanned.
-    table.set_block_size(if family == Family::Rev { 4 << 10 } else { 16 << 10 });
-    // Small blocks make the index large, so it may not fit in the cache. Partition it, so that a lookup has to load
-    // only one partition.
-    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    // Keep indexes and filters in the block cache; otherwise their memory use would be unbounded.
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_cache_index_and_filter_blocks_with_high_priority(true);
+    if family == Family::Rev {
+        // Use small blocks, because a point lookup reads and verifies a whole block to return one value.
+        table.set_block_size(2 << 10);
+        // A lookup in a large store mostly waits for memory. The index therefore has one level, stays in memory while
+        // its file is open, and is delta-encoded. It takes less than 0.5 % of the uncompressed rows.
+        table.set_index_block_restart_interval(8);
+    } else {
+        // These families are only scanned. Their keys can be long, so their indexes must be bounded by the block cache.
+        table.set_block_size(16 << 10);
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_cache_index_and_filter_blocks(true);
+        table.set_cache_index_and_filter_blocks_with_high_priority(true);
+    }
     table.set_format_version(5);
     // No bloom filters. The `rev` family's keys are dense, so lookups rarely miss. The `idx` family is read by seeking
     // to a key's newest version, and whole-key filters do not help seeks. Both are rarely read anyway, because the
