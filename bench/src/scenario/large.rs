@@ -21,7 +21,10 @@ use crate::wire::{Access, CallError, Channel, Method, UnaryChannel, frame};
 const PREFIX: &str = "bench/large/objects/";
 /// Number of keys in the small store that the large one is compared with.
 const SMALL_KEYS: u64 = 100_000;
-const GETS_FOR: Duration = Duration::from_secs(5);
+const GETS_FOR: Duration = Duration::from_secs(3);
+/// A round of gets is repeated if it has read more bytes per get from the disk.
+const WARM_DISK_BYTES_MAX: f64 = 20.0;
+const REPEATS_MAX: usize = 3;
 /// Time until a member has returned the memory that it used to replay its log. Folkmoot does so every 10 s.
 const RELEASED_AFTER: Duration = Duration::from_secs(12);
 
@@ -149,12 +152,25 @@ async fn fill(
     Ok(member.rest().await?)
 }
 
-/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first reads
-/// all data files and runs one round of gets whose result is discarded.
+/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first runs one
+/// round of gets whose result is discarded, and reads all data files before each round.
+///
+/// Some systems evict file pages that were idle for seconds. A round that has read from the disk is therefore
+/// repeated, and the round with the fewest such reads counts.
 async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
-    read_files(&member.process.settings.data_dir);
-    window_of_gets(member, keys).await?;
-    window_of_gets(member, keys).await
+    let round = async || {
+        read_files(&member.process.settings.data_dir);
+        window_of_gets(member, keys).await
+    };
+    round().await?;
+    let mut warmest = round().await?;
+    for _ in 0..REPEATS_MAX {
+        if warmest.disk_bytes > WARM_DISK_BYTES_MAX {
+            let next = round().await?;
+            warmest = if next.disk_bytes < warmest.disk_bytes { next } else { warmest };
+        }
+    }
+    Ok(warmest)
 }
 
 fn read_files(dir: &std::path::Path) {
