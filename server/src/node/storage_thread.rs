@@ -14,7 +14,7 @@ use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::env::{Engine, EngineError, WriteBatch};
 use folkmoot_core::error::{Error, Failure, Fatal};
 use folkmoot_core::limits;
-use folkmoot_core::mvcc::{GcState, gc};
+use folkmoot_core::mvcc::{GcState, Reader, gc};
 use folkmoot_core::node::{Input, SnapshotId, StoreWrite};
 use folkmoot_core::types::LogIndex;
 use folkmoot_storage::{
@@ -52,6 +52,10 @@ const ROOM_PAUSE: Duration = Duration::from_millis(100);
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which the engine's size is published.
 const USAGE_PERIOD: Duration = Duration::from_millis(200);
+/// Bytes of rows written between two searches for files that can leave the page cache.
+const EVICT_EVERY_BYTES: usize = 16 << 20;
+/// A file with the current values of at most this many keys counts as history. Each of them may cost one disk read.
+const HISTORY_KEYS_MAX: usize = 16;
 
 /// Work on the engine that must not run concurrently with a write.
 type Work = Box<dyn FnOnce(&Arc<dyn Database>) + Send>;
@@ -228,6 +232,7 @@ pub fn storage_thread(
         gc_began: None,
         written_at: Instant::now(),
         written_bytes: 0,
+        bytes_since_eviction: 0,
         usage_at: None,
         archiving: None,
     };
@@ -251,6 +256,7 @@ pub struct StorageThread {
     written_at: Instant,
     /// Bytes of row batches written since the last step of garbage collection.
     written_bytes: usize,
+    bytes_since_eviction: usize,
     gc_state: Option<GcState>,
     /// Time of the first step of the current compaction.
     gc_began: Option<Instant>,
@@ -267,6 +273,8 @@ pub struct StorageContext {
     pub hub: HubHandle,
     /// The member's published status, where this thread reports the engine's size.
     pub published: Arc<Published>,
+    /// Reads the key store.
+    pub reader: Reader,
     /// Snapshot files by id.
     pub snapshots: Arc<SnapshotTable>,
     /// Data directory, where snapshots are made and received.
@@ -363,6 +371,11 @@ impl StorageThread {
         (self.stored_index, self.stored_revision) = (index, revision);
         context.inbox.complete(Input::Stored { index, revision });
         context.hub.stored(revision);
+        self.bytes_since_eviction += batch.size_bytes();
+        if self.bytes_since_eviction >= EVICT_EVERY_BYTES {
+            self.bytes_since_eviction = 0;
+            engine.evict_history(&|first, last| context.reader.is_history(first, last, HISTORY_KEYS_MAX));
+        }
         if self.gc_state.is_none() {
             self.plan_garbage()?;
         }

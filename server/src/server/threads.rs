@@ -205,6 +205,7 @@ pub fn start(
         inbox: Arc::clone(&inbox),
         hub: hub.clone(),
         published,
+        reader: core.node.reader(),
         snapshots,
         dir: Arc::clone(&dir),
         metrics: Arc::clone(&metrics),

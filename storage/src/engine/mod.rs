@@ -35,6 +35,9 @@ const SPARE_BYTES: u64 = 1 << 20;
 /// Bulk loads write batches of about this size.
 pub(crate) const BATCH_BYTES: usize = 4 << 20;
 
+/// Returns whether the `rev` rows from one key to another, both included, hold almost no current values.
+pub type IsHistory<'a> = dyn Fn(&[u8], &[u8]) -> bool + 'a;
+
 /// A member's database, stored in one directory. Extends [`Engine`], which is all that the state machine needs, with
 /// operations for snapshots and maintenance.
 pub trait Database: Engine {
@@ -59,6 +62,10 @@ pub trait Database: Engine {
 
     /// Reclaims the disk space of deleted rows. This is slow, but does not block reads.
     fn compact_all(&self) -> Result<(), StorageError>;
+
+    /// Removes old files that hold only history from the operating system's page cache. Does nothing if the engine does
+    /// not divide its files by revision.
+    fn evict_history(&self, _is_history: &IsHistory<'_>) {}
 
     /// Returns the memory used by buffers and caches, in bytes.
     fn memory_bytes(&self) -> u64;

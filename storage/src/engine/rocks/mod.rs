@@ -4,6 +4,7 @@
 //! flushes guarantee. A log entry must not be purged until the rows it produced have been flushed.
 
 mod options;
+mod page_cache;
 #[cfg(test)]
 mod tests;
 
@@ -12,13 +13,15 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, RowChange, ScanStep, WriteBatch};
+use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBRawIterator,
     ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBufferManager, WriteOptions,
 };
 
-use super::{Database, EMPTY_BYTES, EngineKind, EngineOptions, SPARE_BYTES, write_error};
+use self::page_cache::Evicted;
+use super::{Database, EMPTY_BYTES, EngineKind, EngineOptions, IsHistory, SPARE_BYTES, write_error};
 use crate::archive::RowSource;
 use crate::disk_room::DiskRoom;
 use crate::error::{IoContext, StorageError};
@@ -41,6 +44,7 @@ pub struct RocksEngine {
     write_buffers: WriteBufferManager,
     /// Read options for point lookups. Index 0 does not fill the block cache on a miss; index 1 does.
     get_options: [ReadOptions; 2],
+    evicted: Mutex<Evicted>,
 }
 
 impl RocksEngine {
@@ -73,7 +77,7 @@ impl RocksEngine {
         let db = open(&mut database, families).map_err(failed)?;
         let mut get_options = <[ReadOptions; 2]>::default();
         get_options[0].fill_cache(false);
-        Ok(Self { db, path: path.to_owned(), options, write_buffers, get_options })
+        Ok(Self { db, path: path.to_owned(), options, write_buffers, get_options, evicted: Mutex::default() })
     }
 
     fn check_room_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
@@ -276,6 +280,13 @@ impl Database for RocksEngine {
             self.db.compact_range_cf_opt(self.family(family), everything, everything, &options);
         }
         Ok(())
+    }
+
+    fn evict_history(&self, is_history: &IsHistory<'_>) {
+        let Ok(files) = self.db.live_files() else { return };
+        for name in self.evicted.lock().select(files, is_history) {
+            page_cache::evict(&self.path.join(name.trim_start_matches('/')));
+        }
     }
 
     fn memory_bytes(&self) -> u64 {
