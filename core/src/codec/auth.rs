@@ -112,7 +112,10 @@ fn hash(text: &str) -> Option<PasswordHash> {
 }
 
 fn permission_from_wire(permission: authpb::Permission) -> Permission {
-    Permission { kind: permission.perm_type, key: permission.key, range_end: permission.range_end }
+    // Copy the keys: as slices of a log entry, they would keep its whole buffer in memory.
+    let (key, range_end) =
+        (Bytes::copy_from_slice(&permission.key), Bytes::copy_from_slice(&permission.range_end));
+    Permission { kind: permission.perm_type, key, range_end }
 }
 
 /// Converts a permission to its wire message.

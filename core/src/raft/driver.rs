@@ -258,7 +258,7 @@ impl RaftDriver {
     /// Returns `false` if nothing was appended, because this member does not lead, is transferring leadership, or has
     /// too many uncommitted entries.
     pub fn propose(&mut self, payloads: Vec<Vec<u8>>) -> bool {
-        let entry = |data: Vec<u8>| eraftpb::Entry { data: data.into(), ..eraftpb::Entry::default() };
+        let entry = |data: Vec<u8>| eraftpb::Entry { data: without_slack(data), ..eraftpb::Entry::default() };
         self.propose_entries(payloads.into_iter().map(entry).collect())
     }
 
@@ -555,6 +555,12 @@ impl RaftDriver {
     pub fn unreachable(&mut self, peer: MemberId) {
         self.raw.report_unreachable(peer.0);
     }
+}
+
+/// Converts a payload, and copies it if it uses less than half of its buffer. The log in memory keeps the whole buffer,
+/// but its limits count only the payload.
+fn without_slack(payload: Vec<u8>) -> Bytes {
+    if payload.capacity() > 2 * payload.len() { Bytes::copy_from_slice(&payload) } else { payload.into() }
 }
 
 /// Splits messages into those to send immediately and those that must wait for the log write. Heartbeat responses and

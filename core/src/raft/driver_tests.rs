@@ -186,6 +186,19 @@ fn leader() -> RaftDriver {
 }
 
 #[test]
+fn the_log_shares_a_payload_unless_its_buffer_is_mostly_unused() {
+    let mut driver = leader();
+    for (bytes, is_shared) in [(1000, true), (60, false)] {
+        let mut payload = Vec::with_capacity(1024);
+        payload.resize(bytes, 7);
+        let buffer = payload.as_ptr();
+        assert!(driver.propose(vec![payload]));
+        let entry = driver.raw.raft.raft_log.unstable_entries().last().unwrap();
+        assert_eq!((entry.data.len(), entry.data.as_ptr() == buffer), (bytes, is_shared));
+    }
+}
+
+#[test]
 fn a_snapshot_request_acknowledges_uncommitted_entries() {
     let mut driver = leader();
     let (_, write) = drain(&mut driver);
