@@ -14,7 +14,7 @@ const PLAIN_ALIGN: usize = size_of::<usize>();
 const PURGE_DELAY: mi::mi_option_t = 15;
 const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
 
-/// mimalloc, without the margin; see the module.
+/// Allocates with mimalloc, and passes only alignments above the size of a pointer.
 pub struct Allocator;
 
 // SAFETY: mimalloc returns null or a block of at least the requested size. The block has the requested alignment,
@@ -61,8 +61,8 @@ unsafe impl GlobalAlloc for Allocator {
 }
 
 /// Keeps freed memory for ten seconds instead of one, or until [`release_memory`]. A member frees and allocates its
-/// write buffers every few seconds, and would otherwise fault in their pages each time. `MIMALLOC_PURGE_DELAY` overrides
-/// this.
+/// write buffers every few seconds, and would otherwise fault in their pages each time. `MIMALLOC_PURGE_DELAY`
+/// overrides this.
 ///
 /// Call it before other threads start.
 pub fn keep_freed_memory() {

@@ -152,8 +152,8 @@ async fn fill(
     Ok(member.rest().await?)
 }
 
-/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first runs one
-/// round of gets whose result is discarded, and reads all data files before each round.
+/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first runs
+/// one round of gets whose result is discarded, and reads all data files before each round.
 ///
 /// Some systems evict file pages that were idle for seconds. A round that has read from the disk is therefore
 /// repeated, and the round with the fewest such reads counts.

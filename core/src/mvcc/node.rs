@@ -122,7 +122,7 @@ impl<T: Keyed> Sorted<T> {
     fn search_within_prefix(&self, key: &[u8]) -> Result<usize, usize> {
         let heads = &self.heads[..self.items.len()];
         let sought = head(key, self.shared);
-        // A count loads all cache lines of the heads at once, whereas a binary search waits for one after the other.
+        // A linear scan loads all cache lines of the heads at once; a binary search waits for one after the other.
         let start =
             heads.iter().fold(0u32, |below, head| below.wrapping_add(u32::from(*head < sought))) as usize;
         let alike = heads[start..].iter().take_while(|head| **head == sought).count();

@@ -295,7 +295,7 @@ impl Store {
                 state.values.stored(&mut state.tree, change.key, change.revision);
             }
         }
-        // The replay of a long log makes the queue far larger than any load does.
+        // A log replay grows the queue far more than client writes do.
         if state.unstored.is_empty() {
             state.unstored.shrink_to(UNSTORED_CAPACITY_KEPT);
         }

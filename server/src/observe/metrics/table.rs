@@ -104,7 +104,7 @@ metrics! {
         |view, out| out.histogram(&[], &view.metrics.engine.snapshots);
     "etcd_disk_defrag_inflight" Gauge [] "Whether the database is being defragmented." =>
         |view, out| out.value(view.metrics.engine.defragmenting.get() > 0);
-    "etcd_disk_wal_fsync_duration_seconds" Histogram [] "Durations of log syncs, with their writes. Every put waits for one." =>
+    "etcd_disk_wal_fsync_duration_seconds" Histogram [] "Durations of log syncs, including the append. Every write waits for one." =>
         |view, out| out.histogram(&[], &view.metrics.log.syncs);
     "etcd_disk_wal_write_bytes_total" Gauge [] "Bytes written to the log." =>
         |view, out| out.value(view.metrics.log.written_bytes.get());
