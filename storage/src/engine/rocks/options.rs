@@ -56,7 +56,7 @@ pub(super) fn family(family: Family, cache: &Cache) -> Options {
         // Use small blocks, because a point lookup reads and verifies a whole block to return one value.
         table.set_block_size(2 << 10);
         // CPU cache misses dominate a lookup in a large store. The index therefore has one level, stays in memory
-        // while its file is open, and is delta-encoded. It takes less than 0.5 % of the uncompressed rows.
+        // while its file is open, and is delta-encoded. It takes about 0.5 % of the uncompressed rows.
         table.set_index_block_restart_interval(8);
     } else {
         // These families are only scanned. Their keys can be long, so their indexes must be bounded by the block cache.

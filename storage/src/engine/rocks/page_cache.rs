@@ -2,7 +2,7 @@
 //!
 //! Keys that change often fill files that only a compaction or a lagging watcher reads again. In the page cache, these
 //! files count against a container's memory and displace useful pages. The kernel must also find new pages for each
-//! new file; in a virtual machine, that can take a quarter of a member's CPU time.
+//! new file; in a virtual machine, that can take a fifth of a member's CPU time.
 
 use std::collections::HashSet;
 use std::path::Path;
