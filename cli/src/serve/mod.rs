@@ -83,6 +83,7 @@ impl FromArgMatches for ServeArgs {
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
 pub fn run(words: Vec<OsString>) -> Result<()> {
+    crate::allocator::keep_freed_memory();
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
         Ok(Request::Help) => return print_help(),
@@ -150,7 +151,6 @@ fn serve(mut config: Config) -> Result<()> {
     // resident. A failure to disable huge pages just costs memory, so it is ignored.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    crate::allocator::keep_freed_memory();
     if config.memory_mlock {
         lock_memory()?;
     }
