@@ -62,7 +62,9 @@ func open(servers []string) (storage.Interface, factory.DestroyFunc, error) {
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, nil, err
 	}
-	codec := serializer.NewCodecFactory(scheme).LegacyCodec(corev1.SchemeGroupVersion)
+	// A watch decodes into the codec's own version. The default, Kubernetes' internal version, is not in this scheme.
+	codecs, v1 := serializer.NewCodecFactory(scheme), corev1.SchemeGroupVersion
+	codec := codecs.CodecForVersions(codecs.LegacyCodec(v1), codecs.UniversalDeserializer(), v1, v1)
 	config := storagebackend.NewDefaultConfig(fmt.Sprintf("/compat-%d", time.Now().UnixNano()), codec)
 	config.Transport.ServerList = servers
 	resource := config.ForResource(schema.GroupResource{Resource: "pods"})
