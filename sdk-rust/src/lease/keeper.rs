@@ -51,6 +51,12 @@ pub(crate) struct Keeper {
     ids: AtomicU64,
 }
 
+impl Keeper {
+    pub fn stream_count(&self) -> usize {
+        self.streams.lock().len()
+    }
+}
+
 /// A guard that keeps a lease alive until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Kept {

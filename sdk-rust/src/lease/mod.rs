@@ -153,6 +153,12 @@ impl Client {
         let answer = self.messages().lease_keep_alive(id).await?;
         Ok(Lease { id, ttl: Duration::from_secs(answer.ttl.max(0).unsigned_abs()) })
     }
+
+    /// Returns the number of keepalive streams.
+    #[doc(hidden)]
+    pub fn keepalive_stream_count(&self) -> usize {
+        self.connections().map_or(0, |connections| connections.keeper().stream_count())
+    }
 }
 
 impl Messages {

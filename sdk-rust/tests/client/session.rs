@@ -1,6 +1,6 @@
 //! Tests of sessions against real servers, with faulty connections and long pauses.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::{self, eventually, soon};
 use folkmoot_client::{ErrorKind, LostReason, Put, SessionState};
@@ -12,7 +12,8 @@ const SHORT: Duration = Duration::from_secs(2);
 on_each! {
     async fn s_2_a_session_outlives_its_ttl_while_it_is_renewed(server) {
         let client = server.client().await;
-        let session = client.session().ttl(SHORT).allow_short_ttl().open().await.unwrap();
+        // With a shorter TTL, the session would rightly be lost if the machine paused for a second.
+        let session = client.session().ttl(Duration::from_secs(6)).open().await.unwrap();
         client.put_with(Put::new("k", "").lease(session.lease())).await.unwrap();
         tokio::time::sleep(session.ttl() * 2).await;
         session.check().unwrap();
@@ -135,9 +136,18 @@ on_each! {
         let client = server.client().await;
         let mut sessions = Vec::new();
         for _ in 0..200 {
-            sessions.push(client.session().ttl(SHORT).allow_short_ttl().open().await.unwrap());
+            sessions.push(client.session().open().await.unwrap());
         }
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        assert!(sessions.iter().all(|session| session.check().is_ok()));
+        assert_eq!(client.keepalive_stream_count(), 4);
+        // Only a keepalive that is sent from now on can keep a session valid for longer than this.
+        let unrenewed_end = Instant::now() + sessions[0].ttl();
+        for session in &sessions {
+            eventually("a renewal", async || {
+                session.check().unwrap();
+                (Instant::now() + session.remaining() > unrenewed_end).then_some(())
+            }).await;
+        }
+        drop(sessions);
+        eventually("no streams", async || (client.keepalive_stream_count() == 0).then_some(())).await;
     }
 }
