@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::Refusal;
+use crate::op::Op;
 use crate::store::{Kind, Options};
-use crate::world::{Op, World};
+use crate::world::World;
 
 /// State that all requests share.
 pub struct Control {

@@ -9,6 +9,7 @@
 
 mod admin;
 mod control;
+mod op;
 mod store;
 mod world;
 
