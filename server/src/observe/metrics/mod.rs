@@ -45,6 +45,7 @@ pub use runtime::RuntimeMetrics;
 pub use table::{METRICS, Metric};
 pub use view::memory_parts;
 
+use endpoint::SharedRendering;
 use health::HealthMetrics;
 use instruments::{Counter, InProgress};
 use peers::PeerTable;
@@ -69,6 +70,7 @@ pub struct Metrics {
     scrapes_running: InProgress,
     /// Completed scrapes.
     scrapes: Counter,
+    rendering: SharedRendering,
     extensive: bool,
     runtimes: Mutex<Vec<Arc<RuntimeMetrics>>>,
 }
@@ -85,6 +87,7 @@ impl Metrics {
             acceptors: Vec::new(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
+            rendering: SharedRendering::default(),
             extensive,
             runtimes: Mutex::default(),
         }
