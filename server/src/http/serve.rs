@@ -76,7 +76,10 @@ impl Connection {
             .http1()
             .timer(TokioTimer::new())
             .header_read_timeout(limits.idle_timeout)
-            .max_buf_size(limits.header_bytes);
+            .max_buf_size(limits.header_bytes)
+            // hyper would otherwise copy each body into a buffer that is not charged to the connection and never
+            // shrinks, because `AnyAuthority` reports no support for vectored writes at first.
+            .writev(true);
         let stream = FrameLimits::new(self.stream, limits, Arc::clone(usage));
         let turn = Turn::default();
         let connection = builder.serve_connection_with_upgrades(

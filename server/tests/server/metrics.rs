@@ -106,6 +106,20 @@ async fn a_watch_of_a_disconnected_client_counts_as_cancelled() {
 }
 
 #[tokio::test]
+async fn an_unread_response_over_http_1_counts_as_memory_of_its_connection() {
+    let server = TestServer::start();
+    let mut stalled = TcpStream::connect(server.addr()).await.unwrap();
+    // These responses are larger than any socket buffer.
+    stalled.write_all("GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n".repeat(400).as_bytes()).await.unwrap();
+    let counted = async {
+        while value(&metrics(&server).await, "folkmoot_memory_bytes{part=\"calls\"}") < 100_000.0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), counted).await.expect("the response is counted");
+}
+
+#[tokio::test]
 async fn a_listener_for_metrics_serves_nothing_else() {
     let server = TestServer::start_with(|config| {
         config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()];
