@@ -84,6 +84,11 @@ impl Cluster {
         Ok(Self { members: members.collect::<Result<_, _>>()?, program })
     }
 
+    /// Creates another cluster with the same program, flags and size; starts no process.
+    pub fn twin(&self) -> Result<Self, ServerError> {
+        Self::new(self.program.clone(), self.members.len())
+    }
+
     /// Starts all members and returns the time until each has answered a linearizable read.
     pub async fn start(&mut self) -> Result<Duration, ServerError> {
         let began = Instant::now();

@@ -21,8 +21,10 @@ use crate::wire::{Access, CallError, Channel, Method, UnaryChannel, frame};
 const PREFIX: &str = "bench/large/objects/";
 /// Number of keys in the small store that the large one is compared with.
 const SMALL_KEYS: u64 = 100_000;
-const GETS_FOR: Duration = Duration::from_secs(3);
-/// A round of gets is repeated if it has read more bytes per get from the disk.
+const GETS_FOR: Duration = Duration::from_secs(2);
+/// Number of rounds of gets. It is odd, so that one round has the median ratio.
+const ROUNDS: usize = 9;
+/// A window of gets is repeated if it has read more bytes per get from the disk.
 const WARM_DISK_BYTES_MAX: f64 = 20.0;
 const REPEATS_MAX: usize = 3;
 /// Time until a member has returned the memory that it used to replay its log. Folkmoot does so every 10 s.
@@ -42,12 +44,26 @@ struct Gets {
     disk_bytes: f64,
 }
 
+/// Gets from the small store, and right afterwards from the large one. The speed of a shared machine drifts, so only
+/// figures of the same round are comparable.
+#[derive(Serialize)]
+struct Round {
+    small: Gets,
+    large: Gets,
+}
+
+impl Round {
+    fn cpu_ratio(&self) -> f64 {
+        self.large.cpu_us / self.small.cpu_us
+    }
+}
+
 #[derive(Serialize)]
 struct Results {
     keys: u64,
     filled_per_s: f64,
-    small: Gets,
-    large: Gets,
+    /// Sorted by their ratio of CPU times.
+    rounds: [Round; ROUNDS],
     disk_bytes: u64,
     /// Resident memory after the gets, with full caches.
     used_bytes: u64,
@@ -66,15 +82,18 @@ impl ScenarioResults for Results {
             )
         };
         let memory = |bytes| format!("{:.0} MiB, {} bytes per key", mib(bytes), bytes / self.keys);
+        let ([best, .., worst], median) = (&self.rounds, &self.rounds[ROUNDS / 2]);
+        let [best, ratio, worst] = [best, median, worst].map(Round::cpu_ratio);
         let mut lines = vec![
             (
                 "filled",
                 format!("{:.0} keys/s, database of {:.0} MiB", self.filled_per_s, mib(self.disk_bytes)),
             ),
-            ("gets among 100,000 keys", gets(&self.small)),
+            ("gets among 100,000 keys", gets(&median.small)),
+            ("gets among all keys", gets(&median.large)),
             (
-                "gets among all keys",
-                format!("{} = {:.2} times", gets(&self.large), self.large.cpu_us / self.small.cpu_us),
+                "ratio of their CPU",
+                format!("{ratio:.2}, the median of {ROUNDS} rounds from {best:.2} to {worst:.2}"),
             ),
             ("memory with full caches", memory(self.used_bytes)),
             ("memory after a start", memory(self.started_bytes)),
@@ -89,10 +108,7 @@ impl ScenarioResults for Results {
     fn missed(&self) -> Vec<String> {
         let is_slow = self.during_compaction.as_ref().is_some_and(|puts| puts.latency.p99_us >= 10_000.0);
         let targets = [
-            (
-                self.large.cpu_us > 2.0 * self.small.cpu_us,
-                "CPU of a get at most twice that among 100,000 keys",
-            ),
+            (self.rounds[ROUNDS / 2].cpu_ratio() > 2.0, "CPU of a get at most twice that among 100,000 keys"),
             (self.keys >= 10_000_000 && self.started_bytes > 120 * self.keys, "at most 120 bytes per key"),
             (self.restart_s > 5.0, "start within 5 s"),
             (is_slow, "p99 during compaction below 10 ms"),
@@ -104,12 +120,10 @@ impl ScenarioResults for Results {
 async fn measure(args: &LargeArgs, mut cluster: Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let member = &cluster.members()[0];
-    fill(member, 0..SMALL_KEYS, args.value_bytes).await?;
-    let small = gets(member, SMALL_KEYS).await?;
     let began = Instant::now();
-    fill(member, SMALL_KEYS..args.keys, args.value_bytes).await?;
-    let filled_per_s = (args.keys - SMALL_KEYS) as f64 / began.elapsed().as_secs_f64();
-    let large = gets(member, args.keys).await?;
+    fill(member, 0..args.keys, args.value_bytes).await?;
+    let filled_per_s = args.keys as f64 / began.elapsed().as_secs_f64();
+    let rounds = compare_gets(args, &cluster).await?;
     let used_bytes = member.settled_memory().await?.rss_bytes;
     let disk_bytes = member.status().await?.db_size.unsigned_abs();
     cluster.kill().await?;
@@ -121,8 +135,7 @@ async fn measure(args: &LargeArgs, mut cluster: Cluster) -> Result<Results, Erro
     Ok(Results {
         keys: args.keys,
         filled_per_s,
-        small,
-        large,
+        rounds,
         disk_bytes,
         used_bytes,
         started_bytes,
@@ -152,21 +165,36 @@ async fn fill(
     Ok(member.rest().await?)
 }
 
-/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. To warm the caches, it first runs
-/// one round of gets whose result is discarded, and reads all data files before each round.
+/// Starts a small store beside the large one, and measures the gets of both in turn. The first round only warms the
+/// caches.
+async fn compare_gets(args: &LargeArgs, large: &Cluster) -> Result<[Round; ROUNDS], Error> {
+    let mut small = large.twin()?;
+    small.start().await?;
+    let (small, large) = (&small.members()[0], &large.members()[0]);
+    fill(small, 0..SMALL_KEYS, args.value_bytes).await?;
+    let mut rounds = Vec::new();
+    for _ in 0..=ROUNDS {
+        rounds.push(Round { small: gets(small, SMALL_KEYS).await?, large: gets(large, args.keys).await? });
+    }
+    let mut rounds = std::array::from_fn(|_| rounds.pop().expect("there is one round more"));
+    rounds.sort_by(|a, b| a.cpu_ratio().total_cmp(&b.cpu_ratio()));
+    Ok(rounds)
+}
+
+/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. First reads all data files into the
+/// page cache.
 ///
-/// Some systems evict file pages that were idle for seconds. A round that has read from the disk is therefore
-/// repeated, and the round with the fewest such reads counts.
+/// Some systems evict file pages that were idle for seconds. A window that has read from the disk is therefore
+/// repeated, and the window with the fewest such reads counts.
 async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
-    let round = async || {
+    let window = async || {
         read_files(&member.process.settings.data_dir);
         window_of_gets(member, keys).await
     };
-    round().await?;
-    let mut warmest = round().await?;
+    let mut warmest = window().await?;
     for _ in 0..REPEATS_MAX {
         if warmest.disk_bytes > WARM_DISK_BYTES_MAX {
-            let next = round().await?;
+            let next = window().await?;
             warmest = if next.disk_bytes < warmest.disk_bytes { next } else { warmest };
         }
     }
