@@ -202,7 +202,7 @@ pub struct Config {
     pub runtime_threads: usize,
     /// Bytes of memory for cached values.
     pub value_cache_bytes: usize,
-    /// `--block-cache-bytes`: memory for the database's block cache. 0 derives it from the memory of
+    /// `--block-cache-bytes`: memory for the database's read cache. 0 derives it from the memory of
     /// the machine or cgroup.
     pub block_cache_bytes: usize,
     /// `--storage-engine`. With `None`, an existing database keeps its engine, and a new one gets the default.

@@ -9,7 +9,7 @@ const MIB: usize = 1 << 20;
 pub struct EngineOptions {
     /// Total write buffer (memtable) size across all column families, in bytes. It is quadrupled for a large store.
     pub write_buffer_bytes: usize,
-    /// Bytes of the block cache.
+    /// Bytes of the caches for data that was read from the files.
     pub block_cache_bytes: usize,
     /// Largest number of table files that are kept open.
     pub open_files_max: i32,

@@ -75,7 +75,7 @@ settings! {
         "storage-engine" "rocksdb|btree|memory" "that of the data directory, else rocksdb" "Storage engine; folkmoot convert changes it for existing data"
             differs "not in etcd" =>
             |config, text| text.parse().map(|kind| config.storage_engine = Some(kind));
-        "block-cache-bytes" "BYTES" "0" "Size of the database's block cache; 0 is 1/16 of the memory of the machine or cgroup, at most 512 MiB"
+        "block-cache-bytes" "BYTES" "0" "Size of the database's read cache; 0 is 1/16 of the memory of the machine or cgroup, at most 512 MiB"
             differs "not in etcd" =>
             |config, text| number_into(&mut config.block_cache_bytes, text);
         "memory-mlock" SWITCH "false" "Keep the memory of this process in RAM; needs the capability IPC_LOCK or an unlimited ulimit -l" =>

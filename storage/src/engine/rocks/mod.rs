@@ -5,6 +5,7 @@
 
 mod options;
 mod page_cache;
+mod row_cache;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use rocksdb::{
 };
 
 use self::page_cache::Evicted;
+use self::row_cache::RowCache;
 use super::{Database, EMPTY_BYTES, EngineKind, EngineOptions, IsHistory, SPARE_BYTES, write_error};
 use crate::archive::RowSource;
 use crate::disk_room::DiskRoom;
@@ -28,9 +30,6 @@ use crate::error::{IoContext, StorageError};
 use crate::files;
 use crate::thread::run_in_parallel;
 
-/// On average, one in this many point lookups adds its block to the cache. Hot blocks still end up cached, but listing
-/// keys or reading random keys in a large store does not evict a block on every lookup.
-const GETS_PER_CACHED_BLOCK: u32 = 16;
 /// Bytes read ahead when the whole database is read.
 const READAHEAD_BYTES: usize = 2 << 20;
 /// Only the bounds of SST files of at least this size divide a family into parts.
@@ -42,8 +41,10 @@ pub struct RocksEngine {
     path: PathBuf,
     options: EngineOptions,
     write_buffers: WriteBufferManager,
-    /// Read options for point lookups. Index 0 does not fill the block cache on a miss; index 1 does.
-    get_options: [ReadOptions; 2],
+    /// Read options for point lookups, kept because creating them allocates.
+    get_options: ReadOptions,
+    /// Hot rows of the `rev` family.
+    row_cache: RowCache,
     evicted: Mutex<Evicted>,
 }
 
@@ -69,15 +70,20 @@ impl RocksEngine {
         let failed = |error| engine_error(path, &error);
         let (mut database, cache, write_buffers) = options::database(&options).map_err(failed)?;
         // RocksDB requires a default family; it stays empty.
-        let default = ColumnFamilyDescriptor::new("default", options::family(Family::Meta, &cache));
-        let families = Family::ALL
-            .into_iter()
-            .map(|family| ColumnFamilyDescriptor::new(family.name(), options::family(family, &cache)));
-        let families = std::iter::once(default).chain(families).collect();
-        let db = open(&mut database, families).map_err(failed)?;
-        let mut get_options = <[ReadOptions; 2]>::default();
-        get_options[0].fill_cache(false);
-        Ok(Self { db, path: path.to_owned(), options, write_buffers, get_options, evicted: Mutex::default() })
+        let names =
+            [("default", Family::Meta)].into_iter().chain(Family::ALL.map(|family| (family.name(), family)));
+        let families = names
+            .map(|(name, family)| Ok(ColumnFamilyDescriptor::new(name, options::family(family, &cache)?)))
+            .collect::<Result<_, _>>();
+        Ok(Self {
+            db: families.and_then(|families| open(&mut database, families)).map_err(failed)?,
+            path: path.to_owned(),
+            options,
+            write_buffers,
+            get_options: ReadOptions::default(),
+            row_cache: RowCache::new(options::row_cache_bytes(&options)),
+            evicted: Mutex::default(),
+        })
     }
 
     fn check_room_for_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
@@ -166,9 +172,11 @@ fn visit_rows(
 
 impl Engine for RocksEngine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let options = &self.get_options[usize::from(rand::random_ratio(1, GETS_PER_CACHED_BLOCK))];
-        let found = self.db.get_pinned_cf_opt(self.family(family), key, options).map_err(read_error)?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+        let read = || {
+            let found = self.db.get_pinned_cf_opt(self.family(family), key, &self.get_options);
+            Ok(found.map_err(read_error)?.map(|value| Bytes::copy_from_slice(&value)))
+        };
+        if family == Family::Rev { self.row_cache.get_or_read(key, read) } else { read() }
     }
 
     fn scan(
@@ -182,9 +190,8 @@ impl Engine for RocksEngine {
             return Ok(());
         }
         let mut options = read_options(to);
-        // Do not fill the cache for history (`rev`) scans or scans without an upper bound. They read each row only
-        // once, and would evict blocks that point lookups need.
-        options.fill_cache(family != Family::Rev && to.is_some());
+        // Scans without an upper bound read each row only once, and would evict the blocks that other scans need.
+        options.fill_cache(to.is_some());
         let rows = self.db.raw_iterator_cf_opt(self.family(family), options);
         visit_rows(rows, from, visit).map_err(read_error)
     }
@@ -204,7 +211,13 @@ impl Engine for RocksEngine {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(rows, &options).map_err(|error| EngineError(error.into_string()))
+        let written = self.db.write_opt(rows, &options);
+        for change in batch.iter() {
+            if let RowChange::Put(Family::Rev, key, _) | RowChange::Delete(Family::Rev, key) = change {
+                self.row_cache.invalidate(key);
+            }
+        }
+        written.map_err(|error| EngineError(error.into_string()))
     }
 
     fn flush(&self) -> Result<(), EngineError> {
@@ -290,10 +303,11 @@ impl Database for RocksEngine {
     }
 
     fn memory_bytes(&self) -> u64 {
-        // All families share one cache.
-        let cache = self.db.property_int_value_cf(self.family(Family::Rev), "rocksdb.block-cache-usage");
+        // All families except `rev` share one block cache.
+        let blocks = self.db.property_int_value_cf(self.family(Family::Idx), "rocksdb.block-cache-usage");
+        let caches = blocks.ok().flatten().unwrap_or(0) + self.row_cache.memory_bytes();
         let tables = self.property("rocksdb.estimate-table-readers-mem");
-        cache.ok().flatten().unwrap_or(0) + tables + self.property("rocksdb.cur-size-all-mem-tables")
+        caches + tables + self.property("rocksdb.cur-size-all-mem-tables")
     }
 
     fn view_count(&self) -> u64 {

@@ -10,7 +10,12 @@ use crate::engine::EngineOptions;
 
 const MIB: usize = 1 << 20;
 
-/// Returns the database options, along with the block cache and write buffer manager that all column families share.
+/// Returns the part of the cache memory that holds rows of the `rev` family, in bytes. The block cache gets the rest.
+pub(super) fn row_cache_bytes(options: &EngineOptions) -> usize {
+    options.block_cache_bytes / 4 * 3
+}
+
+/// Returns the database options, along with the block cache and write buffer manager that the column families share.
 pub(super) fn database(
     options: &EngineOptions,
 ) -> Result<(Options, Cache, WriteBufferManager), rocksdb::Error> {
@@ -45,14 +50,16 @@ pub(super) fn database(
 
     // Unlike the LRU cache, this one takes no lock and updates no list for a lookup. With an entry size of 0, its table
     // grows as needed. A capacity of 0 would abort the process.
-    Ok((db, Cache::new_hyper_clock_cache(options.block_cache_bytes.max(1), 0), write_buffers))
+    let block_bytes = options.block_cache_bytes - row_cache_bytes(options);
+    Ok((db, Cache::new_hyper_clock_cache(block_bytes.max(1), 0), write_buffers))
 }
 
 /// Returns the options of a family.
-pub(super) fn family(family: Family, cache: &Cache) -> Options {
+pub(super) fn family(family: Family, cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
     if family == Family::Rev {
+        // The engine's row cache takes its place.
+        table.disable_cache();
         // Use small blocks, because a point lookup reads and verifies a whole block to return one value.
         table.set_block_size(2 << 10);
         // CPU cache misses dominate a lookup in a large store. The index therefore has one level, stays in memory
@@ -60,6 +67,7 @@ pub(super) fn family(family: Family, cache: &Cache) -> Options {
         table.set_index_block_restart_interval(8);
     } else {
         // These families are only scanned. Their keys can be long, so their indexes must be bounded by the block cache.
+        table.set_block_cache(cache);
         table.set_block_size(16 << 10);
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_cache_index_and_filter_blocks(true);
@@ -88,5 +96,11 @@ pub(super) fn family(family: Family, cache: &Cache) -> Options {
     };
     options.set_write_buffer_size(write_buffer_bytes);
     options.set_max_write_buffer_number(write_buffers);
-    options
+    match family {
+        // Revisions are spread evenly, so interpolation finds a block with fewer cache misses than bisection. It does
+        // not change the files. The Rust bindings have no method for this option.
+        Family::Rev => options
+            .get_options_from_string("block_based_table_factory={index_block_search_type=kInterpolation}"),
+        _ => Ok(options),
+    }
 }

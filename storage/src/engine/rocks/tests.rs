@@ -75,3 +75,54 @@ fn a_large_store_gets_larger_write_buffers() {
         assert_eq!(engine.write_buffers.get_buffer_size(), buffer_bytes);
     }
 }
+
+#[test]
+fn a_write_replaces_or_removes_a_cached_row() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(dir.path());
+    let read_until_cached = |expected: &[u8]| {
+        while engine.row_cache.memory_bytes() == 0 {
+            assert_eq!(engine.get(Family::Rev, b"k").expect("get").expect("a row"), expected);
+        }
+        assert_eq!(engine.get(Family::Rev, b"k").expect("get").expect("a row"), expected);
+    };
+    for value in [b"old", b"new"] {
+        put(&engine, Family::Rev, b"k", value);
+        read_until_cached(value);
+    }
+    assert_eq!(engine.get(Family::Idx, b"k").expect("get"), None, "families do not share rows");
+    let mut batch = WriteBatch::new();
+    batch.delete(Family::Rev, b"k");
+    engine.write(&batch).expect("write");
+    assert_eq!(engine.get(Family::Rev, b"k").expect("get"), None);
+}
+
+/// The index of the `rev` family is searched by interpolation, which must not rely on evenly spread keys.
+#[test]
+fn versions_are_found_however_their_revisions_are_spread() {
+    let key = |main: u64, sub: u32| [&main.to_be_bytes()[..], &sub.to_be_bytes()].concat();
+    let dense = (0..3000).map(|main| key(main, 0));
+    let one_transaction = (0..3000).map(|sub| key(5000, 2 * sub));
+    let growing_gaps = (20..3000u64).map(|n| key(n.pow(5), 1));
+    let keys: Vec<_> = dense.chain(one_transaction).chain(growing_gaps).collect();
+    // While a view is open, a file keeps both versions of a row, and its index has keys of another form.
+    for has_view in [false, true] {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let engine = RocksEngine::open(dir.path(), EngineOptions::default()).expect("open");
+        keys.iter().for_each(|key| put(&engine, Family::Rev, key, &[0; 700]));
+        let _view = has_view.then(|| engine.view());
+        keys.iter().for_each(|key| put(&engine, Family::Rev, key, &key.repeat(50)));
+        engine.flush().expect("flush");
+        for (at, key) in keys.iter().enumerate() {
+            assert_eq!(engine.get(Family::Rev, key).expect("get").expect("a row"), key.repeat(50));
+            let (absent, mut next) = ([key, &[0][..]].concat(), None);
+            assert_eq!(engine.get(Family::Rev, &absent).expect("get"), None);
+            let mut visit = |key: &[u8], _: &[u8]| {
+                next = Some(key.to_vec());
+                ScanStep::Stop
+            };
+            engine.scan(Family::Rev, &absent, None, &mut visit).expect("scan");
+            assert_eq!(next.as_ref(), keys.get(at + 1));
+        }
+    }
+}
