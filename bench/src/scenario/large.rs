@@ -24,9 +24,6 @@ const SMALL_KEYS: u64 = 100_000;
 const GETS_FOR: Duration = Duration::from_secs(2);
 /// Number of rounds of gets. It is odd, so that one round has the median ratio.
 const ROUNDS: usize = 9;
-/// A window of gets is repeated if it has read more bytes per get from the disk.
-const WARM_DISK_BYTES_MAX: f64 = 20.0;
-const REPEATS_MAX: usize = 3;
 /// Time until a member has returned the memory that it used to replay its log. Folkmoot does so every 10 s.
 const RELEASED_AFTER: Duration = Duration::from_secs(12);
 
@@ -181,26 +178,6 @@ async fn compare_gets(args: &LargeArgs, large: &Cluster) -> Result<[Round; ROUND
     Ok(rounds)
 }
 
-/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. First reads all data files into the
-/// page cache.
-///
-/// Some systems evict file pages that were idle for seconds. A window that has read from the disk is therefore
-/// repeated, and the window with the fewest such reads counts.
-async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
-    let window = async || {
-        read_files(&member.process.settings.data_dir);
-        window_of_gets(member, keys).await
-    };
-    let mut warmest = window().await?;
-    for _ in 0..REPEATS_MAX {
-        if warmest.disk_bytes > WARM_DISK_BYTES_MAX {
-            let next = window().await?;
-            warmest = if next.disk_bytes < warmest.disk_bytes { next } else { warmest };
-        }
-    }
-    Ok(warmest)
-}
-
 fn read_files(dir: &std::path::Path) {
     for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         read_files(&path);
@@ -218,7 +195,10 @@ fn disk_reads(member: &Member) -> f64 {
     text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(f64::NAN)
 }
 
-async fn window_of_gets(member: &Member, keys: u64) -> Result<Gets, Error> {
+/// Measures gets of random keys on 8 connections, with 32 calls in flight on each. First reads all data files into the
+/// page cache, because some systems evict file pages that were idle for seconds.
+async fn gets(member: &Member, keys: u64) -> Result<Gets, Error> {
+    read_files(&member.process.settings.data_dir);
     let (meter, until) = (Meter::start(member.pid().as_slice())?, Instant::now() + GETS_FOR);
     let read_before = disk_reads(member);
     let mut readers = JoinSet::new();
