@@ -8,6 +8,7 @@
 //! child's subtree. A node that becomes less than a quarter full is merged with a neighbour if both fit into one, which
 //! keeps the depth logarithmic.
 
+use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +18,8 @@ use super::node::{Keyed, NODE_MAX, Sorted};
 use crate::types::{KeyRange, LeaseId, Revision};
 
 const NODE_MIN: usize = NODE_MAX / 4;
+/// Number of lookups that [`Tree::prefetch`] interleaves.
+pub(super) const PREFETCH_KEYS_MAX: usize = 16;
 
 /// A live key. A store may hold millions of these, so the fields are packed: the revision is split into two numbers,
 /// and the lease is a raw `i64` id.
@@ -184,6 +187,43 @@ impl Tree {
                 Node::Inner(children) => node = &children[child_at(children, key)].node,
             }
         }
+    }
+
+    /// Reads the memory that [`Self::get`] needs for the first [`PREFETCH_KEYS_MAX`] keys, and discards it. Returns
+    /// the record that most likely has each key.
+    ///
+    /// Each step runs for all keys before the next one starts. The loads in the short loops do not depend on each
+    /// other, so the CPU waits for their cache misses at the same time.
+    pub fn prefetch(&self, keys: &[Bytes]) -> [Option<&Live>; PREFETCH_KEYS_MAX] {
+        let mut nodes = [&self.root; PREFETCH_KEYS_MAX];
+        let mut records = [None; PREFETCH_KEYS_MAX];
+        let mut is_inner = true;
+        while std::mem::take(&mut is_inner) {
+            for node in nodes.map(|node| &**node) {
+                match node {
+                    Node::Leaf(records) => records.touch(),
+                    Node::Inner(children) => children.touch(),
+                }
+            }
+            for ((node, record), key) in nodes.iter_mut().zip(&mut records).zip(keys) {
+                match &***node {
+                    Node::Leaf(records) => *record = records.guess(key),
+                    Node::Inner(children) => {
+                        (*node, is_inner) = (&children[child_at(children, key)].node, true)
+                    }
+                }
+            }
+            for node in nodes {
+                black_box(Arc::as_ptr(node));
+            }
+        }
+        for live in records.iter().flatten() {
+            black_box((live.key().len(), live.create_revision, live.value_bytes));
+        }
+        for live in records.iter().flatten() {
+            black_box((live.key().first().copied(), live.key().last().copied()));
+        }
+        records
     }
 
     /// Returns a mutable reference to a key's record. The caller must not change the record's key.

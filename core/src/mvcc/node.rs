@@ -118,13 +118,31 @@ impl<T: Keyed> Sorted<T> {
         self.search_within_prefix(key).ok()
     }
 
+    /// Returns the first item that may have `key`, judging by the heads alone. Reads no item.
+    pub fn guess(&self, key: &[u8]) -> Option<&T> {
+        self.items.get(self.count_below(head(key, self.shared)))
+    }
+
+    /// Reads the cache lines that a search reads before it reads an item.
+    #[inline]
+    pub fn touch(&self) {
+        let heads = [self.heads[0], self.heads[NODE_MAX / 2], self.heads[NODE_MAX]];
+        std::hint::black_box((self.items.len(), self.shared, self.prefix[0], heads));
+    }
+
+    /// Returns the number of heads below `sought`.
+    #[inline]
+    fn count_below(&self, sought: u32) -> usize {
+        // A linear scan loads all cache lines of the heads at once; a binary search waits for one after the other.
+        let heads = &self.heads[..self.items.len()];
+        heads.iter().fold(0u32, |below, head| below.wrapping_add(u32::from(*head < sought))) as usize
+    }
+
     /// Like [`Self::search`], but the position in `Err` is right only if `key` has the shared prefix.
     fn search_within_prefix(&self, key: &[u8]) -> Result<usize, usize> {
         let heads = &self.heads[..self.items.len()];
         let sought = head(key, self.shared);
-        // A linear scan loads all cache lines of the heads at once; a binary search waits for one after the other.
-        let start =
-            heads.iter().fold(0u32, |below, head| below.wrapping_add(u32::from(*head < sought))) as usize;
+        let start = self.count_below(sought);
         let alike = heads[start..].iter().take_while(|head| **head == sought).count();
         let alike = &self.items[start..start + alike];
         match alike.binary_search_by(|item| item.key().cmp(key)) {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::RwLockReadGuard;
 
 use super::compare::{self, branch};
-use super::index::Tree;
+use super::index::{PREFETCH_KEYS_MAX, Tree};
 use super::range::{self, View};
 use super::request::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, sort_target,
@@ -110,6 +110,14 @@ impl Reader {
         let value_bytes =
             state.tree.range(&keys).take(read).map(|live| live.value_bytes as usize).sum::<usize>();
         (request.keys_only && request.sort_target != sort_target::VALUE) || value_bytes <= value_bytes_max
+    }
+
+    /// Loads the index entries of these keys into the CPU caches, faster than separate lookups would. Has no other
+    /// effect.
+    pub fn prefetch(&self, keys: &[Bytes]) {
+        for keys in keys.chunks(PREFETCH_KEYS_MAX) {
+            self.shared.state.read().tree.prefetch(keys);
+        }
     }
 
     /// Reads a range on the newest state of this member.
