@@ -4,6 +4,7 @@
 //! all keys does not delay other calls. [`NodeHandle::read_index`] decides when a linearizable read may run.
 
 mod pieces;
+mod prefetch;
 mod stream;
 
 use std::time::Instant;
@@ -62,6 +63,9 @@ pub async fn range_or_pieces(
     node: &NodeHandle,
     request: RangeRequest,
 ) -> Result<RangeAnswer<RangeResponse>, Status> {
+    if request.range_end.is_empty() {
+        prefetch::with_other_gets(node.reader(), &request.key).await;
+    }
     room_for_answer().await;
     let start = Instant::now();
     let answer = read_range(node, request).await;
