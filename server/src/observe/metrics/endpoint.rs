@@ -1,14 +1,18 @@
 //! The `/metrics` endpoint.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, header};
+use futures_util::FutureExt as _;
+use futures_util::future::Shared;
+use http::{HeaderValue, Response, StatusCode, header};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::view;
 use crate::http::ResponseBody;
 use crate::node::NodeHandle;
-use crate::work::{Client, Length, held_until_sent, in_background, take_turn};
+use crate::work::{Client, held_until_sent, take_turn};
 
 const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
@@ -21,10 +25,11 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
         client.room_for_answer().await;
     }
     take_turn().await;
-    // Other scrapes wait for this rendering, so it must not depend on the progress of this connection.
-    let text = match tokio::spawn(render(node.clone())).await {
-        Ok(text) => text,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    let handle = node.clone();
+    let Ok(text) = metrics.renderer.next(move || view::render(&handle)).await else {
+        let mut response = Response::new(ResponseBody::End);
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        return response;
     };
     metrics.scrapes.increment();
     let mut response = Response::new(ResponseBody::Plain(held_until_sent(text)));
@@ -32,63 +37,55 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
     response
 }
 
-async fn render(node: NodeHandle) -> Bytes {
-    let handle = node.clone();
-    node.shared().metrics.rendering.fresh(in_background(Length::Short, move || view::render(&handle))).await
-}
+/// The text of one rendering. It fails only if the server is stopping.
+type Rendering = Shared<oneshot::Receiver<Bytes>>;
 
-/// Renders the metrics one at a time, and gives the same text to all scrapes that have waited for it. A flood of
-/// scrapes therefore takes one thread and few buffers.
+/// Renders the metrics for all waiting scrapes at once. At most one rendering runs and one is queued, however many
+/// scrapes arrive or are cancelled.
 #[derive(Default)]
-pub(super) struct SharedRendering {
-    /// Number of renderings that have started.
-    started: AtomicU64,
-    /// Number and text of the last finished rendering.
-    last: tokio::sync::Mutex<(u64, Bytes)>,
+pub(super) struct Renderer {
+    queued: Mutex<Option<Rendering>>,
+    running: Mutex<()>,
 }
 
-impl SharedRendering {
-    /// Returns the text of a rendering that started after this call. Runs `render` only if there is none.
-    async fn fresh(&self, render: impl Future<Output = String>) -> Bytes {
-        let started_before = self.started.load(Ordering::SeqCst);
-        let mut last = self.last.lock().await;
-        if last.0 <= started_before {
-            let number = self.started.fetch_add(1, Ordering::SeqCst) + 1;
-            *last = (number, render.await.into());
-        }
-        last.1.clone()
+impl Renderer {
+    /// Returns a rendering that starts after this call. Runs `render` on a blocking thread, unless one is queued.
+    fn next(self: &Arc<Self>, render: impl FnOnce() -> String + Send + 'static) -> Rendering {
+        let queue = || {
+            let (renderer, (sender, text)) = (Arc::clone(self), oneshot::channel());
+            tokio::task::spawn_blocking(move || {
+                let _running = renderer.running.lock();
+                renderer.queued.lock().take();
+                // Fails if all scrapes were cancelled.
+                let _ = sender.send(Bytes::from(render()));
+            });
+            text.shared()
+        };
+        self.queued.lock().get_or_insert_with(queue).clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
-
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     #[tokio::test]
-    async fn waiting_scrapes_share_a_rendering_that_started_after_them() {
-        let shared = SharedRendering::default();
-        let (finish, finished) = tokio::sync::oneshot::channel();
-        let mut running = Box::pin(shared.fresh(async { finished.await.unwrap() }));
-        assert!(running.as_mut().now_or_never().is_none());
-        let mut waiting = ["second", "third"].map(|text| Box::pin(shared.fresh(ready(text.into()))));
-        assert!(waiting.iter_mut().all(|scrape| scrape.as_mut().now_or_never().is_none()));
+    async fn scrapes_that_arrive_during_a_rendering_share_the_next_one() {
+        let renderer = Arc::new(Renderer::default());
+        let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let running = renderer.next(move || {
+            start.send(()).unwrap();
+            finished.blocking_recv().unwrap()
+        });
+        started.await.unwrap();
+        // The scrape that has queued the rendering is cancelled, and so are many others.
+        drop(renderer.next(|| "second".into()));
+        (0..1000).for_each(|_| drop(renderer.next(|| "not rendered".into())));
+        assert_eq!(Arc::strong_count(&renderer), 3, "one rendering runs, and one is queued");
+        let waiting = renderer.next(|| "not rendered".into());
         finish.send("first".into()).unwrap();
-        assert_eq!(running.await, "first");
-        for scrape in waiting {
-            assert_eq!(scrape.await, "second");
-        }
-        assert_eq!(shared.fresh(ready("fourth".into())).await, "fourth");
-    }
-
-    #[tokio::test]
-    async fn a_cancelled_rendering_leaves_no_stale_text() {
-        let shared = SharedRendering::default();
-        shared.fresh(ready("old".into())).await;
-        assert!(shared.fresh(pending()).now_or_never().is_none());
-        assert_eq!(shared.fresh(ready("new".into())).await, "new");
+        assert_eq!(running.await.unwrap(), "first");
+        assert_eq!(waiting.await.unwrap(), "second");
+        assert_eq!(renderer.next(|| "third".into()).await.unwrap(), "third");
     }
 }

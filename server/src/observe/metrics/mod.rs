@@ -45,7 +45,7 @@ pub use runtime::RuntimeMetrics;
 pub use table::{METRICS, Metric};
 pub use view::memory_parts;
 
-use endpoint::SharedRendering;
+use endpoint::Renderer;
 use health::HealthMetrics;
 use instruments::{Counter, InProgress};
 use peers::PeerTable;
@@ -70,7 +70,7 @@ pub struct Metrics {
     scrapes_running: InProgress,
     /// Completed scrapes.
     scrapes: Counter,
-    rendering: SharedRendering,
+    renderer: Arc<Renderer>,
     extensive: bool,
     runtimes: Mutex<Vec<Arc<RuntimeMetrics>>>,
 }
@@ -87,7 +87,7 @@ impl Metrics {
             acceptors: Vec::new(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
-            rendering: SharedRendering::default(),
+            renderer: Arc::default(),
             extensive,
             runtimes: Mutex::default(),
         }
