@@ -77,8 +77,8 @@ impl Connection {
             .timer(TokioTimer::new())
             .header_read_timeout(limits.idle_timeout)
             .max_buf_size(limits.header_bytes)
-            // hyper would otherwise copy each body into a buffer that is not charged to the connection and never
-            // shrinks, because `AnyAuthority` reports no support for vectored writes at first.
+            // `AnyAuthority` reports no support for vectored writes at first. hyper would therefore copy each body
+            // into a buffer that never shrinks and is not charged to the connection.
             .writev(true);
         let stream = FrameLimits::new(self.stream, limits, Arc::clone(usage));
         let turn = Turn::default();

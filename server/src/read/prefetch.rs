@@ -1,4 +1,4 @@
-//! Lets the gets that are ready on one runtime wait for main memory together.
+//! Batches the index prefetches of concurrent gets on one runtime.
 //!
 //! A lookup in a large index has about five CPU cache misses, each of which depends on the one before. A get therefore
 //! lets the other ready calls run first. The first get that continues prefetches the paths of all waiting gets at once.
@@ -10,9 +10,9 @@ use std::task::Poll;
 use bytes::Bytes;
 use folkmoot_core::mvcc::Reader;
 
-/// A smaller index mostly stays in the CPU caches.
+/// Minimum number of keys in the store for prefetching. A smaller index mostly stays in the CPU caches.
 const INDEX_KEYS_MIN: usize = 1_000_000;
-/// The paths of more keys would evict each other from the CPU caches before they are used.
+/// Maximum number of keys in a batch. With more, the first paths would leave the CPU caches before they are used.
 const BATCH_KEYS_MAX: usize = 64;
 
 thread_local! {

@@ -33,7 +33,7 @@ impl Default for EngineOptions {
 const OPEN_TABLES_MAX: usize = 8192;
 /// The number of open SST files is capped at the process's file descriptor limit divided by this number.
 const OPEN_TABLES_SHARE: usize = 4;
-/// The size of the block cache is the available memory divided by this number, clamped to `CACHE_BYTES`.
+/// The size of the caches is the available memory divided by this number, clamped to `CACHE_BYTES`.
 const CACHE_SHARE: u64 = 16;
 const CACHE_BYTES: std::ops::RangeInclusive<u64> = 32 << 20..=512 << 20;
 

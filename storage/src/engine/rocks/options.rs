@@ -58,7 +58,7 @@ pub(super) fn database(
 pub(super) fn family(family: Family, cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
     if family == Family::Rev {
-        // The engine's row cache takes its place.
+        // The row cache replaces the block cache for this family.
         table.disable_cache();
         // Use small blocks, because a point lookup reads and verifies a whole block to return one value.
         table.set_block_size(2 << 10);

@@ -1,7 +1,7 @@
 //! A cache of the rows that point lookups read often.
 //!
-//! It replaces RocksDB's block cache for the `rev` family. That cache holds the cold neighbours of each hot row, and
-//! inserts and removes a placeholder even for a block that it is not asked to keep.
+//! It replaces RocksDB's block cache for the `rev` family. A block cache holds the cold neighbours of each hot row,
+//! and inserts and removes a placeholder even for a block that it does not keep.
 //!
 //! Invariant: once [`RowCache::invalidate`] has returned, no lookup returns a row that was read before that call.
 
@@ -16,7 +16,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 const MISSES_PER_ADDED_ROW: u32 = 16;
 /// Memory of an entry besides its key and value: its slot in the cache, and the headers of its allocations.
 const ENTRY_BYTES: usize = 160;
-/// A row must fit into one shard, so their number does not grow with the number of processors.
+/// Number of shards. It does not grow with the number of processors, because a row must fit into one shard.
 const SHARDS: usize = 8;
 /// Assumed size of a row. It only sets how many evicted keys the cache remembers.
 const TYPICAL_ROW_BYTES: usize = 2 << 10;
