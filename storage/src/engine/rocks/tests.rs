@@ -81,10 +81,10 @@ fn a_write_replaces_or_removes_a_cached_row() {
     let dir = tempfile::tempdir().expect("temp dir");
     let engine = open(dir.path());
     let read_until_cached = |expected: &[u8]| {
-        while engine.row_cache.memory_bytes() == 0 {
+        for _ in 0..1000 {
             assert_eq!(engine.get(Family::Rev, b"k").expect("get").expect("a row"), expected);
         }
-        assert_eq!(engine.get(Family::Rev, b"k").expect("get").expect("a row"), expected);
+        assert!(engine.row_cache.memory_bytes() > 0);
     };
     for value in [b"old", b"new"] {
         put(&engine, Family::Rev, b"k", value);
@@ -95,6 +95,20 @@ fn a_write_replaces_or_removes_a_cached_row() {
     batch.delete(Family::Rev, b"k");
     engine.write(&batch).expect("write");
     assert_eq!(engine.get(Family::Rev, b"k").expect("get"), None);
+}
+
+/// Without `no_block_cache`, RocksDB would create a cache of its own, which no limit covers.
+#[test]
+fn options_that_are_set_as_text_keep_the_other_options() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    drop(open(dir.path()));
+    let files = fs::read_dir(dir.path()).expect("dir").map(|entry| entry.expect("entry").path());
+    let newest = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().expect("options");
+    let text = fs::read_to_string(newest).expect("read");
+    let table = text.split("\n[").find(|section| section.starts_with("TableOptions/BlockBasedTable \"rev\""));
+    for option in ["no_block_cache=true", "block_size=2048", "index_block_search_type=kInterpolation"] {
+        assert!(table.expect("the section of `rev`").contains(option), "{option}");
+    }
 }
 
 /// The index of the `rev` family is searched by interpolation, which must not rely on evenly spread keys.
