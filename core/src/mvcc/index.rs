@@ -213,10 +213,12 @@ impl Tree {
                     }
                 }
             }
+            // Load the pointers to the children here, so that the next step does not wait for each in turn.
             for node in nodes {
                 black_box(Arc::as_ptr(node));
             }
         }
+        // A record and a key may each span two cache lines, so read several parts of both.
         for live in records.iter().flatten() {
             black_box((live.key().len(), live.create_revision, live.value_bytes));
         }
