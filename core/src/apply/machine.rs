@@ -252,7 +252,12 @@ impl Machine {
             effects.push(Effect::TermStarted(entry.term));
         } else {
             let Entry { origin, boot, commands } = Entry::decode(data)?;
-            for (request, command) in commands {
+            let mut commands = commands.into_iter();
+            for position in 0.. {
+                if position % mvcc::PREFETCH_KEYS_MAX == 0 {
+                    self.prefetch_puts(commands.as_slice());
+                }
+                let Some((request, command)) = commands.next() else { break };
                 if command.kind.changes_membership() != entry.conf_change {
                     return Err(Fatal::Entry(format!(
                         "command in a log entry of the wrong type; kind={:?} index={}",
@@ -287,6 +292,16 @@ impl Machine {
             observer.applied(entry.index);
         }
         Ok(())
+    }
+
+    /// Loads the index entries for the puts among the next commands into the CPU caches. The puts then do not wait for
+    /// their cache misses one after the other.
+    fn prefetch_puts(&self, next: &[(u64, Command)]) {
+        if next.len() > 1 {
+            let batch = next.iter().take(mvcc::PREFETCH_KEYS_MAX).map(|(_, command)| command);
+            let puts = batch.filter(|command| command.kind == Kind::Put);
+            self.store.prefetch(puts.filter_map(|put| codec::kv::peek_put_key(&put.body)));
+        }
     }
 
     /// Corrupts the state, so that tests can check that members detect it.

@@ -10,7 +10,7 @@ use prost::Message as _;
 use prost::encoding::{encoded_len_varint, key_len};
 
 use super::event::key_value_to_wire;
-use crate::command::{Command, Kind};
+use crate::command::{Command, Kind, get_uv};
 use crate::error::Fatal;
 use crate::mvcc::{
     Compare, CompareOperand, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
@@ -45,6 +45,16 @@ pub fn compact(request: &pb::CompactionRequest) -> Command {
 /// Decodes a put.
 pub fn decode_put(body: Bytes) -> Result<PutRequest, Fatal> {
     pb::PutRequest::decode(body).map(put_from_wire).map_err(|_| unreadable("put"))
+}
+
+/// Returns the key of an encoded put without decoding the rest; `None` unless the key is the first field. Encoders write
+/// it first, but need not, and a later field may replace it. The result is therefore only a hint.
+pub fn peek_put_key(body: &[u8]) -> Option<&[u8]> {
+    /// Field number 1 with the wire type "length-delimited".
+    const KEY_TAG: u8 = 0x0a;
+    let mut rest = body.strip_prefix(&[KEY_TAG])?;
+    let length = usize::try_from(get_uv(&mut rest)?).ok()?;
+    rest.get(..length)
 }
 
 /// Decodes a deletion.

@@ -19,7 +19,7 @@ use crate::types::{KeyRange, LeaseId, Revision};
 
 const NODE_MIN: usize = NODE_MAX / 4;
 /// Number of lookups that [`Tree::prefetch`] interleaves.
-pub(super) const PREFETCH_KEYS_MAX: usize = 16;
+pub const PREFETCH_KEYS_MAX: usize = 16;
 
 /// A live key. A store may hold millions of these, so the fields are packed: the revision is split into two numbers,
 /// and the lease is a raw `i64` id.
@@ -190,14 +190,20 @@ impl Tree {
     }
 
     /// Reads the memory that [`Self::get`] needs for the first [`PREFETCH_KEYS_MAX`] keys, and discards it. Returns
-    /// the record that most likely has each key.
+    /// the record that most likely has each key. Does nothing for a single key, which would gain nothing.
     ///
     /// Each step runs for all keys before the next one starts. The loads in the short loops do not depend on each
     /// other, so the CPU waits for their cache misses at the same time.
-    pub fn prefetch(&self, keys: &[Bytes]) -> [Option<&Live>; PREFETCH_KEYS_MAX] {
+    pub fn prefetch<'k>(
+        &self,
+        all_keys: impl Iterator<Item = &'k [u8]>,
+    ) -> [Option<&Live>; PREFETCH_KEYS_MAX] {
+        let mut keys = [&[][..]; PREFETCH_KEYS_MAX];
+        let count = keys.iter_mut().zip(all_keys).map(|(slot, key)| *slot = key).count();
+        let keys = &keys[..count];
         let mut nodes = [&self.root; PREFETCH_KEYS_MAX];
         let mut records = [None; PREFETCH_KEYS_MAX];
-        let mut is_inner = true;
+        let mut is_inner = count > 1;
         while std::mem::take(&mut is_inner) {
             for node in nodes.map(|node| &**node) {
                 match node {

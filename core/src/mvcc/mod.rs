@@ -46,6 +46,7 @@ pub use answer::{Answer, DeleteRangeAnswer, TxnAnswer};
 pub use estimate::reads_little;
 pub use gc::{GcState, GcStep};
 pub use hash::HashKv;
+pub use index::PREFETCH_KEYS_MAX;
 pub use listing::Listing;
 pub use reader::Reader;
 pub use request::{

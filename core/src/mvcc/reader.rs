@@ -116,7 +116,7 @@ impl Reader {
     /// effect.
     pub fn prefetch(&self, keys: &[Bytes]) {
         for keys in keys.chunks(PREFETCH_KEYS_MAX) {
-            self.shared.state.read().tree.prefetch(keys);
+            self.shared.state.read().tree.prefetch(keys.iter().map(|key| &key[..]));
         }
     }
 

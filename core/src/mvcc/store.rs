@@ -289,16 +289,19 @@ impl Store {
             state.revision
         );
         state.stored_revision = state.stored_revision.max(revision);
-        while state.unstored.front().is_some_and(|change| change.revision.main <= revision) {
-            let Some(change) = state.unstored.pop_front() else { break };
-            if !change.value.is_empty() {
-                state.values.stored(&mut state.tree, change.key, change.revision);
-            }
-        }
+        let count = state.unstored.partition_point(|change| change.revision.main <= revision);
+        let with_values = state.unstored.drain(..count).filter(|change| !change.value.is_empty());
+        state.values.stored(&mut state.tree, with_values.map(|change| (change.key, change.revision)));
         // A log replay grows the queue far more than client writes do.
         if state.unstored.is_empty() {
             state.unstored.shrink_to(UNSTORED_CAPACITY_KEPT);
         }
+    }
+
+    /// Loads the index entries of the first [`PREFETCH_KEYS_MAX`](super::PREFETCH_KEYS_MAX) keys into the CPU caches, faster than separate lookups
+    /// would. Has no other effect.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.shared.state.read().tree.prefetch(keys);
     }
 
     /// Visits every key that is attached to a lease, in key order.

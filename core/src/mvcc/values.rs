@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::index::{Live, Tree};
+use super::index::{Live, PREFETCH_KEYS_MAX, Tree};
 use crate::types::Revision;
 
 /// Memory overhead per cached value: the allocation, reference counts, and the queue entry with its key.
@@ -49,22 +49,31 @@ impl Values {
         }
     }
 
-    /// Allows the eviction of this version's value, because its row is in the engine. Evicts the
-    /// oldest values while the budget is exceeded.
-    pub fn stored(&mut self, tree: &mut Tree, key: Bytes, revision: Revision) {
-        self.queue.push_back((key, revision));
-        while self.bytes > self.bytes_max
-            && let Some((key, revision)) = self.queue.pop_front()
-        {
-            self.evict(tree, &key, revision);
-        }
+    /// Allows the eviction of the values of these versions, because their rows are in the engine. Evicts the oldest
+    /// values while the budget is exceeded.
+    pub fn stored(&mut self, tree: &mut Tree, versions: impl Iterator<Item = (Bytes, Revision)>) {
+        let queued = self.queue.len();
+        self.queue.extend(versions);
+        let added = self.queue.len() - queued;
+        let batch = added.clamp(1, PREFETCH_KEYS_MAX);
         // Keys that are overwritten again and again would fill the queue with versions that no longer exist. Checking
         // two old entries for each new one keeps the queue within a small multiple of the number of values.
-        for _ in 0..2 {
-            if self.queue.len() > 2 * self.count + 1024
-                && let Some((key, revision)) = self.queue.pop_front()
-                && tree.get(&key).is_some_and(|live| live.revision() == revision)
-            {
+        let mut checks = 2 * added;
+        for position in 0.. {
+            let is_over_budget = self.bytes > self.bytes_max;
+            if !is_over_budget && (checks == 0 || self.queue.len() <= 2 * self.count + 1024) {
+                break;
+            }
+            if position % batch == 0 {
+                tree.prefetch(self.queue.iter().take(batch).map(|(key, _)| &key[..]));
+            }
+            let Some((key, revision)) = self.queue.pop_front() else { break };
+            if is_over_budget {
+                self.evict(tree, &key, revision);
+                continue;
+            }
+            checks -= 1;
+            if tree.get(&key).is_some_and(|live| live.revision() == revision) {
                 self.queue.push_back((key, revision));
             }
         }

@@ -84,7 +84,7 @@ fn look(tree: &Tree, twin: &Twin, from: &[u8], to: &[u8]) {
     assert_eq!(tree.get(from).map(|live| live.version), twin.get(from).copied());
     let (from, to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
     // Must not panic, whether or not the keys exist.
-    tree.prefetch(&[from.clone(), to.clone()]);
+    tree.prefetch([&from[..], &to[..]].into_iter());
     for range in [
         KeyRange::One(from.clone()),
         KeyRange::Span(from.clone(), to.clone()),
@@ -103,7 +103,8 @@ fn a_prefetch_reaches_the_record_of_each_key() {
     let key = |number: u16| Bytes::copy_from_slice(&number.to_be_bytes());
     let mut tree = Tree::default();
     (0..5000).for_each(|number| put(&mut tree, &key(number), number.into()));
-    let reached = tree.prefetch(&[4999, 0, 32, 1024].map(key)).map(|live| live.map(|live| live.version));
+    let keys = [4999, 0, 32, 1024].map(key);
+    let reached = tree.prefetch(keys.iter().map(|key| &key[..])).map(|live| live.map(|live| live.version));
     assert_eq!(reached[..5], [Some(4999), Some(0), Some(32), Some(1024), None]);
 }
 
