@@ -9,6 +9,10 @@ use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
+/// The parts of a vectored write of up to this size are joined and sent with `send`. `writev` goes through the kernel's
+/// file layer, which costs more than the copy.
+const JOINED_BYTES_MAX: usize = 2 << 10;
+
 /// A connected socket.
 #[derive(Debug)]
 pub enum Socket {
@@ -87,7 +91,18 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        either!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs))
+        if let [only] = bufs {
+            return self.poll_write(cx, only);
+        }
+        if bufs.iter().map(|buf| buf.len()).sum::<usize>() > JOINED_BYTES_MAX {
+            return either!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs));
+        }
+        let (mut joined, mut length) = ([0; JOINED_BYTES_MAX], 0);
+        for buf in bufs {
+            joined[length..][..buf.len()].copy_from_slice(buf);
+            length += buf.len();
+        }
+        self.poll_write(cx, &joined[..length])
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -100,5 +115,27 @@ impl AsyncWrite for Socket {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         either!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_vectored_write_keeps_the_order_of_its_parts_at_any_size() {
+        for length in [3, JOINED_BYTES_MAX, JOINED_BYTES_MAX + 1] {
+            let (one, mut other) = UnixStream::pair().expect("a pair of sockets");
+            let (mut socket, sent) =
+                (Socket::from(one), Vec::from_iter((0..length).map(|at| (at % 251) as u8)));
+            let parts = [&sent[..1], &[], &sent[1..]].map(IoSlice::new);
+            assert_eq!(socket.write_vectored(&parts).await.expect("is written"), length);
+            drop(socket);
+            let mut received = Vec::new();
+            other.read_to_end(&mut received).await.expect("is read");
+            assert_eq!(received, sent);
+        }
     }
 }
