@@ -145,15 +145,15 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         }
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
-            return Box::pin(work::call(client, async move {
+            return boxed_call(client, move || async move {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
                 let request = RequestBody::of(request, limit, idle_timeout, services.node.metrics());
                 let response = services.answer(request).await;
                 Ok(counted.respond(SentBody::wrap(response, open)))
-            }));
+            });
         }
         let websocket = Arc::clone(&self.websocket);
-        Box::pin(work::call(client, async move {
+        boxed_call(client, move || async move {
             let response = if serves == Serves::Metrics {
                 // As in etcd, skip the CORS and `Host` checks: Prometheus may scrape this machine under any host name.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
@@ -161,8 +161,20 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 services.answer_plain(request, &websocket).await
             };
             Ok(counted.respond(SentBody::wrap(response, open)))
-        }))
+        })
     }
+}
+
+/// Runs the future that `work` returns as a call of `client`, on the heap.
+///
+/// The future takes several kilobytes, of which a call uses a small part. `Box::pin` would build it on the stack and
+/// copy all of it into cold memory. With the allocation first, the compiler writes only the captured values.
+fn boxed_call<F: Future>(
+    client: Arc<Client>,
+    work: impl FnOnce() -> F,
+) -> Pin<Box<impl Future<Output = F::Output>>> {
+    let memory = Box::new_uninit();
+    Box::into_pin(Box::write(memory, work::call(client, work())))
 }
 
 impl Services {
