@@ -6,14 +6,13 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
-use base64::engine::{DecodePaddingMode, Engine as _, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use folkmoot_core::error::Error;
 use memchr::memchr2;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
+use super::base64;
 use super::scan::Scanner;
 use super::schema::{Field, Kind, MessageId};
 use crate::api;
@@ -21,17 +20,6 @@ use crate::http::PREFIX_BYTES;
 
 /// Deepest nesting of messages, as in prost. Only transactions can be nested.
 const DEPTH_MAX: usize = 100;
-
-/// Two base64 decoders: one for input whose length is a multiple of four, which may be padded, and one for other input.
-static BASE64: [GeneralPurpose; 2] = decoders(&STANDARD);
-static BASE64_URL: [GeneralPurpose; 2] = decoders(&URL_SAFE);
-
-const fn decoders(alphabet: &Alphabet) -> [GeneralPurpose; 2] {
-    let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
-    let padded = config.with_decode_padding_mode(DecodePaddingMode::RequireCanonical);
-    let bare = config.with_decode_padding_mode(DecodePaddingMode::RequireNone);
-    [GeneralPurpose::new(alphabet, padded), GeneralPurpose::new(alphabet, bare)]
-}
 
 /// Converts a request to a length-prefixed gRPC message. `text` is one JSON value with no surrounding whitespace.
 ///
@@ -178,9 +166,8 @@ impl<'a> Decoder<'a> {
 
     /// Decodes `text` into a `bytes` field, and returns the decoded length; `None` if `text` is not base64.
     fn base64(&mut self, number: u32, text: &str) -> Option<usize> {
-        let url_safe = memchr2(b'-', b'_', text.as_bytes()).is_some();
-        let decoders = if url_safe { &BASE64_URL } else { &BASE64 };
-        let decoder = &decoders[usize::from(!text.len().is_multiple_of(4))];
+        // As in etcd, line breaks count toward this length.
+        let is_padded = text.len().is_multiple_of(4);
         let text = match memchr2(b'\r', b'\n', text.as_bytes()) {
             Some(_) => Cow::Owned(text.replace(['\r', '\n'], "")),
             None => Cow::Borrowed(text),
@@ -188,7 +175,7 @@ impl<'a> Decoder<'a> {
         let length = text.trim_end_matches('=').len() * 3 / 4;
         self.put_length(number, length);
         let start = self.out.len();
-        decoder.decode_vec(&*text, &mut self.out).ok()?;
+        base64::decode(&text, is_padded, &mut self.out)?;
         (self.out.len() - start == length).then_some(length)
     }
 

@@ -6,12 +6,11 @@
 
 use std::io::Write as _;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::Status;
 
+use super::base64;
 use super::schema::{Field, Kind, Message, MessageId};
 
 /// State of a message that is being converted.
@@ -168,9 +167,7 @@ fn put_packed(kind: Kind, mut content: &[u8], out: &mut Vec<u8>) -> Result<(), S
 
 fn put_base64(content: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
-    let start = out.len();
-    out.resize(start + content.len().div_ceil(3) * 4, 0);
-    STANDARD.encode_slice(content, &mut out[start..]).expect("the buffer has the exact length");
+    base64::encode(content, out);
     out.push(b'"');
 }
 

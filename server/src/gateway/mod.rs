@@ -11,9 +11,11 @@
 //! | `metadata` | headers that are passed on, and the timeout |
 //! | `request`, `scan`, `decode` | bodies of requests: split into values, converted to protobuf |
 //! | `response`, `encode` | bodies of responses: converted to JSON |
+//! | `base64` | keys and values in both directions |
 //! | `websocket` | streams for browsers |
 
 mod access;
+mod base64;
 mod decode;
 mod encode;
 mod metadata;

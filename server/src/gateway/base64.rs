@@ -1,0 +1,46 @@
+//! Base64, the JSON form of keys and values. Uses vector instructions where the library has them.
+
+use std::sync::LazyLock;
+
+use base64::engine::{DecodePaddingMode, Engine as _, GeneralPurposeConfig};
+
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod engine {
+    use base64::engine::GeneralPurposeConfig;
+    pub use base64::engine::Simd as Engine;
+
+    pub fn for_alphabets(config: GeneralPurposeConfig) -> [Engine; 2] {
+        [Engine::standard(config), Engine::url_safe(config)]
+    }
+}
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod engine {
+    use base64::alphabet::{STANDARD, URL_SAFE};
+    pub use base64::engine::GeneralPurpose as Engine;
+    use base64::engine::GeneralPurposeConfig;
+
+    pub fn for_alphabets(config: GeneralPurposeConfig) -> [Engine; 2] {
+        [Engine::new(&STANDARD, config), Engine::new(&URL_SAFE, config)]
+    }
+}
+
+/// The engines for text with padding, and those for text without. Each pair is the standard and the URL-safe alphabet.
+static ENGINES: LazyLock<[[engine::Engine; 2]; 2]> = LazyLock::new(|| {
+    let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
+    [DecodePaddingMode::RequireCanonical, DecodePaddingMode::RequireNone]
+        .map(|padding| engine::for_alphabets(config.with_decode_padding_mode(padding)))
+});
+
+/// Appends `bytes` to `out`, in the standard alphabet and with padding.
+pub fn encode(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    ENGINES[0][0].encode_slice(bytes, &mut out[start..]).expect("the buffer has the exact length");
+}
+
+/// Appends the decoded `text` to `out`; `None` if it is not base64. The text may use either alphabet.
+pub fn decode(text: &str, is_padded: bool, out: &mut Vec<u8>) -> Option<()> {
+    let is_url_safe = memchr::memchr2(b'-', b'_', text.as_bytes()).is_some();
+    ENGINES[usize::from(!is_padded)][usize::from(is_url_safe)].decode_vec(text, out).ok()
+}
