@@ -1,13 +1,13 @@
 //! Checks that apply to all calls, run in the same order as in etcd.
 
 use folkmoot_core::error::Error;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 
 use super::status;
 use crate::node::NodeHandle;
 
-const CLIENT_API_VERSION: &str = "client-api-version";
-const HAS_LEADER: &str = "hasleader";
+const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Methods that a learner accepts. The `KV` service further restricts range requests to serializable ones.
 const LEARNER_METHODS: [&str; 3] =

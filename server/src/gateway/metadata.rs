@@ -5,7 +5,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 
-const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+use crate::http::GRPC_TIMEOUT;
+
 /// HTTP headers with this prefix become gRPC metadata, with the prefix removed.
 const PREFIX: &str = "grpc-metadata-";
 /// Metadata keys reserved by gRPC, which clients are not allowed to set.

@@ -19,6 +19,8 @@ use crate::work::{Charge, current_usage, held_until_sent};
 /// JSON is produced on demand, in chunks of about this size. A single key or value is never split.
 const PART_BYTES: usize = 64 << 10;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
 /// Converts a gRPC response. Waits for its first message, because an error before that decides the HTTP status.
 pub async fn convert(
@@ -29,7 +31,7 @@ pub async fn convert(
     if let Some(status) = Status::from_header_map(response.headers()) {
         return error(&status);
     }
-    let (head, source) = response.into_parts();
+    let (mut head, source) = response.into_parts();
     let mut body = JsonResponse::new(source, method, deadline);
     let first = match std::future::poll_fn(|cx| body.poll_part(cx)).await {
         // A stream without messages.
@@ -37,20 +39,17 @@ pub async fn convert(
         Some(Err(status)) => return error(&status),
         Some(Ok(part)) => part,
     };
-    let mut response = Response::new(match body.ended {
+    let body = match body.ended {
         true => ResponseBody::Plain(held_until_sent(first)),
         false => {
             body.first = Some(first);
             ResponseBody::Json(Box::new(body))
         }
-    });
-    *response.extensions_mut() = head.extensions;
-    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    response.headers_mut().insert(
-        HeaderName::from_static("grpc-metadata-content-type"),
-        HeaderValue::from_static("application/grpc"),
-    );
-    response
+    };
+    head.headers.clear();
+    head.headers.insert(header::CONTENT_TYPE, JSON);
+    head.headers.insert(GRPC_CONTENT_TYPE, GRPC);
+    Response::from_parts(head, body)
 }
 
 /// Returns the HTTP response for an error.

@@ -22,6 +22,7 @@ mod unary;
 #[doc(hidden)]
 pub use authority::AnyAuthority;
 pub use body::ResponseBody;
+pub use deadline::GRPC_TIMEOUT;
 pub use plain::text as plain_text;
 pub use request_body::RequestBody;
 pub use router::Router;
