@@ -221,6 +221,16 @@ fn response_op_to_wire(response: ResponseOp) -> pb::ResponseOp {
 mod tests {
     use super::*;
 
+    #[test]
+    fn the_key_of_a_put_is_found_unless_it_is_incomplete() {
+        let key = Bytes::from(vec![7; 200]);
+        let body = put(&pb::PutRequest { key: key.clone(), value: "v".into(), ..Default::default() }).body;
+        for end in 0..=body.len() {
+            assert_eq!(peek_put_key(&body[..end]), (end >= 203).then_some(&key[..]), "{end}");
+        }
+        assert_eq!(peek_put_key(&body[203..]), None, "the value is no key");
+    }
+
     fn nested(depth: usize) -> pb::TxnRequest {
         let mut request = pb::TxnRequest::default();
         for _ in 0..depth {
