@@ -29,14 +29,14 @@ pub async fn convert(
     deadline: Option<Sleep>,
 ) -> Response<ResponseBody> {
     if let Some(status) = Status::from_header_map(response.headers()) {
-        return error(&status);
+        return first_error(&status, method);
     }
     let (mut head, source) = response.into_parts();
     let mut body = JsonResponse::new(source, method, deadline);
     let first = match std::future::poll_fn(|cx| body.poll_part(cx)).await {
         // A stream without messages.
         None => return Response::new(ResponseBody::End),
-        Some(Err(status)) => return error(&status),
+        Some(Err(status)) => return first_error(&status, method),
         Some(Ok(part)) => part,
     };
     let body = match body.ended {
@@ -50,6 +50,21 @@ pub async fn convert(
     head.headers.insert(header::CONTENT_TYPE, JSON);
     head.headers.insert(GRPC_CONTENT_TYPE, GRPC);
     Response::from_parts(head, body)
+}
+
+/// Returns the response for a call that failed before its first message. As in etcd, an error that the server sends on
+/// a stream is a line of that stream. Invalid JSON and an expired timeout are errors of the gateway itself.
+fn first_error(status: &Status, method: &Method) -> Response<ResponseBody> {
+    let mut response = error(status);
+    if method.server_streams && status.message().starts_with("etcdserver: ") {
+        response.headers_mut().remove(header::WWW_AUTHENTICATE);
+        *response.body_mut() = ResponseBody::Plain(error_line(status));
+    }
+    response
+}
+
+fn error_line(status: &Status) -> Bytes {
+    format!("{{\"error\":{}}}\n", error_text(status)).into()
 }
 
 /// Returns the HTTP response for an error.
@@ -204,7 +219,7 @@ impl JsonResponse {
     fn fail(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
         self.ended = true;
         match self.method.server_streams && self.message.is_none() {
-            true => Ok(Frame::data(format!("{{\"error\":{}}}\n", error_text(&status)).into())),
+            true => Ok(Frame::data(error_line(&status))),
             false => Err(status),
         }
     }

@@ -301,13 +301,17 @@ async fn messages_of_a_stream_become_lines_and_an_error_the_last_line() {
 #[tokio::test]
 async fn an_error_before_the_first_message_decides_the_http_status() {
     let error = Status::unauthenticated("etcdserver: invalid auth token");
-    let body = ResponseBody::Messages(Box::pin(tokio_stream::iter([Err(error.clone())])));
-    for response in [Response::new(body), error.into_http::<tonic::body::Body>().map(|_| ResponseBody::End)] {
-        let response = convert(response, method_at("watch").unwrap(), None).await;
-        assert_eq!(response.status(), 401);
-        assert_eq!(response.headers()["www-authenticate"], "etcdserver: invalid auth token");
-        let text = "{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}";
-        assert_eq!(text_of(response).await, Ok(text.into()));
+    let text = "{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}";
+    for (path, text) in [("kv/range", text.to_owned()), ("watch", format!("{{\"error\":{text}}}\n"))] {
+        let in_body = ResponseBody::Messages(Box::pin(tokio_stream::iter([Err(error.clone())])));
+        let in_headers = error.clone().into_http::<tonic::body::Body>().map(|_| ResponseBody::End);
+        for response in [Response::new(in_body), in_headers] {
+            let response = convert(response, method_at(path).unwrap(), None).await;
+            assert_eq!(response.status(), 401);
+            let challenge = response.headers().get("www-authenticate").map(|value| value.to_str().unwrap());
+            assert_eq!(challenge, (path == "kv/range").then_some(error.message()));
+            assert_eq!(text_of(response).await, Ok(text.clone()));
+        }
     }
 }
 

@@ -49,6 +49,28 @@ pub async fn monitor(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<
     }
 }
 
+/// Returns a redirect to the same path without empty segments; `None` if it has none. etcd does the same, and clients
+/// rely on it if their endpoint ends with a slash.
+pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<ResponseBody>> {
+    if !uri.path().contains("//") {
+        return None;
+    }
+    let mut target: Vec<u8> = uri.path().into();
+    target.dedup_by(|one, other| (*one, *other) == (b'/', b'/'));
+    // Browsers read `/\host` as the address of another server.
+    if target.starts_with(b"/\\") {
+        return None;
+    }
+    if let Some(query) = uri.query() {
+        target.push(b'?');
+        target.extend_from_slice(query.as_bytes());
+    }
+    let mut response = Response::new(ResponseBody::End);
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_bytes(&target).ok()?);
+    Some(response)
+}
+
 /// Returns the response to a path that does not exist.
 pub fn unknown_path() -> Response<ResponseBody> {
     text(StatusCode::NOT_FOUND, "404 page not found\n".into())

@@ -188,6 +188,9 @@ impl Services {
             Ok(origin) => origin,
             Err(response) => return *response,
         };
+        if let Some(redirect) = plain::redirect_to_clean_path(request.uri()) {
+            return origin.add_to(redirect);
+        }
         if !self.access.is_gateway_call(request.uri().path()) {
             return origin.add_to(Box::pin(plain::answer(&self.node, request.method(), request.uri())).await);
         }

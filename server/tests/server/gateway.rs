@@ -107,6 +107,44 @@ impl Lines {
 }
 
 #[tokio::test]
+async fn a_path_with_empty_segments_is_redirected_to_this_server_only() {
+    let server = TestServer::start();
+    for (path, wanted) in [
+        ("//v3/kv///range?a=//", Some("/v3/kv/range?a=//")),
+        ("///other.example/", Some("/other.example/")),
+        ("//\\other.example/", None),
+    ] {
+        let response = call(&server, "POST", path, &[], "{}").await;
+        let location = response.headers().get("location").map(|location| location.to_str().unwrap());
+        assert_eq!((response.status() == 307, location), (wanted.is_some(), wanted), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_error_at_the_start_of_a_stream_is_a_line_of_the_stream() {
+    let server = TestServer::start();
+    for (path, body) in [
+        ("user/add", r#"{"name":"root","options":{"no_password":true}}"#),
+        ("role/add", r#"{"name":"root"}"#),
+        ("user/grant", r#"{"user":"root","role":"root"}"#),
+        ("enable", ""),
+    ] {
+        assert_eq!(post(&server, &format!("/v3/auth/{path}"), body).await.0, 200, "{path}");
+    }
+    let expired =
+        call(&server, "POST", "/v3/lease/keepalive", &[("authorization", "old.1")], r#"{"ID":1}"#).await;
+    assert_eq!(expired.status(), 401);
+    assert_eq!(
+        text(expired).await,
+        "{\"error\":{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}}\n"
+    );
+    let anonymous = json!({ "error": { "code": 3, "message": "etcdserver: user name is empty" } });
+    assert_eq!(post(&server, "/v3/maintenance/snapshot", "{}").await, (400, anonymous));
+    let broken = json!({ "code": 3, "message": "unexpected EOF" });
+    assert_eq!(post(&server, "/v3/maintenance/snapshot", "{").await, (400, broken));
+}
+
+#[tokio::test]
 async fn keys_are_written_and_read_through_the_gateway() {
     let server = TestServer::start();
     assert_eq!(post(&server, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await, (200, json!({})));
