@@ -71,16 +71,16 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory is not a data directory, and contains unrelated files.
+    /// The directory is not a data directory, and a member would overwrite or remove one of its entries.
     #[error(
-        "directory is not empty and not a data directory, and was left untouched; choose another \
-         data directory or empty it: dir={} found={found}",
+        "directory has an entry that a member would overwrite, and was left untouched; choose another \
+         data directory or move the entry: dir={} found={found}",
         dir.display()
     )]
     ForeignDir {
         /// The directory.
         dir: PathBuf,
-        /// Name of one of these files.
+        /// Name of that entry.
         found: String,
     },
     /// The data directory does not exist, and the options do not allow creating it.

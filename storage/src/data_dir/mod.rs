@@ -10,8 +10,8 @@
 //! snap/   arriving snapshots; emptied at every start
 //! ```
 //!
-//! A directory that is not empty and has no `meta` is left untouched, unless it contains only the remains of an
-//! interrupted first start.
+//! Other files may be in the directory, as in etcd, and are never changed. A directory without `meta` is refused if a
+//! first start would overwrite or remove data that is not its own.
 
 mod engines;
 mod meta;
@@ -337,8 +337,14 @@ fn inspect(dir: &Path) -> Result<Found, StorageError> {
         engines::POINTER_BESIDE,
         LOST_AND_FOUND,
     ];
-    if let Some(found) = names.iter().find(|name| !own.contains(&name.as_str()) && !is_engine(name)) {
-        return Err(StorageError::ForeignDir { dir: dir.to_owned(), found: found.clone() });
+    let is_own = |name: &&String| own.contains(&name.as_str()) || is_engine(name);
+    // Next to other files, an entry with one of these names may belong to another program, such as `tmp` in `/var`.
+    if !names.iter().all(|name| is_own(&name)) {
+        for name in names.iter().filter(is_own).filter(|name| *name != LOST_AND_FOUND) {
+            if !is_remnant(dir, name) {
+                return Err(StorageError::ForeignDir { dir: dir.to_owned(), found: name.clone() });
+            }
+        }
     }
     // `meta` is created before any log or engine data is written, so finding such data here means that `meta` was lost.
     let first = EngineNumber::FIRST.to_string();
@@ -348,6 +354,16 @@ fn inspect(dir: &Path) -> Result<Found, StorageError> {
         return Err(StorageError::MetaDamaged { path: dir.join(META), reason });
     }
     Ok(Found::Nothing)
+}
+
+/// Returns whether an interrupted first start may have left this entry of `dir`. Such an entry holds no data.
+fn is_remnant(dir: &Path, name: &str) -> bool {
+    let path = dir.join(name);
+    let Ok(found) = fs::symlink_metadata(&path) else { return false };
+    match name {
+        LOCK | META_BESIDE => found.is_file(),
+        _ => (found.is_dir() || name == WAL) && is_empty(&path).unwrap_or(false),
+    }
 }
 
 fn list(dir: &Path) -> std::io::Result<Vec<String>> {

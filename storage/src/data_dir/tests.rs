@@ -63,8 +63,10 @@ fn a_second_process_is_refused_with_the_pid_of_the_lock_holder() {
 
 #[test]
 fn foreign_directories_are_refused_and_untouched() {
-    for (name, is_etcd) in [("member/snap/db", true), ("notes.txt", false), ("wal/0.wal", false)] {
-        let dir = tempfile::tempdir().expect("temp dir");
+    for name in ["member/snap/db", "wal/0.wal", "tmp/a", "tmp", "snap/a", "boot", "db/a", "db.1/a", "engine"]
+    {
+        let (dir, is_etcd) = (tempfile::tempdir().expect("temp dir"), name.starts_with("member"));
+        fs::write(dir.path().join("notes.txt"), b"precious").expect("write");
         let path = dir.path().join(name);
         fs::create_dir_all(path.parent().expect("above")).expect("dir");
         fs::write(&path, b"precious").expect("write");
@@ -73,6 +75,21 @@ fn foreign_directories_are_refused_and_untouched() {
         assert_eq!(matches!(error, StorageError::EtcdDir { .. }), is_etcd, "{error}");
         assert!(error.to_string().contains(&dir.path().display().to_string()), "{error}");
         assert_eq!(snapshot(dir.path()), before);
+    }
+}
+
+#[test]
+fn unrelated_files_stay_in_a_new_directory() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let names = [".gitkeep", "member_id", "logs/etcd.log"];
+    fs::create_dir(dir.path().join("logs")).expect("dir");
+    names.iter().for_each(|name| fs::write(dir.path().join(name), name).expect("write"));
+    assert!(DataDir::open(dir.path(), create(OURS)).expect("create").is_new());
+    // As after a crash just before the end of the first start.
+    fs::rename(dir.path().join(META), dir.path().join(META_BESIDE)).expect("rename");
+    assert!(DataDir::open(dir.path(), create(OURS)).expect("create").is_new());
+    for name in names {
+        assert_eq!(fs::read_to_string(dir.path().join(name)).expect("is there"), name);
     }
 }
 
