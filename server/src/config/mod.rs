@@ -30,8 +30,8 @@ pub use initial_cluster::{InitialCluster, InitialMember};
 pub use log_rotation::LogRotation;
 pub use traces::Tracing;
 pub use url::{Scheme, ServiceUrl, UrlError};
-pub use validate::ConfigError;
 pub(crate) use validate::STREAM_OUTPUTS;
+pub use validate::{ConfigError, REQUEST_BYTES_MAX};
 
 /// Default of `--listen-client-urls`.
 pub const LISTEN_CLIENT_URL_DEFAULT: &str = "http://localhost:2379";

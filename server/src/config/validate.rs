@@ -18,8 +18,8 @@ pub struct ConfigError(pub String);
 const ELECTION_MS_MAX: u64 = 50_000;
 /// Values of `--log-outputs` that are not files. Under systemd, standard error is connected to the journal.
 pub(crate) const STREAM_OUTPUTS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
-/// A log segment must have room for two of the largest requests.
-const REQUEST_BYTES_MAX: usize = limits::WAL_SEGMENT_BYTES / 2;
+/// Upper bound of `--max-request-bytes`. A log segment must have room for two of the largest requests.
+pub const REQUEST_BYTES_MAX: usize = limits::WAL_SEGMENT_BYTES / 2;
 
 pub(super) fn refuse<T>(text: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError(text.into()))

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::fs;
+use std::path::PathBuf;
 
-use folkmoot_server::config::Config;
+use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
 
 use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
 use crate::args::is_client_variable;
@@ -101,9 +102,40 @@ fn apply(values: Vec<Given>) -> Result<Chosen, String> {
         }
     }
     if !chosen.contains_key("data-dir") {
-        config.data_dir = format!("{}.folkmoot", config.name).into();
+        config.data_dir = default_data_dir(&config.name);
+    }
+    for (flag, warning) in adapt(&mut config) {
+        warnings.extend(chosen.get(flag).map(|given| (given.source.clone(), warning)));
     }
     Ok(Chosen { config, file: None, warnings, unknown_variables: Vec::new() })
+}
+
+/// Returns `<name>.folkmoot`, or etcd's default `<name>.etcd` if only that exists. If etcd's data is there, the member
+/// then refuses to start, instead of serving an empty store next to it.
+fn default_data_dir(name: &str) -> PathBuf {
+    let [own, etcd] = ["folkmoot", "etcd"].map(|suffix| PathBuf::from(format!("{name}.{suffix}")));
+    if etcd.is_dir() && !own.exists() { etcd } else { own }
+}
+
+/// Replaces values that etcd starts with, but that a member cannot use. Returns each changed flag with a warning.
+fn adapt(config: &mut Config) -> Vec<(&'static str, String)> {
+    let mut changed = Vec::new();
+    if config.max_request_bytes > REQUEST_BYTES_MAX {
+        config.max_request_bytes = REQUEST_BYTES_MAX;
+        changed.push(("max-request-bytes", format!("lowered to the maximum of {REQUEST_BYTES_MAX} bytes")));
+    }
+    let retention = &mut config.auto_compaction_retention;
+    // etcd takes the nanoseconds of the duration as a number of revisions, which no store reaches.
+    if config.auto_compaction_mode == "revision"
+        && retention.parse::<i64>().is_err()
+        && parse_duration(retention).is_some()
+    {
+        *retention = "0".into();
+        let warning =
+            "a duration disables compaction in the mode revision: give a number, or use the mode periodic";
+        changed.push(("auto-compaction-retention", warning.into()));
+    }
+    changed
 }
 
 /// Rejects a setting that is given twice, unless the same flag is repeated: then the last value wins.

@@ -6,19 +6,28 @@ use serde::de::{self, Deserialize as _, DeserializeSeed, Deserializer, MapAccess
 
 use super::{DURATION, EXPERIMENTAL, Given, SETTINGS, Setting};
 
+/// A key that etcd reads for both listeners, but uses only for peers.
+const IGNORED_KEY: &str = "client-transport-security.skip-client-san-verification";
+
 /// Returns the values in a file. Keys without a value are left out.
 ///
 /// # Errors
 /// The text is neither YAML nor JSON, a key is unknown or repeated, or a value has the wrong type. The message names
-/// the line.
+/// the line, and the key of a wrong value.
 pub fn read(text: &str) -> Result<Vec<Given>, String> {
-    let mut found = Vec::new();
+    let (mut found, mut wrong_value) = (Vec::new(), None);
     let section = |deserializer: serde_saphyr::Deserializer<'_, '_>| {
-        Section { path: "", found: &mut found }.deserialize(deserializer)
+        Section { path: "", found: &mut found, wrong_value: &mut wrong_value }.deserialize(deserializer)
     };
+    // Templates often end with a separator, which would start a second document.
+    let text = text.trim_end().strip_suffix("\n---").unwrap_or(text);
     serde_saphyr::with_deserializer_from_str(text, section).map_err(|error| {
         let reason = error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
-        format!("invalid configuration file: {}", reason.replace('\n', " "))
+        format!(
+            "invalid configuration file: {}{}",
+            reason.replace('\n', " "),
+            wrong_value.unwrap_or_default()
+        )
     })?;
     Ok(found)
 }
@@ -27,6 +36,8 @@ pub fn read(text: &str) -> Result<Vec<Given>, String> {
 struct Section<'a> {
     path: &'a str,
     found: &'a mut Vec<Given>,
+    /// End of the error message, set at the innermost key whose value cannot be read.
+    wrong_value: &'a mut Option<String>,
 }
 
 impl<'de> DeserializeSeed<'de> for Section<'_> {
@@ -53,12 +64,20 @@ impl<'de> Visitor<'de> for Section<'_> {
         while let Some(key) = entries.next_key::<String>()? {
             let path = if self.path.is_empty() { key } else { format!("{}.{key}", self.path) };
             if let Some(setting) = find(&path) {
-                let value = entries.next_value_seed(ValueOf(setting))?;
+                let value = entries.next_value_seed(ValueOf(setting)).inspect_err(|_| {
+                    *self.wrong_value = Some(format!("; key={path} expected={}", setting.value));
+                })?;
                 if let Some(value) = value.filter(|value| !value.is_empty()) {
                     self.found.push(Given { source: path, setting, value });
                 }
+            } else if path == IGNORED_KEY {
+                entries.next_value::<de::IgnoredAny>()?;
             } else if SETTINGS.iter().any(|setting| is_below(setting.path(), &path)) {
-                entries.next_value_seed(Section { path: &path, found: &mut *self.found })?;
+                let section =
+                    Section { path: &path, found: &mut *self.found, wrong_value: &mut *self.wrong_value };
+                entries.next_value_seed(section).inspect_err(|_| {
+                    self.wrong_value.get_or_insert_with(|| format!("; key={path}"));
+                })?;
             } else {
                 // `unknown_field` is the only kind of error that reports the line number of the key.
                 return Err(de::Error::unknown_field(&path, &["the keys in docs/configuration.md"]));
@@ -94,8 +113,8 @@ impl<'de> DeserializeSeed<'de> for ValueOf {
         Ok(Some(match text.as_str() {
             _ if self.0.value == DURATION && text.parse::<u64>().is_ok() => format!("{text}ns"),
             // etcd reads YAML 1.1, where these are booleans.
-            "yes" | "Yes" | "on" | "On" if self.0.is_switch() => "true".into(),
-            "no" | "No" | "off" | "Off" if self.0.is_switch() => "false".into(),
+            "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" if self.0.is_switch() => "true".into(),
+            "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" if self.0.is_switch() => "false".into(),
             _ => text,
         }))
     }

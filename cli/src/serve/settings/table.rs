@@ -10,9 +10,9 @@
 use folkmoot_server::config::{Gate, LogRotation};
 
 use super::value::{
-    any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_gate, list_into,
-    list_or_all_into, log_format, log_level, none, number_into, only, path_into, seconds_into, switch_into,
-    text_into, time_above_zero_into, urls_into,
+    any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_gate, limit_into,
+    list_into, list_or_all_into, log_format, log_level, none, number_into, only, path_into, seconds_into,
+    switch_into, text_into, time_above_zero_into, urls_into,
 };
 use super::{DURATION, FORMER, SWITCH, Setting};
 
@@ -40,7 +40,7 @@ settings! {
             |config, text| text_into(&mut config.name, text);
         "zone" "NAME" "" "Zone of this member; clients with the same FOLKMOOT_ZONE prefer it" differs "not in etcd" =>
             |config, text| text_into(&mut config.zone, text);
-        "data-dir" "DIR" "<name>.folkmoot" "Data directory" differs "the default ends in .etcd in etcd" =>
+        "data-dir" "DIR" "<name>.folkmoot" "Data directory" differs "the default ends in .etcd only if such a directory exists" =>
             |config, text| { config.data_dir = text.into(); Ok(()) };
         "wal-dir" "DIR" "the data directory" "Directory for the write-ahead log, for example on a disk of its own"
             differs "the log is in a folder named by the member ID" =>
@@ -90,11 +90,12 @@ settings! {
             warns "no effect: the database reclaims space by itself" => any_number;
         "max-txn-ops" "N" "128" "Maximum number of operations per transaction" =>
             |config, text| number_into(&mut config.max_txn_ops, text);
-        "max-request-bytes" "BYTES" "1572864" "Maximum size of a write request" =>
+        "max-request-bytes" "BYTES" "1572864" "Maximum size of a write request"
+            differs "a value above 33554432 is lowered to that" =>
             |config, text| number_into(&mut config.max_request_bytes, text);
         "max-concurrent-streams" "N" "65536" "Maximum number of concurrent gRPC streams per connection"
             differs "the default is 4294967295 in etcd" =>
-            |config, text| number_into(&mut config.max_concurrent_streams, text);
+            |config, text| limit_into(&mut config.max_concurrent_streams, text);
         "grpc-keepalive-min-time" DURATION "5s" "Shortest interval at which clients may send pings"
             differs "a connection is closed after 100 early pings in a row, in etcd after 3" =>
             |config, text| duration_into(&mut config.limits.ping_interval, text);
@@ -310,7 +311,7 @@ settings! {
         "listen-metrics-urls" "URL,..." "" "More URLs for /metrics and the health checks" =>
             |config, text| urls_into(&mut config.listen_metrics_urls, text);
         "metrics" "basic|extensive" "basic" "Include histograms of gRPC calls (extensive)" =>
-            |config, text| only(&["basic", "extensive"], text).map(|()| config.extensive_metrics = text == "extensive");
+            |config, text| only(&["basic", "extensive", ""], text).map(|()| config.extensive_metrics = text == "extensive");
         "enable-grpc-gateway" SWITCH "true" "Serve the API as JSON over HTTP" =>
             |config, text| switch_into(&mut config.enable_grpc_gateway, text);
         "enable-pprof" SWITCH "false" "Serve profiles under /debug/pprof/"

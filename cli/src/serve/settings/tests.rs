@@ -136,6 +136,9 @@ fn invalid_values_are_rejected_with_the_flag() {
         ("heartbeat-interval", "soon", "expected a whole number"),
         ("heartbeat-interval", "-1", "expected a number of at least 0"),
         ("max-txn-ops", "", "expected a whole number"),
+        ("max-txn-ops", "1.5", "expected a whole number"),
+        ("max-txn-ops", "1e99", "expected a whole number"),
+        ("max-txn-ops", "nan", "expected a whole number"),
         ("max-concurrent-streams", "4294967296", "number is too large"),
         ("grpc-keepalive-interval", "5", "expected a duration such as 500ms"),
         ("grpc-keepalive-min-time", "5", "expected a duration such as 500ms"),
@@ -218,6 +221,42 @@ discovery-config:
 }
 
 #[test]
+fn a_file_may_use_the_rarer_forms_that_etcd_reads() {
+    let text = "quota-backend-bytes: 8.589934592e+09\nmax-request-bytes: 10_485_760\nmax-txn-ops: 0x100\n\
+                max-concurrent-streams: 0\nenable-pprof: YES\nlog-level: WARNING\n\
+                client-transport-security:\n  skip-client-san-verification: true\n---\n";
+    let config = from_file(text).expect("is valid").config;
+    assert_eq!((config.quota_backend_bytes, config.max_request_bytes), (8 << 30, 10 << 20));
+    assert_eq!((config.max_txn_ops, config.max_concurrent_streams), (256, u32::MAX));
+    assert_eq!((config.enable_pprof, config.log_level), (true, LogLevel::Warn));
+}
+
+#[test]
+fn values_that_only_etcd_can_use_are_replaced_with_a_warning() {
+    let values = [
+        ("max-request-bytes", "104857600"),
+        ("auto-compaction-mode", "revision"),
+        ("auto-compaction-retention", "1h"),
+    ];
+    let Chosen { config, warnings, .. } = choose(flags(&values), Vec::new()).expect("is valid");
+    config.validate().expect("a member can start");
+    assert_eq!((config.max_request_bytes, config.auto_compaction_retention.as_str()), (32 << 20, "0"));
+    let warned: Vec<_> = warnings.iter().map(|(source, _)| source).collect();
+    assert_eq!(warned, ["--max-request-bytes", "--auto-compaction-retention"]);
+}
+
+#[test]
+fn the_default_data_dir_of_etcd_is_used_if_only_it_exists() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let name = dir.path().join("a");
+    for suffix in ["etcd", "folkmoot"] {
+        std::fs::create_dir(name.with_extension(suffix)).expect("is created");
+        let config = from_flags(&[("name", name.to_str().expect("is text"))]).expect("is valid");
+        assert_eq!(config.data_dir, name.with_extension(suffix));
+    }
+}
+
+#[test]
 fn a_file_may_be_json_or_empty() {
     let json =
         from_file(r#"{"name": "a", "client-transport-security": {"auto-tls": true}}"#).expect("is valid");
@@ -232,8 +271,13 @@ fn a_bad_file_is_rejected_with_key_and_line() {
         ("name: a\nfrob: 1\n", "unknown field `frob`", 2),
         ("name: a\npeer-transport-security:\n  cert-fil: x\n", "`peer-transport-security.cert-fil`", 3),
         ("name: a\nname: b\n", "duplicate mapping key `name`", 2),
-        ("name: a\ndata-dir: [x]\n", "", 2),
-        ("client-transport-security: yes\n", "expected settings with their values", 1),
+        ("name: a\ndata-dir: [x]\n", "; key=data-dir expected=DIR", 2),
+        (
+            "peer-transport-security:\n  auto-tls: {}\n",
+            "; key=peer-transport-security.auto-tls expected=true|false",
+            2,
+        ),
+        ("client-transport-security: yes\n", "; key=client-transport-security", 1),
     ] {
         let refusal = from_file(text).expect_err(text);
         assert!(refusal.starts_with("invalid configuration file: ") && refusal.contains(words), "{refusal}");

@@ -20,11 +20,35 @@ pub fn path_into(target: &mut Option<PathBuf>, text: &str) -> Outcome {
 }
 
 pub fn number_into<T: TryFrom<i128>>(target: &mut T, text: &str) -> Outcome {
-    let number: i128 = text.parse().map_err(|_| "expected a whole number")?;
+    let number = whole_number(text).ok_or("expected a whole number")?;
     *target = number.try_into().map_err(|_| match number {
         ..0 => "expected a number of at least 0",
         _ => "number is too large",
     })?;
+    Ok(())
+}
+
+/// Parses a number in the forms of Go and of YAML: `10485760`, `10_485_760`, `0xa00000`, or `1.048576e+07` as Helm
+/// writes it.
+fn whole_number(text: &str) -> Option<i128> {
+    /// Floating-point numbers below this represent every whole number exactly.
+    const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let text = text.replace('_', "");
+    if let Some(digits) = text.strip_prefix("0x") {
+        return u64::from_str_radix(digits, 16).ok().map(i128::from);
+    }
+    text.parse().ok().or_else(|| {
+        let number: f64 = text.parse().ok()?;
+        (number.fract() == 0.0 && number.abs() < EXACT_MAX).then_some(number as i128)
+    })
+}
+
+/// Sets a limit; 0 stands for no limit.
+pub fn limit_into(target: &mut u32, text: &str) -> Outcome {
+    number_into(target, text)?;
+    if *target == 0 {
+        *target = u32::MAX;
+    }
     Ok(())
 }
 
@@ -92,10 +116,10 @@ pub fn none(text: &str, reason: &str) -> Outcome {
 }
 
 pub fn log_level(target: &mut LogLevel, text: &str) -> Outcome {
-    *target = match text {
+    *target = match text.to_ascii_lowercase().as_str() {
         "debug" => LogLevel::Debug,
-        "info" => LogLevel::Info,
-        "warn" => LogLevel::Warn,
+        "info" | "" => LogLevel::Info,
+        "warn" | "warning" => LogLevel::Warn,
         "error" | "panic" | "fatal" | "dpanic" => LogLevel::Error,
         _ => return Err("expected debug, info, warn or error".into()),
     };
@@ -114,7 +138,7 @@ pub fn debug_level(target: &mut LogLevel, text: &str) -> Outcome {
 
 pub fn log_format(target: &mut LogFormat, text: &str) -> Outcome {
     *target = match text {
-        "json" => LogFormat::Json,
+        "json" | "" => LogFormat::Json,
         "console" => LogFormat::Console,
         _ => return Err("expected json or console".into()),
     };
