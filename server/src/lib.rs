@@ -44,5 +44,5 @@ pub use config::Config;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
 pub use folkmoot_storage::{DataDir, EngineKind};
 pub use offline::{convert, defragment};
-pub use restore::{RestoreError, Restored, restore};
+pub use restore::{RestoreChanges, RestoreError, Restored, restore};
 pub use server::{RunError, Server, StartError, run};

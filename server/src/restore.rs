@@ -1,6 +1,6 @@
 //! Creates a new member from a backup archive.
 //!
-//! Keys, history and leases are restored unchanged, and so are users and roles unless `drop_auth` is set. The new
+//! Keys, history, leases, users and roles are restored unchanged, apart from the [`RestoreChanges`]. The new
 //! cluster's membership comes from `--initial-cluster`, and every member is restored from the same backup. Member and
 //! cluster ids are derived from peer URLs and cluster token, so an unused token keeps the restored cluster distinct
 //! from the original one. Alarms are not restored: they refer to the original members.
@@ -32,6 +32,16 @@ pub enum RestoreError {
     Storage(#[from] StorageError),
 }
 
+/// Changes to the data of a backup. All members of the new cluster need the same ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RestoreChanges {
+    /// Removes all users and roles, and disables authentication.
+    pub drop_auth: bool,
+    /// Number to add to the revision. If it is above 0, the history is compacted at the new revision. Clients that
+    /// cache revisions from after the backup then get `Compacted` and reload, instead of missing changes.
+    pub revision_bump: u64,
+}
+
 /// Summary of a restored backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Restored {
@@ -46,11 +56,11 @@ pub struct Restored {
 }
 
 /// Creates the data directory named by `config` from an archive. The directory must be empty or missing. Afterwards,
-/// a server with the same configuration can start on it. With `drop_auth`, it starts without users and roles.
+/// a server with the same configuration can start on it.
 ///
 /// # Errors
 /// See [`RestoreError`]. A failed restore leaves no partial data directory behind.
-pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Restored, RestoreError> {
+pub fn restore(archive: &Path, config: &Config, changes: RestoreChanges) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
     let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
     let identity = cluster.identity;
@@ -58,8 +68,9 @@ pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Resto
         identity,
         engine: config.storage_engine.unwrap_or_default(),
         log_start: LogPoint { index: LogIndex(0), term: Term(0) },
+        wal_dir: config.wal_dir.as_deref(),
     };
-    let found = MemoryEngine::new();
+    let (found, mut revision) = (MemoryEngine::new(), 0);
     let summary = archive::restore(archive, &config.data_dir, options, &mut |row, batch| match row {
         RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
             let mut copy = WriteBatch::new();
@@ -70,13 +81,20 @@ pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Resto
         // Skip the rows that describe the original cluster. Their replacements are written at `RestoreRow::End`.
         RestoreRow::Row { .. } => Ok(()),
         RestoreRow::End => {
-            let before =
+            let mut before =
                 Applied::load(&found).map_err(|error| error.to_string())?.ok_or("no applied position")?;
+            revision = before
+                .revision
+                .checked_add_unsigned(changes.revision_bump)
+                .ok_or("revision bump is too large")?;
+            if revision > before.revision {
+                (before.revision, before.compact_revision) = (revision, revision);
+            }
             let members = cluster.members.clone();
             begin_anew(batch, before, &Bootstrap { cluster_id: identity.cluster_id, members });
             rows::put_cluster_version(batch, CLUSTER_VERSION);
             rows::put_cluster_token(batch, &config.initial_cluster_token);
-            if drop_auth {
+            if changes.drop_auth {
                 remove_all(&found, batch).map_err(|error| error.to_string())?;
             }
             Ok(())
@@ -85,7 +103,7 @@ pub fn restore(archive: &Path, config: &Config, drop_auth: bool) -> Result<Resto
     Ok(Restored {
         cluster_id: identity.cluster_id.0,
         member_id: identity.member_id.0,
-        revision: summary.header.revision,
+        revision,
         row_count: summary.rows(),
     })
 }

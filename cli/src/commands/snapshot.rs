@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use folkmoot_proto::etcdserverpb::SnapshotResponse;
+use folkmoot_server::RestoreChanges;
 use folkmoot_server::config::Config;
 use futures_util::{Stream, TryStreamExt as _};
 use serde_json::json as value;
@@ -15,10 +16,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::Context;
 use crate::failure::{Failure, Result};
-use crate::output::plain;
+use crate::output::fields::Fields;
+use crate::output::{plain, table};
 
 /// Size of the SHA-256 checksum at the end of every snapshot.
 const HASH_BYTES: usize = 32;
+/// Largest `--bump-revision`. It leaves room for all later revisions.
+const REVISION_BUMP_MAX: u64 = 1 << 60;
 
 /// Save, check and restore backups
 #[derive(Args)]
@@ -61,6 +65,8 @@ Examples:
   folkmoot snapshot restore backup.db --data-dir /var/lib/folkmoot \\
     --initial-cluster-token second
   folkmoot snapshot restore backup.db --name a     into a.folkmoot
+  folkmoot snapshot restore backup.db \\
+    --bump-revision 1000000000 --mark-compacted    for Kubernetes
   folkmoot serve --data-dir /var/lib/folkmoot      then starts the member")]
     Restore(RestoreArgs),
 }
@@ -72,6 +78,9 @@ struct RestoreArgs {
     /// Data directory to create; an existing one must be empty [default: <name>.folkmoot]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Directory for the write-ahead log, as in serve [default: the data directory]
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
     /// Storage engine of the new member: rocksdb, btree or memory [default: rocksdb]
     #[arg(long, value_name = "ENGINE")]
     storage_engine: Option<folkmoot_server::EngineKind>,
@@ -90,6 +99,16 @@ struct RestoreArgs {
     /// Remove all users and roles and disable authentication, after the password of root was lost
     #[arg(long)]
     drop_auth: bool,
+    /// Add this number to the revision, so that clients never see it decrease; requires --mark-compacted
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=REVISION_BUMP_MAX))]
+    bump_revision: u64,
+    /// Compact the history at the new revision, so that watchers of older ones reload; requires --bump-revision
+    #[arg(long)]
+    mark_compacted: bool,
+    /// Ignored; accepted for compatibility with etcdutl: no engine maps its files into memory
+    #[arg(long, value_name = "BYTES", hide = true)]
+    initial_memory_map_size: Option<u64>,
     /// Ignored; accepted for compatibility with etcdctl: a snapshot may lack the hash at its end, because each of its
     /// blocks has a checksum
     #[arg(long, hide = true)]
@@ -112,18 +131,29 @@ fn status(context: &Context, path: &Path) -> Result<()> {
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
     let (revision, keys) = (summary.header.revision, summary.rows());
     let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
-    context.printer.print(
+    let hash = u32::from_be_bytes(summary.sha256[..4].try_into().expect("four bytes"));
+    let fields = || {
+        let fields = Fields::default().value("Hash", hash).value("Revision", revision);
+        fields.value("Keys", keys).value("Size", summary.bytes)
+    };
+    context.printer.print_response(
         || {
             let size = summary.bytes;
+            if context.printer.is_table() {
+                let cells =
+                    vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), plain::size(size)];
+                return table::draw(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"], &[cells]);
+            }
             plain::lines([format!(
                 "{checked}: revision {revision}, {keys} rows, {size} bytes, sha256 {}",
                 hex(&summary.sha256)
             )])
         },
+        fields,
         || {
             value!({
                 // The first four fields are named as in etcdctl.
-                "hash": u32::from_be_bytes(summary.sha256[..4].try_into().expect("four bytes")),
+                "hash": hash,
                 "revision": revision,
                 "totalKey": keys,
                 "totalSize": summary.bytes,
@@ -137,17 +167,22 @@ fn status(context: &Context, path: &Path) -> Result<()> {
 }
 
 fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
+    if args.mark_compacted != (args.bump_revision > 0) {
+        return Err(Failure::usage("--mark-compacted and a --bump-revision above 0 must be given together"));
+    }
+    let changes = RestoreChanges { drop_auth: args.drop_auth, revision_bump: args.bump_revision };
     let data_dir = args.data_dir.unwrap_or_else(|| format!("{}.folkmoot", args.name).into());
     let config = Config {
         name: args.name,
         storage_engine: args.storage_engine,
         data_dir,
+        wal_dir: args.wal_dir,
         initial_advertise_peer_urls: args.initial_advertise_peer_urls,
         initial_cluster: args.initial_cluster,
         initial_cluster_token: args.initial_cluster_token,
         ..Config::default()
     };
-    let restored = folkmoot_server::restore(&args.file, &config, args.drop_auth)
+    let restored = folkmoot_server::restore(&args.file, &config, changes)
         .map_err(|error| Failure::new(error.to_string()))?;
     let data_dir = config.data_dir.display();
     context.printer.print(

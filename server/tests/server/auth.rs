@@ -10,7 +10,7 @@ use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::v3electionpb::{CampaignRequest, LeaderRequest};
-use folkmoot_server::{Config, restore};
+use folkmoot_server::{Config, RestoreChanges, restore};
 use folkmoot_tls::TlsOptions;
 use serde_json::Value;
 use tonic::transport::Channel;
@@ -235,7 +235,7 @@ async fn a_backup_is_restored_with_its_users_or_without() {
     for drop_auth in [false, true] {
         let mut config = Config::alone_in(folder.path().join(drop_auth.to_string()));
         cheap_hashes(&mut config);
-        restore(backup.path(), &config, drop_auth).unwrap();
+        restore(backup.path(), &config, RestoreChanges { drop_auth, ..RestoreChanges::default() }).unwrap();
         let restored = TestServer::start_with(|given| *given = config);
         let mut auth = restored.auth().await;
         let status = auth.auth_status(pb::AuthStatusRequest {}).await.unwrap().into_inner();

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use crate::common::{self, TestServer, bytes, get, put};
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_server::{Config, RestoreError, Server, restore};
+use folkmoot_server::{Config, RestoreChanges, RestoreError, Server, restore};
 use tonic::{Code, IntoRequest};
 
 pub async fn back_up(
@@ -40,7 +40,7 @@ async fn a_restored_member_keeps_keys_history_and_leases_under_a_new_id() {
 
     let dir = tempfile::tempdir().unwrap();
     let config = Config { initial_cluster_token: "other".into(), ..Config::alone_in(dir.path().join("new")) };
-    let restored = restore(backup.path(), &config, false).unwrap();
+    let restored = restore(backup.path(), &config, RestoreChanges::default()).unwrap();
     assert_eq!(restored.revision, 5);
     assert_ne!(restored.member_id, server.server.as_ref().unwrap().member_id());
 
@@ -75,13 +75,42 @@ async fn a_corrupt_backup_and_a_non_empty_directory_are_refused() {
     let file = dir.path().join("damaged");
     std::fs::write(&file, damaged).unwrap();
     let config = Config::alone_in(dir.path().join("new"));
-    assert!(matches!(restore(&file, &config, false), Err(RestoreError::Storage(_))));
+    assert!(matches!(restore(&file, &config, RestoreChanges::default()), Err(RestoreError::Storage(_))));
     assert!(!dir.path().join("new").exists());
 
     let taken = Config::alone_in(server.config().data_dir);
-    assert!(matches!(restore(backup.path(), &taken, false), Err(RestoreError::Storage(_))));
+    assert!(matches!(
+        restore(backup.path(), &taken, RestoreChanges::default()),
+        Err(RestoreError::Storage(_))
+    ));
     drop(Server::start(config).expect("the directory is free for a new member"));
     server.assert_serves().await;
+}
+
+#[tokio::test]
+async fn a_bumped_revision_compacts_the_history_and_survives_a_restart() {
+    const BUMPED: i64 = 1_000_000_004;
+    let server = TestServer::start();
+    for value in ["1", "2", "3"] {
+        put(&mut server.kv().await, "a", value).await;
+    }
+    let backup = back_up(&server, pb::SnapshotRequest {}).await;
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { wal_dir: Some(dir.path().join("wal")), ..Config::alone_in(dir.path().join("new")) };
+    let changes = RestoreChanges { revision_bump: 1_000_000_000, ..RestoreChanges::default() };
+    assert_eq!(restore(backup.path(), &config, changes).unwrap().revision, BUMPED);
+
+    for (value, revision) in [("4", BUMPED + 1), ("5", BUMPED + 2)] {
+        let again = TestServer::start_with(|given| *given = config.clone());
+        let mut kv = again.kv().await;
+        let at = |revision| pb::RangeRequest { key: bytes("a"), revision, ..Default::default() };
+        assert_eq!(kv.range(at(BUMPED - 1)).await.unwrap_err().code(), Code::OutOfRange);
+        assert_eq!(put(&mut kv, "a", value).await, revision);
+        let record = &kv.range(at(BUMPED)).await.unwrap().into_inner().kvs[0];
+        assert_eq!((&record.value[..], record.mod_revision), (&b"3"[..], 4));
+        hash(&again).await;
+    }
+    assert!(config.data_dir.join("wal").is_symlink());
 }
 
 #[tokio::test]
@@ -101,7 +130,7 @@ async fn every_member_of_a_new_cluster_is_restored_from_the_same_backup() {
             initial_cluster_token: "etcd-cluster-1".into(),
             ..Config::alone_in(dir.path().join(name))
         };
-        restore(backup.path(), &config, false).unwrap()
+        restore(backup.path(), &config, RestoreChanges::default()).unwrap()
     });
     assert!(restored.iter().all(|member| member.cluster_id == 0xef37_ad9d_c622_a7c4));
     assert_eq!(restored[0].member_id, 0x8211_f1d0_f64f_3269);

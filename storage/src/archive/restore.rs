@@ -20,7 +20,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// Identity and log position of the restored directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RestoreOptions {
+pub struct RestoreOptions<'a> {
     /// Cluster and member that the directory will belong to.
     pub identity: DirIdentity,
     /// The new log starts after this position, which must match the applied position stored in the restored rows. With
@@ -28,6 +28,8 @@ pub struct RestoreOptions {
     pub log_start: LogPoint,
     /// Engine of the new database.
     pub engine: EngineKind,
+    /// Directory for the write-ahead log, as in [`OpenOptions`].
+    pub wal_dir: Option<&'a Path>,
 }
 
 /// Argument of the `rewrite` callback of [`restore`].
@@ -66,6 +68,10 @@ pub fn restore(
         Ok::<_, StorageError>(BufReader::with_capacity(READ_BYTES, file))
     };
     let summary = verify_archive(open()?)?;
+    // A log inside the data directory uses its default location. Creating `wal_dir` would fill the target.
+    let absolute = |path| std::path::absolute(path).unwrap_or_default();
+    let wal_dir = options.wal_dir.filter(|dir| !absolute(*dir).starts_with(absolute(target)));
+    let options = RestoreOptions { wal_dir, ..options };
     let beside = make_dir_beside(target)?;
     let built = build(open()?, &beside, options, rewrite)
         .and_then(|again| {
@@ -119,7 +125,8 @@ fn build(
     options: RestoreOptions,
     rewrite: &mut Rewrite<'_>,
 ) -> Result<ArchiveSummary, StorageError> {
-    let create = OpenOptions { create: Some(options.identity), ..OpenOptions::default() };
+    let create =
+        OpenOptions { create: Some(options.identity), wal_dir: options.wal_dir, ..OpenOptions::default() };
     let data = DataDir::open(dir, create)?;
     data.prepare_for(options.engine)?;
     let engine = engine::open(&data.db_dir(), Some(options.engine), EngineOptions::default())?;

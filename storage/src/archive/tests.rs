@@ -125,8 +125,9 @@ fn an_archive_of_a_view_excludes_later_writes() {
 
 const NEW: DirIdentity = DirIdentity { cluster_id: ClusterId(0xc2), member_id: MemberId(0x4f) };
 
-fn new_start() -> RestoreOptions {
+fn new_start() -> RestoreOptions<'static> {
     RestoreOptions {
+        wal_dir: None,
         engine: EngineKind::RocksDb,
         identity: NEW,
         log_start: LogPoint { index: LogIndex(77), term: Term(5) },
