@@ -32,6 +32,7 @@ const VARIABLE_PREFIXES: [&str; 2] = ["FOLKMOOT_", "ETCDCTL_"];
     max_term_width = 110,
     subcommand_required = true,
     arg_required_else_help = true,
+    args_override_self = true,
     after_help = "\
 Examples:
   folkmoot serve                                   a member on 127.0.0.1:2379
@@ -69,7 +70,7 @@ pub enum Command {
 pub struct Globals {
     /// Client addresses of the members, comma-separated [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
-    endpoints: Option<String>,
+    endpoints: Vec<String>,
     /// Output format: simple, json, fields, or table for members and endpoints [default: simple]
     #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
     write_out: Option<Format>,
@@ -172,11 +173,12 @@ impl Globals {
         let time = |given, name| flag_or_variable(given, name, &variable, duration);
         // An empty `--endpoints` usually comes from an unset shell variable. Falling back to localhost could run the
         // command against the wrong store.
-        if self.endpoints.as_ref().is_some_and(|given| split_endpoints(given).is_empty()) {
+        let given = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
+        if given.as_ref().is_some_and(|given| split_endpoints(given).is_empty()) {
             return Err(Failure::usage("no available endpoints: --endpoints is empty"));
         }
         let discovery = self.more.discovery(&variable)?;
-        let endpoints = endpoints(or_variable(&self.endpoints, "ENDPOINTS"));
+        let endpoints = endpoints(or_variable(&given, "ENDPOINTS"));
         let skip_verify = flag(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY")? == Some(true);
         let may_be_plain = flag(self.insecure_transport, "INSECURE_TRANSPORT")? != Some(false);
         // As in etcdctl, `--insecure-skip-tls-verify` does not enable encryption by itself.
@@ -324,6 +326,37 @@ mod tests {
         {
             let connect = accepted(line).globals.connect(|_| None, no_terminal).expect("is valid");
             assert_eq!(connect.endpoints, ["a:1"]);
+        }
+    }
+
+    #[test]
+    fn repeated_endpoints_add_up_and_other_flags_keep_their_last_value() {
+        let line = "folkmoot get k --endpoints a:1 --endpoints b:1,c:1 --dial-timeout 1s --dial-timeout 3s --rev 1 --rev 2";
+        let connect = accepted(line).globals.connect(|_| None, no_terminal).expect("is valid");
+        assert_eq!(connect.endpoints, ["a:1", "b:1", "c:1"]);
+        assert_eq!(connect.dial_timeout, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn every_flag_of_etcds_tools_exists_unless_it_is_listed_as_missing() {
+        let page = include_str!("../../docs/compatibility.md");
+        let mut root = Cli::command();
+        root.build();
+        for line in include_str!("../../tests/compat/etcd-3.7/command-flags.txt").lines() {
+            let (flags, names): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with('-'));
+            let Some(command) =
+                names[1..].iter().try_fold(&root, |parent, name| parent.find_subcommand(name))
+            else {
+                assert!(page.contains(&format!("`{}` | no |", names.join(" "))), "{line}");
+                continue;
+            };
+            for flag in flags {
+                let exists = command.get_arguments().any(|known| {
+                    known.get_long().is_some_and(|long| flag == format!("--{long}"))
+                        || known.get_short().is_some_and(|short| flag == format!("-{short}"))
+                });
+                assert_eq!(exists, !page.contains(&format!("`{flag}` is missing")), "{names:?} {flag}");
+            }
         }
     }
 

@@ -36,6 +36,12 @@ pub struct EtcdctlFlags {
     /// Ignored, like --keepalive-time
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration, hide = true)]
     keepalive_timeout: Option<Duration>,
+    /// Ignored; accepted for compatibility with etcdctl: only the server limits the size of a request
+    #[arg(long, global = true, value_name = "BYTES", hide = true)]
+    max_request_bytes: Option<u64>,
+    /// Ignored; accepted for compatibility with etcdctl: the size of a response is not limited
+    #[arg(long, global = true, value_name = "BYTES", hide = true)]
+    max_recv_bytes: Option<u64>,
 }
 
 /// Settings for discovering the members through DNS SRV records.

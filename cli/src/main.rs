@@ -9,8 +9,6 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 use crate::args::{Cli, Command};
 use crate::failure::{Failure, Result};
 use crate::program::Program;
@@ -29,6 +27,7 @@ mod program;
 mod proxy;
 mod serve;
 mod signals;
+mod switches;
 mod txn_text;
 
 #[global_allocator]
@@ -51,7 +50,7 @@ fn run(words: Vec<OsString>) -> Result<()> {
     match program::select(words)? {
         Program::Server(words) => serve::run(words),
         Program::Proxy(words) => proxy::run(words),
-        Program::Command(words) => run_command(Cli::parse_from(words)),
+        Program::Command(words) => run_command(switches::parse(words).unwrap_or_else(|error| error.exit())),
     }
 }
 

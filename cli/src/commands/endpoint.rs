@@ -13,19 +13,25 @@ use crate::failure::{Failure, Result};
 use crate::output::fields::{self, Fields};
 use crate::output::{json, plain};
 
-const STATUS_TITLES: [&str; 10] = [
+const STATUS_TITLES: [&str; 16] = [
     "ENDPOINT",
     "ID",
     "VERSION",
+    "STORAGE VERSION",
     "DB SIZE",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
     "IS LEADER",
     "IS LEARNER",
     "RAFT TERM",
     "RAFT INDEX",
     "RAFT APPLIED INDEX",
     "ERRORS",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
 ];
-const HASH_TITLES: [&str; 2] = ["ENDPOINT", "HASH"];
+const HASH_TITLES: [&str; 3] = ["ENDPOINT", "HASH", "HASH REVISION"];
 const HEALTH_TITLES: [&str; 4] = ["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
 
 /// Show the status, health and checksum of single members
@@ -42,8 +48,7 @@ pub struct EndpointArgs {
 enum EndpointCommand {
     /// Show the version, database size, role and Raft state
     ///
-    /// Columns: endpoint, member ID, version, database size, is leader, is learner, Raft term, Raft
-    /// index, Raft applied index, errors.
+    /// The columns are those of etcdctl 3.7; -w table prints their titles.
     #[command(after_help = "\
 Examples:
   folkmoot endpoint status

@@ -129,6 +129,9 @@ pub struct GetArgs {
     /// Consistency: l for linearizable; s for serializable, possibly stale
     #[arg(long, default_value = "l")]
     consistency: Consistency,
+    /// Ignored; accepted for compatibility with etcdctl: the server sends every large response incrementally
+    #[arg(long, hide = true)]
+    stream: bool,
 }
 
 impl GetArgs {
@@ -269,6 +272,9 @@ pub struct DelArgs {
     /// Print the deleted keys and values
     #[arg(long)]
     prev_kv: bool,
+    /// Ignored; accepted for compatibility with etcdctl: a range end needs no confirmation
+    #[arg(long, hide = true)]
+    range: bool,
 }
 
 impl DelArgs {

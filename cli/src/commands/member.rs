@@ -102,7 +102,7 @@ impl MemberArgs {
                     &TITLES,
                     || response.members.iter().map(plain::member).collect(),
                     || fields::members(response.header, &response.members),
-                    || json::members(response.header.as_ref(), None, &response.members),
+                    || document(context, response.header.as_ref(), None, &response.members),
                 )
             }
             MemberCommand::Add { name, peer_urls, learner, observer } => {
@@ -119,7 +119,7 @@ impl MemberArgs {
                 }
                 context.printer.print(
                     || plain::lines(how_to_start(&name, &added, &response.members, response.header.as_ref())),
-                    || json::members(response.header.as_ref(), Some(&added), &response.members),
+                    || document(context, response.header.as_ref(), Some(&added), &response.members),
                 )
             }
             MemberCommand::Promote { id } => {
@@ -139,6 +139,16 @@ impl MemberArgs {
     }
 }
 
+fn document(
+    context: &Context,
+    header: Option<&ResponseHeader>,
+    added: Option<&Member>,
+    all: &[Member],
+) -> serde_json::Value {
+    let document = json::members(header, added, all);
+    if context.printer.is_hex() { json::with_hex_ids(document) } else { document }
+}
+
 /// Formats the confirmation of a membership change as etcdctl does.
 fn change_line(id: u64, what: &str, header: Option<&ResponseHeader>) -> String {
     let cluster = header.map_or(0, |header| header.cluster_id);
@@ -154,7 +164,7 @@ fn print_change(
 ) -> Result<()> {
     context
         .printer
-        .print(|| plain::lines([change_line(id, what, header)]), || json::members(header, None, members))
+        .print(|| plain::lines([change_line(id, what, header)]), || document(context, header, None, members))
 }
 
 /// Rejects a name that is in use. The cluster would accept it, but the new member could not start, because

@@ -164,9 +164,13 @@ pub fn alarms(response: &AlarmResponse) -> Fields {
 }
 
 pub fn status(endpoint: &str, response: &StatusResponse) -> Fields {
+    let downgrade = response.downgrade_info.clone().unwrap_or_default();
     header(response.header)
         .text("Version", &response.version)
+        .text("StorageVersion", &response.storage_version)
         .value("DBSize", response.db_size)
+        .value("DBSizeInUse", response.db_size_in_use)
+        .value("DBSizeQuota", response.db_size_quota)
         .value("Leader", response.leader)
         .value("IsLearner", response.is_learner)
         .value("RaftIndex", response.raft_index)
@@ -174,11 +178,17 @@ pub fn status(endpoint: &str, response: &StatusResponse) -> Fields {
         .value("RaftAppliedIndex", response.raft_applied_index)
         .value("Errors", format_args!("[{}]", response.errors.join(" ")))
         .text("Endpoint", endpoint)
+        .text("DowngradeTargetVersion", downgrade.target_version)
+        .value("DowngradeEnabled", downgrade.enabled)
         .end_item()
 }
 
 pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Fields {
-    header(response.header).text("Endpoint", endpoint).value("Hash", response.hash).end_item()
+    header(response.header)
+        .text("Endpoint", endpoint)
+        .value("Hash", response.hash)
+        .value("HashRevision", response.hash_revision)
+        .end_item()
 }
 
 pub fn role(response: &AuthRoleGetResponse) -> Fields {

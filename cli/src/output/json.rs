@@ -211,6 +211,20 @@ pub fn members(header: Option<&ResponseHeader>, added: Option<&Member>, all: &[M
     object.list("members", all.iter().map(member).collect()).into()
 }
 
+/// Replaces the cluster id and the member ids in a document of [`members`] by hexadecimal strings, for `--hex`.
+pub fn with_hex_ids(mut document: Value) -> Value {
+    let count = document["members"].as_array().map_or(0, Vec::len);
+    let fixed = ["/header/cluster_id", "/header/member_id", "/member/ID"].map(String::from);
+    for path in fixed.into_iter().chain((0..count).map(|at| format!("/members/{at}/ID"))) {
+        if let Some(id) = document.pointer_mut(&path)
+            && let Some(number) = id.as_u64()
+        {
+            *id = format!("{number:x}").into();
+        }
+    }
+    document
+}
+
 pub fn alarm(alarm: &AlarmMember) -> Value {
     Object::default().some("memberID", alarm.member_id).some("alarm", alarm.alarm).into()
 }

@@ -137,27 +137,36 @@ pub fn member(member: &Member) -> Vec<String> {
     ]
 }
 
-/// Columns: endpoint, member id, version, size, whether it leads, whether it is a learner, term, last index, applied
-/// index, errors.
+/// Returns the columns of `endpoint status`, as in etcdctl 3.7.
 pub fn status(endpoint: &str, response: &StatusResponse) -> Vec<String> {
     let member_id = response.header.as_ref().map_or(0, |header| header.member_id);
+    let [total, in_use, quota] = [response.db_size, response.db_size_in_use, response.db_size_quota]
+        .map(|bytes| bytes.max(0).unsigned_abs());
+    let percent_in_use = in_use.saturating_mul(100).checked_div(total).unwrap_or(100);
+    let downgrade = response.downgrade_info.clone().unwrap_or_default();
     vec![
         endpoint.to_owned(),
         format!("{member_id:x}"),
         response.version.clone(),
-        size(response.db_size.max(0).unsigned_abs()),
+        response.storage_version.clone(),
+        size(total),
+        size(in_use),
+        format!("{}%", 100_u64.saturating_sub(percent_in_use)),
+        size(quota),
         (member_id != 0 && response.leader == member_id).to_string(),
         response.is_learner.to_string(),
         response.raft_term.to_string(),
         response.raft_index.to_string(),
         response.raft_applied_index.to_string(),
         response.errors.join(", "),
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
     ]
 }
 
-/// Columns: endpoint and checksum.
+/// Columns: endpoint, checksum, and the revision up to which it was computed.
 pub fn hash_kv(endpoint: &str, response: &HashKvResponse) -> Vec<String> {
-    vec![endpoint.to_owned(), response.hash.to_string()]
+    vec![endpoint.to_owned(), response.hash.to_string(), response.hash_revision.to_string()]
 }
 
 /// Returns the alarm's name, or its number if a newer server has sent an alarm that this version does not define.

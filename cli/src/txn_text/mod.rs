@@ -144,7 +144,8 @@ fn operation(line: &[u8]) -> std::result::Result<Op, String> {
 /// Returns the reason, on one line.
 pub fn command<C: Parser>(line: &[u8]) -> std::result::Result<C, String> {
     let words = words::split(line)?;
-    C::try_parse_from(words.into_iter().map(OsString::from_vec)).map_err(|error| first_line(&error))
+    crate::switches::parse(words.into_iter().map(OsString::from_vec).collect())
+        .map_err(|error| first_line(&error))
 }
 
 /// Returns the first line of the message, without the usage text after it.

@@ -29,10 +29,11 @@ fn hex_and_fields_output_matches_etcdctl() {
         &time_to_live,
     ];
     for line in lines {
-        // The TTL may change between the two calls.
+        // The TTL may change between the two calls, and older versions of etcdctl print no `HashRevision`.
+        let is_compared = |line: &&str| !line.starts_with("\"TTL\"") && !line.starts_with("\"HashRevision\"");
         let result = |output| {
             let text = text(&output);
-            text.lines().filter(|line| !line.starts_with("\"TTL\"")).collect::<Vec<_>>().join("\n")
+            text.lines().filter(is_compared).collect::<Vec<_>>().join("\n")
         };
         let ours = result(run(&mut server.command(line.split(' ')), ""));
         let theirs = result(run(&mut etcdctl(server.endpoint(), line.split(' ')), ""));
@@ -45,6 +46,20 @@ fn flags_without_an_effect_are_accepted() {
     let server = Server::start();
     let flags = "--keepalive-time 5s --keepalive-timeout=9s --insecure-discovery --debug=false";
     text(&run(&mut server.command(format!("{flags} put a 1").split(' ')), ""));
+}
+
+#[test]
+fn switches_take_values_and_columns_are_those_of_etcdctl() {
+    let server = Server::start();
+    server.text(["put", "ab", "1"]);
+    assert_eq!(server.text(["get", "a", "--prefix=true", "--from-key=false", "--stream"]), "ab\n1\n");
+    assert_eq!(server.text(["del", "a", "--prefix=false", "--range"]), "0\n");
+
+    let status = server.text(["endpoint", "status", "--cluster=false"]);
+    let columns: Vec<_> = status.trim_end().split(", ").collect();
+    assert_eq!((columns.len(), columns[8]), (16, "true"), "{status}");
+    let members = server.json(["member", "list", "--hex"]);
+    assert_eq!([&members["header"]["member_id"], &members["members"][0]["ID"]], [columns[1]; 2]);
 }
 
 #[test]
@@ -107,5 +122,9 @@ fn a_snapshot_has_the_status_and_the_flags_of_etcdctl() {
     assert!(status["totalKey"].as_u64() > Some(0), "{status}");
 
     let restore = ["snapshot", "restore", file, "--data-dir", data, "--skip-hash-check", "--drop-auth"];
-    assert!(text(&run(&mut folkmoot(restore), "")).contains(data));
+    let bump = ["--bump-revision", "1000"];
+    assert!(failure(&run(folkmoot(restore).args(bump), ""), 2).contains("--mark-compacted"));
+    let restored = text(&run(folkmoot(restore).args(bump).arg("--mark-compacted"), ""));
+    assert_eq!(restored, format!("Snapshot restored to {data} at revision 1002\n"));
+    assert!(server.text(["snapshot", "status", file, "-w", "table"]).contains("TOTAL KEYS"));
 }
