@@ -154,6 +154,7 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory sim WORLDS=20000
 	$(MAKE) --no-print-directory oracle SEEDS=10000
 	$(MAKE) --no-print-directory crash CRASHES=100
+	$(CARGO) test --release --locked $(ALL) --test against_etcd -- --ignored --test-threads 1
 	$(MAKE) --no-print-directory chaos ROUNDS=50
 	$(MAKE) --no-print-directory engines parity packages packages-aarch64
 	$(MAKE) --no-print-directory fuzz FUZZ_SECONDS=300
