@@ -4,9 +4,10 @@ use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
-    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, SigningKey as _, date_time_ymd,
 };
 
 /// A certificate authority that writes the certificates it signs to a folder. Its methods panic if a file cannot be
@@ -137,4 +138,39 @@ impl Authority {
         fs::write(&path, list).expect("the folder can be written");
         path
     }
+}
+
+/// Removes the version field of a certificate, which makes it X.509 version 1, and signs it again. Returns PEM. The
+/// result is well-formed only if the certificate has no extensions.
+pub fn to_version_1(certificate: &rcgen::Certificate, issuer: &KeyPair) -> String {
+    const SEQUENCE: u8 = 0x30;
+    const BIT_STRING: u8 = 0x03;
+    let (content, _) = split_der(certificate.der());
+    let (fields, rest) = split_der(content);
+    let (algorithm, _) = split_der(rest);
+    let (_version, fields) = split_der(fields);
+    let signed = encode_der(SEQUENCE, fields);
+    // A bit string starts with the number of unused bits.
+    let signature = [vec![0], issuer.sign(&signed).expect("a signature")].concat();
+    let content = [signed, encode_der(SEQUENCE, algorithm), encode_der(BIT_STRING, &signature)].concat();
+    let text = BASE64_STANDARD.encode(encode_der(SEQUENCE, &content));
+    format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
+}
+
+/// Returns the content of the first DER value, and the bytes after it.
+fn split_der(der: &[u8]) -> (&[u8], &[u8]) {
+    match der[1] {
+        0x81 => der[3..].split_at(der[2].into()),
+        0x82 => der[4..].split_at(u16::from_be_bytes([der[2], der[3]]).into()),
+        length => der[2..].split_at(length.into()),
+    }
+}
+
+fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
+    let header = match u16::try_from(content.len()).expect("less than 64 KiB").to_be_bytes() {
+        [0, low @ ..0x80] => vec![tag, low],
+        [0, low] => vec![tag, 0x81, low],
+        [high, low] => vec![tag, 0x82, high, low],
+    };
+    [&header, content].concat()
 }
