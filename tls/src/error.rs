@@ -4,6 +4,10 @@ use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
+/// The key types that ring can sign with, for error messages.
+pub(crate) const SUPPORTED_KEYS: &str =
+    "RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+
 /// Why the TLS settings or files cannot be used. The message names the setting or the file, and its value.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
@@ -27,6 +31,25 @@ fn explain_tls(error: &Error) -> String {
             "certificate of the other side has none of the allowed names"
         }
         Error::InvalidCertificate(CertificateError::Revoked) => "certificate of the other side was revoked",
+        Error::InvalidCertificate(CertificateError::InvalidPurpose) => {
+            "extended key usage of the certificate does not allow this connection"
+        }
+        // ring reports an RSA key that is too short as a bad signature.
+        Error::InvalidCertificate(CertificateError::BadSignature) => {
+            return format!(
+                "signature of the other side or of its authority is wrong, or its key is unsupported: \
+                 use {SUPPORTED_KEYS}"
+            );
+        }
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => {
+            return format!(
+                "the other side or its authority uses an unsupported key or hash: sign with SHA-256, and use \
+                 {SUPPORTED_KEYS}"
+            );
+        }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not use TLS, check the scheme of the URL"
         }

@@ -11,6 +11,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::error::SUPPORTED_KEYS;
 use crate::{TlsError, TlsOptions};
 
 /// Largest file that is read, in bytes.
@@ -122,12 +123,17 @@ impl Identity {
         let chain = certificate.certificates()?;
         let secret = PrivateKeyDer::from_pem_slice(&key.read()?)
             .map_err(|error| key.error(&format!("private key cannot be parsed: {error}")))?;
-        CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
+        let secret = provider.key_provider.load_private_key(secret).map_err(|_| {
+            key.error(&format!("private key is damaged or of an unsupported type, use {SUPPORTED_KEYS}"))
+        })?;
+        let loaded = CertifiedKey::new(chain, secret);
+        loaded.keys_match().map_err(|error| {
             let (certificate, key) = (certificate.path.display(), key.path.display());
             TlsError(format!(
                 "certificate and private key cannot be used together: {error}; certificate={certificate} key={key}"
             ))
-        })
+        })?;
+        Ok(loaded)
     }
 
     /// Logs a warning if the certificate has expired or is not valid yet. As in etcd this is not an error: clients may
