@@ -213,13 +213,15 @@ impl Settings {
             None => builder.with_no_client_auth(),
             Some(file) => {
                 let file = Named::new("trusted-ca-file", file);
-                let authorities = Arc::new(file.authorities()?);
+                let (authorities, trusted) = file.authorities()?;
                 let authorities =
                     WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(provider))
                         .build()
                         .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
                 let (revoked, options) = (revoked.clone().unwrap_or_default(), options.clone());
-                builder.with_client_cert_verifier(Arc::new(ClientRules { authorities, revoked, options }))
+                let algorithms = provider.signature_verification_algorithms;
+                let rules = ClientRules { authorities, trusted, algorithms, revoked, options };
+                builder.with_client_cert_verifier(Arc::new(rules))
             }
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));

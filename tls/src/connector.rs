@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
@@ -14,7 +14,7 @@ use crate::files::{Identity, Named, authorities_of_the_system};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
 use crate::revocation::{OpenConnections, Revoked, ids};
-use crate::verify::AnyServer;
+use crate::verify::{AnyServer, ServerRules};
 use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
 /// Opens TLS connections to other servers. Clones share the loaded certificates. The default trusts no certificate
@@ -137,7 +137,16 @@ impl Settings {
                 let any = AnyServer(Arc::clone(provider));
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(any))
             }
-            Some(file) => builder.with_root_certificates(Named::new("trusted-ca-file", file).authorities()?),
+            Some(file) => {
+                let file = Named::new("trusted-ca-file", file);
+                let (authorities, trusted) = file.authorities()?;
+                let authorities =
+                    WebPkiServerVerifier::builder_with_provider(authorities, Arc::clone(provider))
+                        .build()
+                        .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
+                let rules = ServerRules { authorities, trusted };
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(rules))
+            }
             None => builder.with_root_certificates(authorities_of_the_system()),
         };
         let mut config = match identity {

@@ -21,7 +21,7 @@ pub fn explain(error: &io::Error) -> String {
     }
 }
 
-fn explain_tls(error: &Error) -> String {
+pub(crate) fn explain_tls(error: &Error) -> String {
     let text = match error {
         Error::NoCertificatesPresented => "the other side sent no certificate",
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
@@ -50,6 +50,18 @@ fn explain_tls(error: &Error) -> String {
                  {SUPPORTED_KEYS}"
             );
         }
+        Error::InvalidCertificate(CertificateError::Other(other)) => match other.0.downcast_ref() {
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "certificate of the other side has CA:TRUE and is not in trusted-ca-file, add it or issue one with \
+                 CA:FALSE"
+            }
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "certificate of the other side is not X.509 version 3, issue one that is: version 1 is accepted only \
+                 from a client, and only if its issuer is in trusted-ca-file"
+            }
+            Some(_) => return error.to_string(),
+            None => return other.to_string(),
+        },
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not use TLS, check the scheme of the URL"
         }

@@ -3,16 +3,17 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{Error, InconsistentKeys, RootCertStore};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::error::SUPPORTED_KEYS;
-use crate::{TlsError, TlsOptions};
+use crate::{TlsError, TlsOptions, version_1};
 
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -60,14 +61,15 @@ impl Named {
         Ok(all)
     }
 
-    /// Reads the file as a bundle of CA certificates.
-    pub fn authorities(&self) -> Result<RootCertStore, TlsError> {
+    /// Reads the file as a bundle of CA certificates. Returns them as trust anchors, and unchanged.
+    pub fn authorities(&self) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), TlsError> {
+        let certificates = self.certificates()?;
         let mut authorities = RootCertStore::empty();
         // Bundles may contain outdated certificates beside valid ones.
-        let (usable, _) = authorities.add_parsable_certificates(self.certificates()?);
+        let (usable, _) = authorities.add_parsable_certificates(certificates.iter().cloned());
         match usable {
             0 => Err(self.error("no usable certificate of an authority found")),
-            _ => Ok(authorities),
+            _ => Ok((Arc::new(authorities), certificates)),
         }
     }
 }
@@ -127,7 +129,7 @@ impl Identity {
             key.error(&format!("private key is damaged or of an unsupported type, use {SUPPORTED_KEYS}"))
         })?;
         let loaded = CertifiedKey::new(chain, secret);
-        loaded.keys_match().map_err(|error| {
+        check_keys_match(&loaded).map_err(|error| {
             let (certificate, key) = (certificate.path.display(), key.path.display());
             TlsError(format!(
                 "certificate and private key cannot be used together: {error}; certificate={certificate} key={key}"
@@ -143,6 +145,15 @@ impl Identity {
             let path = self.certificate.path.display();
             tracing::warn!(%path, "certificate has expired or is not valid yet, replace it or check the clock");
         }
+    }
+}
+
+/// Checks that a private key belongs to its certificate, which may be of version 1.
+fn check_keys_match(key: &CertifiedKey) -> Result<(), Error> {
+    let Some(certificate) = version_1::parse(key.end_entity_cert()?) else { return key.keys_match() };
+    match key.key.public_key().is_some_and(|public| public.as_ref() == certificate.public_key().raw) {
+        true => Ok(()),
+        false => Err(InconsistentKeys::KeyMismatch.into()),
     }
 }
 

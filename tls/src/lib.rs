@@ -26,7 +26,9 @@ mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod verify;
+mod version_1;
 
 pub use acceptor::{AcceptError, Acceptor};
 pub use certificate::Certificate;

@@ -3,14 +3,27 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use folkmoot_harness::{Authority, Issued};
+use folkmoot_harness::{Authority, Issued, to_version_1};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CustomExtension, DnType,
+    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    NameConstraints, RevokedCertParams, SanType, date_time_ymd,
+};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ClientConfig, ServerConfig};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::protocol::Protocol;
+use crate::verify::AnyServer;
 use crate::{AcceptError, Acceptor, Connector, Stream, TlsError, TlsOptions, TlsProtocol, explain};
 
 const HOST: &str = "127.0.0.1";
@@ -337,4 +350,366 @@ async fn a_self_signed_certificate_is_reused_while_it_is_valid() {
     self_signed(&dir, &[HOST], 1).unwrap();
     assert_ne!(fs::read(&certificate).unwrap(), second);
     assert!(self_signed(&dir, &[HOST], 0).unwrap_err().to_string().contains("self-signed-cert-validity=0"));
+}
+
+const VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
+
+fn only(version: &str) -> TlsProtocol {
+    TlsProtocol { min_version: version.into(), max_version: version.into(), ..TlsProtocol::default() }
+}
+
+type Change = fn(&mut CertificateParams);
+
+const UNCHANGED: Change = |_| {};
+const EXPIRED: Change = |params| params.not_after = date_time_ymd(2001, 1, 1);
+const NOT_YET_VALID: Change = |params| params.not_before = date_time_ymd(4000, 1, 1);
+const FOR_CLIENTS: Change = |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+const FOR_SERVERS: Change = |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+const UNKNOWN_CRITICAL_EXTENSION: Change = |params| {
+    let mut extension = CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 99999], vec![5, 0]);
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+};
+
+/// A certificate with properties that [`Authority`] does not issue, and its key.
+struct Custom {
+    params: CertificateParams,
+    key: KeyPair,
+    pem: String,
+}
+
+impl Custom {
+    fn params(name: &str, hosts: Vec<String>) -> CertificateParams {
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.serial_number = Some(7.into());
+        params
+    }
+
+    /// Returns a certificate like that of `openssl req -x509`: self-signed, with `CA:TRUE`.
+    fn self_signed(change: Change) -> Self {
+        Self::self_signed_with(KeyPair::generate().unwrap(), change)
+    }
+
+    fn self_signed_with(key: KeyPair, change: Change) -> Self {
+        let mut params = Self::params("self", vec![HOST.into()]);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        Self { pem: params.self_signed(&key).unwrap().pem(), params, key }
+    }
+
+    fn issuer(&self) -> Issuer<'_, &KeyPair> {
+        Issuer::from_params(&self.params, &self.key)
+    }
+
+    fn issue(&self, name: &str, change: Change) -> Self {
+        let (mut params, key) = (Self::params(name, vec![HOST.into()]), KeyPair::generate().unwrap());
+        change(&mut params);
+        Self { pem: params.signed_by(&key, &self.issuer()).unwrap().pem(), params, key }
+    }
+
+    fn issue_version_1(&self, change: Change) -> Self {
+        self.issue_version_1_with(KeyPair::generate().unwrap(), change)
+    }
+
+    fn issue_version_1_with(&self, key: KeyPair, change: Change) -> Self {
+        let mut params = Self::params("old", vec![]);
+        change(&mut params);
+        Self { pem: to_version_1(&params.signed_by(&key, &self.issuer()).unwrap(), &self.key), params, key }
+    }
+
+    /// Returns a revocation list of this issuer, in PEM.
+    fn revoke(&self, revoked: &Self) -> String {
+        let revoked = RevokedCertParams {
+            serial_number: revoked.params.serial_number.clone().unwrap(),
+            revocation_time: date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(4000, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer()).unwrap().pem().unwrap()
+    }
+}
+
+impl World {
+    /// Writes a file with a new name.
+    fn file(&self, text: &str) -> Option<PathBuf> {
+        let (_, path) = tempfile::NamedTempFile::new_in(&self.folder).unwrap().keep().unwrap();
+        fs::write(&path, text).unwrap();
+        Some(path)
+    }
+
+    /// Returns options that present `custom`, and trust the world's authority.
+    fn presenting(&self, custom: &Custom) -> TlsOptions {
+        let (cert_file, key_file) = (self.file(&custom.pem), self.file(&custom.key.serialize_pem()));
+        TlsOptions { cert_file, key_file, ..self.client() }
+    }
+
+    /// Returns options that trust only the certificates in `pem`, and present the world's server certificate.
+    fn trusting(&self, pem: &str) -> TlsOptions {
+        TlsOptions { trusted_ca_file: self.file(pem), ..self.server() }
+    }
+
+    /// Checks in both TLS versions that a server accepts `client`, or refuses it for the expected reason.
+    async fn check_client(&self, server: &TlsOptions, client: &Custom, expected: Result<(), &str>) {
+        for version in VERSIONS {
+            let acceptor = Acceptor::new(server, &only(version), &[]).unwrap();
+            let (accepted, _) = shake(&acceptor, &connector(&self.presenting(client))).await;
+            check_outcome(accepted.map_err(|error| error.to_string()), expected, version);
+        }
+    }
+
+    /// Checks in both TLS versions that a client accepts `server`, or refuses it for the expected reason.
+    async fn check_server(&self, client: &TlsOptions, server: &Custom, expected: Result<(), &str>) {
+        for version in VERSIONS {
+            let acceptor = Acceptor::new(&self.presenting(server), &only(version), &[]).unwrap();
+            let (_, connected) = shake(&acceptor, &connector(client)).await;
+            check_outcome(connected.map_err(|error| explain(&error)), expected, version);
+        }
+    }
+}
+
+fn check_outcome(outcome: Result<Stream, String>, expected: Result<(), &str>, version: &str) {
+    match (outcome, expected) {
+        (Ok(stream), Ok(())) => assert!(stream.certificate().is_some()),
+        (Err(text), Err(reason)) => assert!(text.contains(reason), "{version}: {reason}: {text}"),
+        (outcome, _) => panic!("{version}: expected {expected:?}, got {:?}", outcome.map(drop)),
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_its_purpose() {
+    let world = World::new();
+    let for_any: Change = |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+    let elsewhere: Change =
+        |params| params.subject_alt_names = vec![SanType::DnsName("elsewhere.test".try_into().unwrap())];
+    let (usage, critical) = (Err("extended key usage"), Err("UnsupportedCriticalExtension"));
+    for (change, as_client, as_server) in [
+        (UNCHANGED, Ok(()), Ok(())),
+        (for_any, Ok(()), Ok(())),
+        (FOR_CLIENTS, Ok(()), usage),
+        (FOR_SERVERS, usage, Ok(())),
+        (elsewhere, Ok(()), Err("not valid for name")),
+        (EXPIRED, Err("expired"), Err("expired")),
+        (NOT_YET_VALID, Err("not valid yet"), Err("not valid yet")),
+    ] {
+        // The second one has no `CA:TRUE`, and its issuer is not trusted.
+        for custom in [Custom::self_signed(change), Custom::self_signed(UNCHANGED).issue("leaf", change)] {
+            let options = world.trusting(&custom.pem);
+            world.check_client(&options, &custom, as_client).await;
+            world.check_server(&options, &custom, as_server).await;
+        }
+    }
+    // `Identity::load` refuses this one, so rustls presents it directly.
+    let custom = Custom::self_signed(UNKNOWN_CRITICAL_EXTENSION);
+    check_both_sides(&world.trusting(&custom.pem), &custom.pem, &custom.key, critical).await;
+}
+
+#[tokio::test]
+async fn a_certificate_that_only_resembles_one_in_the_ca_file_is_refused() {
+    let world = World::new();
+    let trusted = Custom::self_signed(UNCHANGED);
+    let options = world.trusting(&trusted.pem);
+    let same_key = KeyPair::from_pem(&trusted.key.serialize_pem()).unwrap();
+    let other_serial = Custom::self_signed_with(same_key, |params| params.serial_number = Some(8.into()));
+    let mut followed_by_trusted = Custom::self_signed(UNCHANGED);
+    followed_by_trusted.pem += &trusted.pem;
+    for custom in [Custom::self_signed(UNCHANGED), other_serial, followed_by_trusted] {
+        world.check_client(&options, &custom, Err("has CA:TRUE and is not in trusted-ca-file")).await;
+        world.check_server(&options, &custom, Err("has CA:TRUE and is not in trusted-ca-file")).await;
+    }
+}
+
+#[tokio::test]
+async fn revocation_and_allowed_names_apply_to_a_certificate_in_the_ca_file() {
+    let world = World::new();
+    let custom = Custom::self_signed(UNCHANGED);
+    let base = world.trusting(&custom.pem);
+    for (options, expected) in [
+        (TlsOptions { crl_file: world.file(&custom.revoke(&custom)), ..base.clone() }, Err("was revoked")),
+        (TlsOptions { allowed_cn: vec!["self".into()], ..base.clone() }, Ok(())),
+        (TlsOptions { allowed_cn: vec!["other".into()], ..base.clone() }, Err("allowed names")),
+        (TlsOptions { allowed_hostname: vec![HOST.into()], ..base.clone() }, Ok(())),
+        (TlsOptions { allowed_hostname: vec!["self".into()], ..base.clone() }, Err("allowed names")),
+    ] {
+        world.check_client(&options, &custom, expected).await;
+        world.check_server(&options, &custom, expected).await;
+    }
+}
+
+/// Returns an identity for rustls, without checking that the key belongs to the certificate.
+fn unchecked_identity(protocol: &Protocol, pem: &str, key: &KeyPair) -> Arc<SingleCertAndKey> {
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    let key = protocol.provider.key_provider.load_private_key(key).unwrap();
+    let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
+    Arc::new(CertifiedKey::new(chain, key).into())
+}
+
+/// Checks how a server with `options` treats a client that presents `pem` and signs with `key`.
+async fn check_rustls_client(options: &TlsOptions, pem: &str, key: &KeyPair, expected: Result<(), &str>) {
+    for version in VERSIONS {
+        let protocol = only(version).parse().unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::clone(&protocol.provider))
+            .with_protocol_versions(&protocol.versions)
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyServer(Arc::clone(&protocol.provider))))
+            .with_client_cert_resolver(unchecked_identity(&protocol, pem, key));
+        let (acceptor, (ours, theirs)) = (acceptor(options), UnixStream::pair().unwrap());
+        let connect = TlsConnector::from(Arc::new(config)).connect(HOST.try_into().unwrap(), theirs);
+        let (accepted, _) = tokio::join!(acceptor.accept(ours), connect);
+        check_outcome(accepted.map_err(|error| error.to_string()), expected, version);
+    }
+}
+
+/// Like [`check_rustls_client`], and then with client and server exchanged.
+async fn check_both_sides(options: &TlsOptions, pem: &str, key: &KeyPair, expected: Result<(), &str>) {
+    check_rustls_client(options, pem, key, expected).await;
+    for version in VERSIONS {
+        let protocol = only(version).parse().unwrap();
+        let config = ServerConfig::builder_with_provider(Arc::clone(&protocol.provider))
+            .with_protocol_versions(&protocol.versions)
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(unchecked_identity(&protocol, pem, key));
+        let (connector, (ours, theirs)) = (connector(options), UnixStream::pair().unwrap());
+        let accept = TlsAcceptor::from(Arc::new(config)).accept(theirs);
+        let (connected, _) = tokio::join!(connector.connect(ours, HOST), accept);
+        check_outcome(connected.map_err(|error| explain(&error)), expected, version);
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_is_refused_without_its_private_key() {
+    let world = World::new();
+    let authority = Custom::self_signed(UNCHANGED);
+    let (options, other_key) = (world.trusting(&authority.pem), KeyPair::generate().unwrap());
+    let wrong = Err("signature of the other side or of its authority is wrong");
+    check_both_sides(&options, &authority.pem, &authority.key, Ok(())).await;
+    check_both_sides(&options, &authority.pem, &other_key, wrong).await;
+    let old = authority.issue_version_1(UNCHANGED);
+    check_rustls_client(&options, &old.pem, &old.key, Ok(())).await;
+    check_rustls_client(&options, &old.pem, &other_key, wrong).await;
+    let other_type = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    check_rustls_client(&options, &old.pem, &other_type, Err("unsupported key")).await;
+}
+
+#[tokio::test]
+async fn a_version_1_client_certificate_is_accepted_if_a_trusted_authority_signed_it() {
+    let world = World::new();
+    for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
+        let key = || KeyPair::generate_for(algorithm).unwrap();
+        let authority = Custom::self_signed_with(key(), UNCHANGED);
+        let same_name = || Custom::self_signed(UNCHANGED).pem;
+        let options = world.trusting(&[same_name(), authority.pem.clone(), same_name()].concat());
+        world.check_client(&options, &authority.issue_version_1_with(key(), UNCHANGED), Ok(())).await;
+    }
+    // The authority may be of version 1, too, and may itself be the client.
+    let authority = Custom::self_signed(UNCHANGED).issue_version_1(UNCHANGED);
+    let options = world.trusting(&authority.pem);
+    world.check_client(&options, &authority.issue_version_1(UNCHANGED), Ok(())).await;
+    world.check_client(&options, &authority, Ok(())).await;
+}
+
+#[tokio::test]
+async fn an_invalid_version_1_client_certificate_is_refused() {
+    let world = World::new();
+    let authority = Custom::self_signed(UNCHANGED);
+    let base = world.trusting(&authority.pem);
+    let stranger = Custom::self_signed(|params| params.distinguished_name.push(DnType::CommonName, "other"));
+    let intermediate =
+        authority.issue("team", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
+    let behind = |issuer: &Custom| {
+        let custom = issuer.issue_version_1(UNCHANGED);
+        Custom { pem: custom.pem + &issuer.pem, ..custom }
+    };
+    for (custom, reason) in [
+        (authority.issue_version_1(EXPIRED), "expired"),
+        (authority.issue_version_1(NOT_YET_VALID), "not valid yet"),
+        (stranger.issue_version_1(UNCHANGED), "not signed by a trusted authority"),
+        (behind(&Custom::self_signed(UNCHANGED)), "of its authority is wrong"),
+        (behind(&intermediate), "only if its issuer is in trusted-ca-file"),
+    ] {
+        world.check_client(&base, &custom, Err(reason)).await;
+    }
+    let with_extension = authority.issue_version_1(FOR_CLIENTS);
+    check_rustls_client(&base, &with_extension.pem, &with_extension.key, Err("not X.509 version 3")).await;
+    let old = authority.issue_version_1(UNCHANGED);
+    for (options, expected) in [
+        (TlsOptions { crl_file: world.file(&authority.revoke(&old)), ..base.clone() }, Err("was revoked")),
+        (TlsOptions { allowed_cn: vec!["old".into()], ..base.clone() }, Ok(())),
+        (TlsOptions { allowed_cn: vec!["self".into()], ..base.clone() }, Err("allowed names")),
+        (TlsOptions { allowed_hostname: vec!["old".into()], ..base.clone() }, Err("allowed names")),
+    ] {
+        world.check_client(&options, &old, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn the_issuer_of_a_version_1_certificate_must_be_allowed_to_sign_it() {
+    let world = World::new();
+    let constrained: Change = |params| {
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("example.test".into())];
+        params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+    };
+    let cases: [(Change, _); 10] = [
+        (|params| params.key_usages = vec![KeyUsagePurpose::KeyCertSign], Ok(())),
+        (FOR_CLIENTS, Ok(())),
+        (|params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature], Err("may not sign")),
+        (|params| params.is_ca = IsCa::ExplicitNoCa, Err("may not sign")),
+        (|params| params.is_ca = IsCa::NoCa, Err("may not sign")),
+        (constrained, Err("has name constraints")),
+        (EXPIRED, Err("expired")),
+        (NOT_YET_VALID, Err("not valid yet")),
+        (FOR_SERVERS, Err("extended key usage")),
+        (UNKNOWN_CRITICAL_EXTENSION, Err("UnsupportedCriticalExtension")),
+    ];
+    for (change, expected) in cases {
+        let authority = Custom::self_signed(change);
+        let old = authority.issue_version_1(UNCHANGED);
+        world.check_client(&world.trusting(&authority.pem), &old, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_server_can_present_a_version_1_certificate_but_it_covers_no_host() {
+    let world = World::new();
+    let authority = Custom::self_signed(UNCHANGED);
+    let old = authority.issue_version_1(|params| params.distinguished_name.push(DnType::CommonName, HOST));
+    let options = TlsOptions { trusted_ca_file: None, ..world.presenting(&old) };
+    let any = connector(&TlsOptions { auto_tls: true, ..TlsOptions::default() });
+    for version in VERSIONS {
+        shake(&Acceptor::new(&options, &only(version), &[]).unwrap(), &any).await.1.unwrap();
+    }
+    for trusted in [&authority, &old] {
+        world.check_server(&world.trusting(&trusted.pem), &old, Err("not X.509 version 3")).await;
+    }
+    let text = refusal(&TlsOptions { key_file: Some(world.server.key.clone()), ..options });
+    assert!(text.contains("cannot be used together") && text.contains("KeyMismatch"), "{text}");
+}
+
+/// A P-521 key that protects nothing.
+const P521_KEY: &str = "\
+-----BEGIN PRIVATE KEY-----
+MIHuAgEAMBAGByqGSM49AgEGBSuBBAAjBIHWMIHTAgEBBEIACaTLHAkzNe1gEDR/
+PQmcy1p2bw6bztbQkl9PFjYTiXnn3Q3gIi2QiYvJwiVINbSiM1H0rOZcPKeRLgzy
+b1nG/U+hgYkDgYYABAF4iG7eT/nMGrRpGsofPX8PlOXpwV0QZ+qNlNeqi3/GdXUF
+TkoQaFTddm5WZFyTk0ZZzgQGjU9iLA77Bw8NEskMrACvhnqq6TcfaSTtTk6csQRk
+1Lx/wvLcFkz2vUoMulvwTRA23PV5HgJunNDRk9YC3uPrqeSa57b4PDOuvXQA3ZKc
+/w==
+-----END PRIVATE KEY-----
+";
+
+#[test]
+fn the_error_for_an_unsupported_key_lists_the_supported_types() {
+    let world = World::new();
+    let text = refusal(&TlsOptions { key_file: world.file(P521_KEY), ..world.server() });
+    assert!(text.contains("unsupported type, use RSA with 2048") && text.contains("key-file="), "{text}");
 }
