@@ -10,17 +10,26 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::task::{JoinError, JoinHandle};
 use tokio_rustls::rustls;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{
+    ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
+};
 
 use super::tls::{Pem, Tls, Trust};
+use super::verify::{MemberRules, webpki_error};
 use crate::error::{Error, Result};
 
 /// ALPN name of HTTP/2, the only protocol used.
 pub(crate) const HTTP_2: &[u8] = b"h2";
+
+/// The key types that ring can sign with, for error messages.
+pub(super) const SUPPORTED_KEYS: &str =
+    "RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
 
 #[derive(Debug)]
 struct Current {
@@ -172,9 +181,12 @@ impl Texts {
             })?;
         let builder = match &tls.trust {
             Trust::AnyCertificate => {
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyMember(provider)))
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyMember(provider.clone())))
             }
-            Trust::Authorities(pem) => builder.with_root_certificates(authorities(pem, &self.authorities)?),
+            Trust::Authorities(pem) => {
+                let rules = member_rules(pem, &self.authorities, provider.clone())?;
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(rules))
+            }
             Trust::System => builder.with_root_certificates(of_the_system()?),
         };
         let mut config = match &tls.identity {
@@ -184,12 +196,18 @@ impl Texts {
                     let place = key.place();
                     Error::invalid(format!("client key cannot be parsed: {error} {place}")).caused_by(error)
                 })?;
-                builder.with_client_auth_cert(chain, secret).map_err(|error| {
+                let secret = provider.key_provider.load_private_key(secret).map_err(|error| {
+                    let text = "client key is damaged or of an unsupported type";
+                    Error::invalid(format!("{text}, use {SUPPORTED_KEYS} {}", key.place())).caused_by(error)
+                })?;
+                let identity = CertifiedKey::new(chain, secret);
+                check_keys_match(&identity).map_err(|error| {
                     let (certificate, key) = (certificate.place(), key.place());
                     let text = "client certificate and key cannot be used together";
                     Error::invalid(format!("{text}: {error} certificate: {certificate} key: {key}"))
                         .caused_by(error)
-                })?
+                })?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             None => builder.with_no_client_auth(),
         };
@@ -208,16 +226,34 @@ fn certificates(pem: &Pem, text: &[u8]) -> Result<Vec<CertificateDer<'static>>> 
     Ok(all)
 }
 
-fn authorities(pem: &Pem, text: &[u8]) -> Result<RootCertStore> {
+/// Checks that a private key belongs to its certificate, which may be of X.509 version 1.
+fn check_keys_match(identity: &CertifiedKey) -> Result<(), rustls::Error> {
+    match identity.keys_match() {
+        // A program's own provider may not expose the public key.
+        Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(()),
+        Err(error) if matches!(webpki_error(&error), Some(webpki::Error::UnsupportedCertVersion)) => {
+            // webpki parses version 1 only as a trust anchor. This does not make the certificate trusted.
+            let parsed = webpki::anchor_from_trusted_cert(identity.end_entity_cert()?).map_err(|_| error)?;
+            match identity.key.public_key() == Some(webpki::spki_for_anchor(&parsed)) {
+                true => Ok(()),
+                false => Err(InconsistentKeys::KeyMismatch.into()),
+            }
+        }
+        result => result,
+    }
+}
+
+fn member_rules(pem: &Pem, text: &[u8], provider: Arc<CryptoProvider>) -> Result<MemberRules> {
     refuse_without_certificate(pem, text)?;
+    let trusted = certificates(pem, text)?;
     let mut roots = RootCertStore::empty();
     // Some bundles mix valid certificates with outdated ones that cannot be parsed.
-    let (taken, _) = roots.add_parsable_certificates(certificates(pem, text)?);
-    if taken == 0 {
-        let text = format!("no usable CA certificate {}", pem.place());
-        return Err(Error::invalid(text));
-    }
-    Ok(roots)
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    let authorities =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().map_err(|error| {
+            Error::invalid(format!("no usable CA certificate {}", pem.place())).caused_by(error)
+        })?;
+    Ok(MemberRules { authorities, trusted })
 }
 
 /// Rejects PEM data that contains no certificate. Otherwise no member would be trusted, and connections would fail with

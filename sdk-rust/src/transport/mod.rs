@@ -23,6 +23,8 @@ mod sync;
 pub(crate) mod tls;
 mod token;
 mod unary_channel;
+#[cfg(feature = "tls")]
+mod verify;
 
 pub(crate) use self::call::{Call, Safety};
 pub(crate) use self::connections::Connections;

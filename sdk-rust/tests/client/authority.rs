@@ -29,7 +29,14 @@ impl Authority {
         self.sign_with(names, |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1))
     }
 
-    fn sign_with(&self, names: &[&str], change: impl Fn(&mut CertificateParams)) -> (String, String) {
+    /// Returns an X.509 version 1 certificate, and its key.
+    pub fn sign_version_1(&self) -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let certificate = CertificateParams::default().signed_by(&key, &self.issuer).unwrap();
+        (folkmoot_harness::to_version_1(&certificate, self.issuer.key()), key.serialize_pem())
+    }
+
+    pub fn sign_with(&self, names: &[&str], change: impl Fn(&mut CertificateParams)) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();

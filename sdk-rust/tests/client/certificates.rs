@@ -17,6 +17,10 @@ use folkmoot_client::{Client, ErrorKind, Tls};
 use folkmoot_harness::Proxy;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_server::{Kv, KvServer};
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    date_time_ymd,
+};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
@@ -24,6 +28,7 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use tonic::{Request, Response, Status};
@@ -66,7 +71,9 @@ impl<'a> Side<'a> {
         };
         let chain = vec![CertificateDer::from_pem_slice(self.shows.0.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(self.shows.1.as_bytes()).unwrap();
-        let mut config = builder.with_single_cert(chain, key).unwrap();
+        // Unlike `with_single_cert`, this allows a key that does not belong to the certificate.
+        let shows = CertifiedKey::new(chain, ring::sign::any_supported_type(&key).unwrap());
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shows)));
         config.alpn_protocols = vec![self.protocol.to_vec()];
         Arc::new(config)
     }
@@ -336,4 +343,111 @@ async fn a_stalled_handshake_times_out() {
     let client = impatient(address, tls);
     let error = soon("the timeout", client.put("k", "")).await.expect_err("the handshake stalls");
     assert_ne!(error.kind(), ErrorKind::Ambiguous, "{error}");
+}
+
+type Change = fn(&mut CertificateParams);
+
+/// Returns a certificate like that of `openssl req -x509`, self-signed with `CA:TRUE`, and its key.
+fn self_signed(key: &KeyPair, change: Change) -> (String, String) {
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    change(&mut params);
+    (params.self_signed(key).unwrap().pem(), key.serialize_pem())
+}
+
+/// Checks in both TLS versions that a client accepts a member, or refuses it for the expected reason.
+async fn check_member(trusted: &str, shows: &(String, String), expected: Result<(), &str>) {
+    for version in [&TLS12, &TLS13] {
+        let member = Member::start(Side { shows: shows.clone(), asks: None, version, protocol: H2 }).await;
+        let (endpoint, tls) = (format!("https://{}", member.address), Tls::from_pem(trusted));
+        match (folkmoot_client::dial(&endpoint, Some(&tls), PATIENCE).await.map(drop), expected) {
+            (Ok(()), Ok(())) => drop(soon("an answer", member.client(tls).get("k")).await.unwrap()),
+            (Err(error), Err(reason)) => assert!(error.to_string().contains(reason), "{reason}: {error}"),
+            (outcome, _) => panic!("{version:?}: expected {expected:?}, got {outcome:?}"),
+        }
+    }
+}
+
+// The cases about the validity period also pin the order of webpki's checks, which the client relies on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_the_member() {
+    use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+    let critical: Change = |params| {
+        let mut extension = CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 99999], vec![5, 0]);
+        extension.set_criticality(true);
+        params.custom_extensions.push(extension);
+    };
+    let expired_for_any: Change = |params| {
+        params.extended_key_usages = vec![Any];
+        params.not_after = date_time_ymd(2001, 1, 1);
+    };
+    let cases: [(Change, _); 9] = [
+        (|_| {}, Ok(())),
+        (|params| params.extended_key_usages = vec![ClientAuth, ServerAuth], Ok(())),
+        (|params| params.extended_key_usages = vec![Any], Ok(())),
+        (|params| params.extended_key_usages = vec![ClientAuth], Err("extended key usage")),
+        (|params| params.not_after = date_time_ymd(2001, 1, 1), Err("expired")),
+        (expired_for_any, Err("expired")),
+        (|params| params.not_before = date_time_ymd(4000, 1, 1), Err("not valid yet")),
+        (
+            |params| params.subject_alt_names = vec![rcgen::SanType::IpAddress([10, 0, 0, 1].into())],
+            Err("not valid for name"),
+        ),
+        (critical, Err("UnsupportedCriticalExtension")),
+    ];
+    for (change, expected) in cases {
+        // The second one has no `CA:TRUE`, and its issuer is not trusted.
+        let leaf = Authority::new().sign_with(&["127.0.0.1"], change);
+        for shows in [self_signed(&KeyPair::generate().unwrap(), change), leaf] {
+            check_member(&shows.0, &shows, expected).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_needs_the_exact_certificate_in_the_ca_file_and_its_key() {
+    let (key, other_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let (trusted, _) = self_signed(&key, |_| {});
+    let other_serial = self_signed(&key, |params| params.serial_number = Some(8.into()));
+    for shows in [self_signed(&other_key, |_| {}), other_serial] {
+        check_member(&trusted, &shows, Err("has CA:TRUE and is not in the CA file")).await;
+    }
+    check_member(&trusted, &(trusted.clone(), other_key.serialize_pem()), Err("signature of the member"))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_1_certificate_can_identify_the_client_but_not_a_member() {
+    let authority = Authority::new();
+    let old = authority.sign_version_1();
+    let load = |key: &str| {
+        let tls = Tls::from_pem(authority.pem.clone()).identity_pem(old.0.clone(), key);
+        Client::builder().endpoints(["https://127.0.0.1:1"]).tls(tls).connect_lazy()
+    };
+    load(&old.1).unwrap();
+    let error = load(&authority.sign_version_1().1).expect_err("the key belongs to another certificate");
+    assert!(error.to_string().contains("cannot be used together"), "{error}");
+    for trusted in [&authority.pem, &old.0] {
+        check_member(trusted, &old, Err("not X.509 version 3")).await;
+    }
+}
+
+/// A P-521 key that protects nothing.
+const P521_KEY: &str = "\
+-----BEGIN PRIVATE KEY-----
+MIHuAgEAMBAGByqGSM49AgEGBSuBBAAjBIHWMIHTAgEBBEIACaTLHAkzNe1gEDR/
+PQmcy1p2bw6bztbQkl9PFjYTiXnn3Q3gIi2QiYvJwiVINbSiM1H0rOZcPKeRLgzy
+b1nG/U+hgYkDgYYABAF4iG7eT/nMGrRpGsofPX8PlOXpwV0QZ+qNlNeqi3/GdXUF
+TkoQaFTddm5WZFyTk0ZZzgQGjU9iLA77Bw8NEskMrACvhnqq6TcfaSTtTk6csQRk
+1Lx/wvLcFkz2vUoMulvwTRA23PV5HgJunNDRk9YC3uPrqeSa57b4PDOuvXQA3ZKc
+/w==
+-----END PRIVATE KEY-----
+";
+
+#[tokio::test]
+async fn the_error_for_an_unsupported_key_lists_the_supported_types() {
+    let tls = Tls::skip_verify().identity_pem(Authority::new().sign(&["client"]).0, P521_KEY);
+    let client = Client::builder().endpoints(["https://127.0.0.1:1"]).tls(tls).connect_lazy();
+    let error = client.expect_err("ring does not support P-521");
+    assert!(error.to_string().contains("unsupported type, use RSA with 2048"), "{error}");
 }

@@ -89,6 +89,17 @@ async fn client_cert_auth_accepts_only_certificates_of_the_trusted_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_certificate_may_be_of_version_1() {
+    for kind in kinds() {
+        let authority = Authority::new();
+        let server = Server::start(kind, &authority, &["127.0.0.1"], true);
+        let shows = |(certificate, key)| Tls::from_pem(authority.pem.clone()).identity_pem(certificate, key);
+        server.answers(shows(authority.sign_version_1())).await;
+        server.refuses(shows(Authority::new().sign_version_1())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn c_7_a_client_logs_in_although_its_certificate_names_a_user() {
     for kind in kinds() {
         let authority = Authority::new();
