@@ -213,14 +213,17 @@ impl Settings {
             None => builder.with_no_client_auth(),
             Some(file) => {
                 let file = Named::new("trusted-ca-file", file);
-                let (authorities, trusted) = file.authorities()?;
-                let authorities =
-                    WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(provider))
-                        .build()
-                        .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
+                let trusted = file.trusted()?;
+                let authorities = Arc::clone(&trusted.authorities);
+                let chains = (!authorities.is_empty())
+                    .then(|| {
+                        WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(provider)).build()
+                    })
+                    .transpose()
+                    .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
                 let (revoked, options) = (revoked.clone().unwrap_or_default(), options.clone());
                 let algorithms = provider.signature_verification_algorithms;
-                let rules = ClientRules { authorities, trusted, algorithms, revoked, options };
+                let rules = ClientRules { chains, trusted, algorithms, revoked, options };
                 builder.with_client_cert_verifier(Arc::new(rules))
             }
         };

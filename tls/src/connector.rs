@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error};
@@ -138,13 +138,8 @@ impl Settings {
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(any))
             }
             Some(file) => {
-                let file = Named::new("trusted-ca-file", file);
-                let (authorities, trusted) = file.authorities()?;
-                let authorities =
-                    WebPkiServerVerifier::builder_with_provider(authorities, Arc::clone(provider))
-                        .build()
-                        .map_err(|error| file.error(&format!("authorities cannot be used: {error}")))?;
-                let rules = ServerRules { authorities, trusted };
+                let trusted = Named::new("trusted-ca-file", file).trusted()?;
+                let rules = ServerRules { trusted, algorithms: provider.signature_verification_algorithms };
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(rules))
             }
             None => builder.with_root_certificates(authorities_of_the_system()),

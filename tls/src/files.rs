@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
@@ -13,6 +12,7 @@ use tokio_rustls::rustls::{Error, InconsistentKeys, RootCertStore};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::error::SUPPORTED_KEYS;
+use crate::trust::Trusted;
 use crate::{TlsError, TlsOptions, version_1};
 
 /// Largest file that is read, in bytes.
@@ -61,16 +61,10 @@ impl Named {
         Ok(all)
     }
 
-    /// Reads the file as a bundle of CA certificates. Returns them as trust anchors, and unchanged.
-    pub fn authorities(&self) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), TlsError> {
-        let certificates = self.certificates()?;
-        let mut authorities = RootCertStore::empty();
-        // Bundles may contain outdated certificates beside valid ones.
-        let (usable, _) = authorities.add_parsable_certificates(certificates.iter().cloned());
-        match usable {
-            0 => Err(self.error("no usable certificate of an authority found")),
-            _ => Ok((Arc::new(authorities), certificates)),
-        }
+    /// Reads the file as a bundle of trusted certificates.
+    pub fn trusted(&self) -> Result<Trusted, TlsError> {
+        Trusted::new(self.certificates()?)
+            .ok_or_else(|| self.error("no usable certificate of an authority found"))
     }
 }
 

@@ -513,6 +513,26 @@ async fn a_certificate_in_the_ca_file_is_accepted_while_it_is_valid_for_its_purp
 }
 
 #[tokio::test]
+async fn only_an_authority_in_the_ca_file_can_sign_for_others() {
+    let (world, refused) = (World::new(), Err("not signed by"));
+    let cases: [(Change, _); 4] = [
+        (UNCHANGED, Ok(())),
+        (|params| params.is_ca = IsCa::ExplicitNoCa, refused),
+        (|params| params.is_ca = IsCa::NoCa, refused),
+        (|params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature], refused),
+    ];
+    let other = Custom::self_signed(|params| params.distinguished_name.push(DnType::CommonName, "other"));
+    for (change, expected) in cases {
+        let user = Custom::self_signed(change);
+        let forged = user.issue("root", UNCHANGED);
+        for pem in [user.pem.clone(), format!("{}{}", user.pem, other.pem)] {
+            world.check_client(&world.trusting(&pem), &forged, expected).await;
+            world.check_server(&world.trusting(&pem), &forged, expected).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_certificate_that_only_resembles_one_in_the_ca_file_is_refused() {
     let world = World::new();
     let trusted = Custom::self_signed(UNCHANGED);

@@ -1,13 +1,46 @@
-//! Certificates that etcd accepts although webpki builds no chain for them. The rules follow Go's `crypto/x509`.
+//! Trust in the certificates of `trusted-ca-file`, where the rules of etcd (Go's `crypto/x509`) differ from webpki's.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{CertificateError, Error};
+use tokio_rustls::rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
 use crate::version_1;
+
+/// The certificates of a CA file.
+#[derive(Debug)]
+pub(crate) struct Trusted {
+    pub certificates: Vec<CertificateDer<'static>>,
+    /// Subjects of all certificates. A server sends them, so that a client can choose its certificate.
+    pub subjects: Vec<DistinguishedName>,
+    /// The certificates that may sign others; possibly none. webpki would accept any certificate as an issuer, so that
+    /// a user whose own certificate is in the file could issue one for another user.
+    pub authorities: Arc<RootCertStore>,
+}
+
+impl Trusted {
+    /// Returns `None` if no certificate can be parsed. Bundles may contain outdated certificates beside valid ones.
+    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
+        let (mut all, mut authorities) = (RootCertStore::empty(), RootCertStore::empty());
+        all.add_parsable_certificates(certificates.iter().cloned());
+        authorities.add_parsable_certificates(certificates.iter().filter(|der| may_sign(der)).cloned());
+        (!all.is_empty()).then(|| Self {
+            certificates,
+            subjects: all.subjects(),
+            authorities: Arc::new(authorities),
+        })
+    }
+}
+
+/// Returns whether a trusted certificate may sign others. Version 1 has no extensions that could forbid it.
+pub(crate) fn may_sign(der: &CertificateDer<'_>) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    (version_1::parse(der).is_some() || certificate.is_ca())
+        && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+}
 
 /// The side of a connection that a certificate identifies.
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -15,7 +15,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::revocation::{Revoked, ids};
-use crate::trust::{Purpose, check_usable};
+use crate::trust::{Purpose, Trusted, check_usable};
 use crate::version_1::{self, verify_tls12_signature, verify_tls13_signature};
 use crate::{Certificate, TlsOptions};
 
@@ -33,9 +33,9 @@ pub(crate) async fn with_sent_certificate<F: Future>(handshake: F) -> (F::Output
 /// Verifies the certificates of clients: trusted or signed by an authority, not revoked, with an allowed name.
 #[derive(Debug)]
 pub(crate) struct ClientRules {
-    pub authorities: Arc<dyn ClientCertVerifier>,
-    /// The certificates in `trusted-ca-file`.
-    pub trusted: Vec<CertificateDer<'static>>,
+    /// Verifies chains; `None` if no trusted certificate is an authority.
+    pub chains: Option<Arc<dyn ClientCertVerifier>>,
+    pub trusted: Trusted,
     pub algorithms: WebPkiSupportedAlgorithms,
     pub revoked: Arc<Revoked>,
     pub options: TlsOptions,
@@ -43,7 +43,7 @@ pub(crate) struct ClientRules {
 
 impl ClientCertVerifier for ClientRules {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.authorities.root_hint_subjects()
+        &self.trusted.subjects
     }
 
     fn verify_client_cert(
@@ -56,12 +56,22 @@ impl ClientCertVerifier for ClientRules {
         // This fails if the handshake is not running inside `with_sent_certificate`, but then no caller needs the
         // certificate.
         let _ = SENT.try_with(|sent| sent.replace(Some(certificate.clone())));
-        if self.trusted.contains(end_entity) {
+        if self.trusted.certificates.contains(end_entity) {
             check_usable(end_entity, Purpose::Client, now)?;
         } else if version_1::parse(end_entity).is_some() {
-            version_1::verify_client(end_entity, intermediates, &self.trusted, &self.algorithms, now)?;
+            version_1::verify_client(
+                end_entity,
+                intermediates,
+                &self.trusted.certificates,
+                &self.algorithms,
+                now,
+            )?;
         } else {
-            self.authorities.verify_client_cert(end_entity, intermediates, now)?;
+            self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(
+                end_entity,
+                intermediates,
+                now,
+            )?;
         }
         if self.revoked.contains_any(&ids([end_entity].into_iter().chain(intermediates))) {
             return Err(CertificateError::Revoked.into());
@@ -90,16 +100,15 @@ impl ClientCertVerifier for ClientRules {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authorities.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
 /// Verifies the certificates of servers: signed by an authority or trusted themselves, and valid for the host.
 #[derive(Debug)]
 pub(crate) struct ServerRules {
-    pub authorities: Arc<dyn ServerCertVerifier>,
-    /// The certificates in `trusted-ca-file`.
-    pub trusted: Vec<CertificateDer<'static>>,
+    pub trusted: Trusted,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for ServerRules {
@@ -108,14 +117,17 @@ impl ServerCertVerifier for ServerRules {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusted.contains(end_entity) {
-            return self.authorities.verify_server_cert(end_entity, intermediates, name, ocsp_response, now);
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        if self.trusted.certificates.contains(end_entity) {
+            check_usable(end_entity, Purpose::Server, now)?;
+        } else {
+            let (authorities, algorithms) = (&self.trusted.authorities, self.algorithms.all);
+            verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)?;
         }
-        check_usable(end_entity, Purpose::Server, now)?;
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+        verify_server_name(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -125,7 +137,7 @@ impl ServerCertVerifier for ServerRules {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -134,11 +146,11 @@ impl ServerCertVerifier for ServerRules {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authorities.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

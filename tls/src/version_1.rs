@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 use crate::TlsError;
 use crate::error::explain_tls;
-use crate::trust::{Purpose, check_usable};
+use crate::trust::{Purpose, check_usable, may_sign};
 
 /// Parses a certificate; `None` unless it is a well-formed one of version 1.
 pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
@@ -75,10 +75,7 @@ fn check_issuer(der: &CertificateDer<'_>, issuer: &X509Certificate<'_>, now: Uni
     };
     check_usable(der, Purpose::Client, now)
         .map_err(|error| refuse(&format!("cannot be used: {}", explain_tls(&error))))?;
-    let is_authority = parse(der).is_some() || issuer.is_ca();
-    let may_sign =
-        issuer.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
-    if !is_authority || !may_sign {
+    if !may_sign(der) {
         return Err(refuse("may not sign certificates, it needs CA:TRUE and keyCertSign"));
     }
     if !matches!(issuer.name_constraints(), Ok(None)) {
