@@ -29,7 +29,7 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
         let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
-        // Drop `grpcgateway-*` too. etcd marks gateway calls with those keys, but this server uses `FromGateway`.
+        // Drop `grpcgateway-*` too. etcd marks gateway calls with those keys, but this server needs no mark.
         if RESERVED.contains(&key) || key.starts_with("grpcgateway-") {
             continue;
         }

@@ -42,10 +42,6 @@ pub use websocket::{WebSocket, accept as accept_websocket, is_upgrade};
 use crate::http::{RequestBody, ResponseBody};
 use crate::observe::metrics;
 
-/// A request extension that marks calls from the gateway. Client certificates do not authenticate these calls.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FromGateway;
-
 /// A gateway request that is being answered.
 pub struct Call {
     method: &'static schema::Method,
@@ -81,7 +77,6 @@ pub fn open(
     *request.uri_mut() = method.uri.clone();
     *request.headers_mut() = metadata;
     *request.extensions_mut() = head.extensions;
-    request.extensions_mut().insert(FromGateway);
     Ok((Call { method, deadline }, request))
 }
 

@@ -74,6 +74,11 @@ impl RequestBody {
         Self::new(Source::Json(Box::new(body)), idle_timeout)
     }
 
+    /// Returns whether the call came through the gateway. Client certificates do not authenticate such a call.
+    pub fn is_from_gateway(&self) -> bool {
+        matches!(self.source, Source::Json(_))
+    }
+
     fn new(source: Source, idle_timeout: Option<Duration>) -> Self {
         Self { source, charge: current_usage().charge(0), idle_timeout, idle_until: None }
     }

@@ -32,7 +32,7 @@ use super::txn_size::has_too_many_ops;
 use super::unary::{self, Received, failed, receive};
 use super::{deadline, plain, reworded};
 use crate::api;
-use crate::gateway::{self, AccessRules, FromGateway, JsonBody, Security, WebSocket};
+use crate::gateway::{self, AccessRules, JsonBody, Security, WebSocket};
 use crate::node::{CallError, NodeHandle};
 use crate::observe::metrics::{Call, CountedResponse, Limit, limited, limited_for};
 use crate::observe::request::ObservedRequest;
@@ -290,7 +290,7 @@ impl Services {
         if path == "/etcdserverpb.Auth/Authenticate" || path.starts_with("/grpc.health.v1.Health/") {
             return Ok(Caller::Anonymous);
         }
-        let is_gateway = request.extensions().get::<FromGateway>().is_some();
+        let is_gateway = request.body().is_from_gateway();
         let authenticator = self.node.authenticator();
         let caller = authenticator.caller(&self.node, request.headers(), is_gateway).await;
         if caller == Err(CallError::Answer(Error::InvalidAuthToken)) {
