@@ -15,7 +15,7 @@ use folkmoot_tls::{AcceptError, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::http::{Connection, Router, ServeOptions, Serves};
+use crate::http::{Connection, Router, ServeOptions, Serves, when_woken};
 use crate::listener::{Accepted, Listener, Registered, Service};
 use crate::node::{NodeHandle, ReplyQueue};
 use crate::observe::metrics::{Limit, limited_for};
@@ -136,7 +136,7 @@ async fn serve(
                         // Check for a close request first: polling the connection once more could let it allocate more
                         // memory.
                         biased;
-                        () = admitted.usage.must_close() => {}
+                        () = when_woken(admitted.usage.must_close()) => {}
                         () = served => {}
                     }
                     drop((open, admitted));

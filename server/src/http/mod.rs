@@ -18,6 +18,7 @@ mod serve;
 mod serves;
 mod txn_size;
 mod unary;
+mod when_woken;
 
 #[doc(hidden)]
 pub use authority::AnyAuthority;
@@ -29,6 +30,7 @@ pub use router::Router;
 pub use serve::{Connection, ServeOptions};
 pub use serves::Serves;
 pub use unary::{PREFIX_BYTES, Received, frame_message, too_large};
+pub use when_woken::when_woken;
 
 use http::Response;
 use tonic::Status;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use folkmoot_tls::Stream;
+use futures_util::future::{Either, select};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::sync::watch;
@@ -13,6 +14,7 @@ use super::authority::AnyAuthority;
 use super::fair::{Fair, Turn};
 use super::frames::FrameLimits;
 use super::router::Router;
+use super::when_woken;
 use crate::config::ClientLimits;
 use crate::observe::metrics::{Limit, limited_for};
 use crate::work::Usage;
@@ -88,13 +90,14 @@ impl Connection {
         );
         tokio::pin!(connection);
         let served = async {
-            let ended = tokio::select! {
-                ended = connection.as_mut() => ended,
-                () = silence(usage, limits.header_timeout) => {
+            let interruption = when_woken(interruption(usage, limits.header_timeout, &mut self.stopping));
+            let ended = match select(interruption, connection.as_mut()).await {
+                Either::Right((ended, _)) => ended,
+                Either::Left((Interruption::Silence, _)) => {
                     limited_for(Limit::SlowHeaders, usage.peer);
                     Err("client sent no request".into())
                 }
-                () = stopped(&mut self.stopping) => {
+                Either::Left((Interruption::Stop, mut connection)) => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
@@ -113,15 +116,30 @@ impl Connection {
     }
 }
 
+/// Reason why the server ends a connection.
+enum Interruption {
+    /// The client has not sent its first bytes in time.
+    Silence,
+    /// The server stops.
+    Stop,
+}
+
+async fn interruption(
+    usage: &Usage,
+    timeout: Duration,
+    stopping: &mut watch::Receiver<bool>,
+) -> Interruption {
+    tokio::select! {
+        () = silence(usage, timeout) => Interruption::Silence,
+        // An error means that the server is gone.
+        _ = stopping.wait_for(|stopping| *stopping) => Interruption::Stop,
+    }
+}
+
 /// Completes only if the client has not sent its first bytes within `timeout`.
 async fn silence(usage: &Usage, timeout: Duration) {
     tokio::time::sleep(timeout).await;
     if usage.received_bytes.load(Relaxed) >= FIRST_BYTES {
         std::future::pending::<()>().await;
     }
-}
-
-async fn stopped(stopping: &mut watch::Receiver<bool>) {
-    // An error means that the server is gone.
-    let _ = stopping.wait_for(|stopping| *stopping).await;
 }
