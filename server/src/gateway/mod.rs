@@ -88,8 +88,7 @@ impl Call {
         mut counted: metrics::Call,
     ) -> Response<ResponseBody> {
         let code = metrics::initial_code(&response);
-        let mut response =
-            response::convert(response, self.method, self.deadline.map(tokio::time::sleep_until)).await;
+        let mut response = response::convert(response, self.method, self.deadline).await;
         match response.body_mut() {
             ResponseBody::Json(body) if self.method.client_streams => body.counted = Some(counted),
             _ => counted.end(code),

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, Bytes};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame};
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 use tonic::{Code, Status};
 
 use super::encode::{Encoder, Step};
@@ -26,7 +26,7 @@ const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-con
 pub async fn convert(
     response: Response<ResponseBody>,
     method: &'static Method,
-    deadline: Option<Sleep>,
+    deadline: Option<Instant>,
 ) -> Response<ResponseBody> {
     if let Some(status) = Status::from_header_map(response.headers()) {
         return first_error(&status, method);
@@ -127,8 +127,8 @@ pub struct JsonResponse {
 }
 
 impl JsonResponse {
-    fn new(source: ResponseBody, method: &'static Method, deadline: Option<Sleep>) -> Self {
-        let deadline = deadline.map(Box::pin);
+    fn new(source: ResponseBody, method: &'static Method, deadline: Option<Instant>) -> Self {
+        let deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
         Self {
             source,
             method,

@@ -44,6 +44,19 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses of at least this size are encoded on a blocking thread.
 const LARGE_ANSWER_BYTES: usize = 1 << 20;
 
+/// A request on its way to its handler. It is boxed, because each `async fn` that it passes would otherwise copy its
+/// several hundred bytes into a cold part of the call's future.
+type Boxed<B> = Box<Request<B>>;
+
+/// Result of [`Services::open_json`].
+type OpenedJson = Result<(gateway::Call, Boxed<RequestBody>), Box<Response<ResponseBody>>>;
+
+/// Frees the box at once. After `*request`, it would stay allocated until the caller returns.
+#[expect(clippy::boxed_local, reason = "freeing the box is the purpose")]
+fn unbox<B>(request: Boxed<B>) -> Request<B> {
+    *request
+}
+
 /// The services of one runtime. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
@@ -120,7 +133,7 @@ impl Router {
         // Charge for the largest possible message: the WebSocket library buffers a whole one without reporting its
         // size.
         let _counted = (self.usage().begin_call(), self.usage().charge(self.services.receive_bytes_max));
-        let answer = |request| self.services.answer_json(request);
+        let answer = |request| self.services.answer_json(self.services.open_json(request));
         let serve = websocket.serve(self.services.receive_bytes_max, answer);
         work::call(Arc::clone(&self.client), serve).await;
     }
@@ -143,11 +156,13 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         if let Some(refusal) = serves.refuse(is_grpc) {
             return Box::pin(std::future::ready(Ok(counted.respond(SentBody::wrap(refusal, open)))));
         }
+        let request = Box::new(request);
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
             return boxed_call(client, move || async move {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
-                let request = RequestBody::of(request, limit, idle_timeout, services.node.metrics());
+                let request =
+                    Box::new(RequestBody::of(unbox(request), limit, idle_timeout, services.node.metrics()));
                 let response = services.answer(request).await;
                 Ok(counted.respond(SentBody::wrap(response, open)))
             });
@@ -181,7 +196,7 @@ impl Services {
     /// Answers a request that is not gRPC.
     async fn answer_plain(
         &self,
-        request: Request<Incoming>,
+        request: Boxed<Incoming>,
         websocket: &Mutex<Option<WebSocket>>,
     ) -> Response<ResponseBody> {
         let origin = match self.access.check(&request, self.security()) {
@@ -195,14 +210,14 @@ impl Services {
             return origin.add_to(Box::pin(plain::answer(&self.node, request.method(), request.uri())).await);
         }
         origin.add_to(match gateway::is_upgrade(request.headers()) {
-            true => match gateway::accept_websocket(request) {
+            true => match gateway::accept_websocket(*request) {
                 Ok((response, accepted)) => {
                     *websocket.lock() = Some(accepted);
                     response
                 }
                 Err(response) => *response,
             },
-            false => self.answer_json(request.map(JsonBody::Http)).await,
+            false => self.answer_json(self.open_json(unbox(request).map(JsonBody::Http))).await,
         })
     }
 
@@ -218,18 +233,26 @@ impl Services {
         }
     }
 
-    /// Handles a JSON gateway request.
-    async fn answer_json(&self, request: Request<JsonBody>) -> Response<ResponseBody> {
-        match gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout) {
+    /// Converts a gateway request to a gRPC request, or returns the response that refuses it.
+    fn open_json(&self, request: Request<JsonBody>) -> OpenedJson {
+        let (call, request) =
+            gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout)?;
+        Ok((call, Box::new(request)))
+    }
+
+    /// Handles a gateway request.
+    async fn answer_json(&self, opened: OpenedJson) -> Response<ResponseBody> {
+        match opened {
             Ok((call, request)) => {
                 let counted = Call::begin(self.node.metrics(), request.uri().path());
-                call.close(self.answer(request).await, counted).await
+                let response = self.answer(request).await;
+                call.close(response, counted).await
             }
             Err(response) => *response,
         }
     }
 
-    async fn answer(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
+    async fn answer(&self, request: Boxed<RequestBody>) -> Response<ResponseBody> {
         let exceeded = || failed(Status::deadline_exceeded("context deadline exceeded"));
         let uri = request.uri().clone();
         let mut observed = ObservedRequest::begin(&self.node, uri.path(), request.headers(), self.slow);
@@ -247,7 +270,7 @@ impl Services {
 
     async fn dispatch(
         &self,
-        mut request: Request<RequestBody>,
+        mut request: Boxed<RequestBody>,
         observed: &mut ObservedRequest<'_>,
     ) -> Response<ResponseBody> {
         if let Err(status) = api::check_call(&self.node, request.uri().path(), request.headers()) {
@@ -278,7 +301,7 @@ impl Services {
                 request.extensions_mut().insert(caller);
                 // Box this rarely used path to keep the enclosing future small, because every call allocates and copies
                 // that future.
-                Box::pin(self.by_tonic(request)).await
+                Box::pin(self.by_tonic(*request)).await
             }
         }
     }
@@ -301,7 +324,7 @@ impl Services {
 
     async fn unary<Q, A, F>(
         &self,
-        request: Request<RequestBody>,
+        request: Boxed<RequestBody>,
         call: impl FnOnce(Received<Q>) -> F,
     ) -> Response<ResponseBody>
     where
@@ -309,7 +332,7 @@ impl Services {
         A: Message + 'static,
         F: Future<Output = Result<A, Status>>,
     {
-        let (is_txn, mut body) = (request.uri().path() == TXN, request.into_body());
+        let (is_txn, mut body) = (request.uri().path() == TXN, unbox(request).into_body());
         let received = unary::receive_bytes(&mut body, self.receive_bytes_max).await.and_then(|encoded| {
             if is_txn && has_too_many_ops(&encoded, self.node.settings().config.max_txn_ops) {
                 limited(Limit::TxnOps);
@@ -328,8 +351,8 @@ impl Services {
     }
 
     /// Like [`Self::unary`], but encodes a long response incrementally as it is sent.
-    async fn range(&self, caller: &Caller, request: Request<RequestBody>) -> Response<ResponseBody> {
-        let mut body = request.into_body();
+    async fn range(&self, caller: &Caller, request: Boxed<RequestBody>) -> Response<ResponseBody> {
+        let mut body = unbox(request).into_body();
         let answer = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
             Ok(range) => self.kv.range_or_pieces(caller, range.message).await,
             Err(status) => Err(status),
@@ -341,8 +364,8 @@ impl Services {
         }
     }
 
-    async fn range_stream(&self, caller: &Caller, request: Request<RequestBody>) -> Response<ResponseBody> {
-        let mut body = request.into_body();
+    async fn range_stream(&self, caller: &Caller, request: Boxed<RequestBody>) -> Response<ResponseBody> {
+        let mut body = unbox(request).into_body();
         let call = OngoingCall::current();
         let messages = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
             Ok(range) => self.kv.range_stream(caller, range.message).await,
