@@ -171,7 +171,7 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
         return Err(Failure::usage("--mark-compacted and a --bump-revision above 0 must be given together"));
     }
     let changes = RestoreChanges { drop_auth: args.drop_auth, revision_bump: args.bump_revision };
-    let data_dir = args.data_dir.unwrap_or_else(|| format!("{}.folkmoot", args.name).into());
+    let data_dir = args.data_dir.unwrap_or_else(|| crate::serve::default_data_dir(&args.name));
     let config = Config {
         name: args.name,
         storage_engine: args.storage_engine,

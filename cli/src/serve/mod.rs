@@ -23,6 +23,7 @@ mod settings;
 
 pub use discovery::resolver;
 pub use line::is_flag;
+pub use settings::default_data_dir;
 
 use line::Request;
 use settings::{Chosen, Given, SETTINGS, choose};

@@ -99,6 +99,9 @@ async fn a_bumped_revision_compacts_the_history_and_survives_a_restart() {
     let config = Config { wal_dir: Some(dir.path().join("wal")), ..Config::alone_in(dir.path().join("new")) };
     let changes = RestoreChanges { revision_bump: 1_000_000_000, ..RestoreChanges::default() };
     assert_eq!(restore(backup.path(), &config, changes).unwrap().revision, BUMPED);
+    let second = Config { data_dir: dir.path().join("second"), ..config.clone() };
+    let error = restore(backup.path(), &second, changes).expect_err("two directories never share a log");
+    assert!(error.to_string().contains("--wal-dir") && !second.data_dir.exists(), "{error}");
 
     for (value, revision) in [("4", BUMPED + 1), ("5", BUMPED + 2)] {
         let again = TestServer::start_with(|given| *given = config.clone());

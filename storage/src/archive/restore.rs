@@ -133,14 +133,17 @@ fn build(
     let summary = load(archive, &*engine, rewrite)?;
     engine.flush().map_err(|error| write_error(engine.path(), error))?;
     drop(engine);
+    let open_log =
+        || Wal::open_on(RealDisk::new(&data.wal_dir()), options.identity.into(), WalOptions::default());
     if options.log_start.index.0 > 0 {
         let LogPoint { index, term } = options.log_start;
         let mut batch = BatchBuilder::new();
         batch.push_reset(options.log_start);
         batch.push_hard_state(HardState { term, vote: 0, commit: index });
-        let disk = RealDisk::new(&data.wal_dir());
-        let (mut wal, _) = Wal::open_on(disk, options.identity.into(), WalOptions::default())?;
-        wal.append(&[batch.finish()], true)?;
+        open_log()?.0.append(&[batch.finish()], true)?;
+    } else if options.wal_dir.is_some() {
+        // The first segment marks the folder as used. Otherwise a second restore with the same ids would share the log.
+        open_log()?;
     }
     for path in [data.db_dir(), data.wal_dir(), dir.to_owned()] {
         files::sync_dir(&path)?;

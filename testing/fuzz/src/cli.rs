@@ -1,7 +1,7 @@
 //! The CLI's settings parser, included by path because a binary crate cannot be a dependency. `args` and `failure` are
 //! stubs for the two modules that would otherwise pull in the client commands.
 
-#![allow(dead_code, reason = "the targets use neither the help nor the warnings")]
+#![allow(dead_code, unused_imports, reason = "the targets use only the parsers")]
 
 #[path = "../../../cli/src/serve/line.rs"]
 pub mod line;

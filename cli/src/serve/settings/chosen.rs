@@ -112,7 +112,7 @@ fn apply(values: Vec<Given>) -> Result<Chosen, String> {
 
 /// Returns `<name>.folkmoot`, or etcd's default `<name>.etcd` if only that exists. If etcd's data is there, the member
 /// then refuses to start, instead of serving an empty store next to it.
-fn default_data_dir(name: &str) -> PathBuf {
+pub fn default_data_dir(name: &str) -> PathBuf {
     let [own, etcd] = ["folkmoot", "etcd"].map(|suffix| PathBuf::from(format!("{name}.{suffix}")));
     if etcd.is_dir() && !own.exists() { etcd } else { own }
 }
