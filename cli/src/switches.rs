@@ -19,7 +19,12 @@ pub fn parse<C: Parser>(mut words: Vec<OsString>) -> Result<C, clap::Error> {
         };
         match rejected_switch(&error, &words) {
             Some((position, flag, true)) => words[position] = flag.into(),
-            Some((position, _, false)) => drop(words.remove(position)),
+            Some((position, flag, false)) => {
+                // The last value wins, so earlier occurrences go, too.
+                let later = words.drain(position..).skip(1).collect::<Vec<_>>();
+                words.retain(|word| word != flag);
+                words.extend(later);
+            }
             None => return Err(error),
         }
     }
@@ -59,6 +64,10 @@ mod tests {
     fn a_switch_takes_a_boolean_after_an_equals_sign() {
         assert_eq!(parsed("--prefix=true"), Ok(Line { prefix: true, ..Line::default() }));
         assert_eq!(parsed("--prefix=false --from-key=1"), Ok(Line { from_key: true, ..Line::default() }));
+        for line in ["--prefix --prefix=false", "--prefix=true --prefix=false"] {
+            assert_eq!(parsed(line), Ok(Line::default()), "{line}");
+        }
+        assert_eq!(parsed("--prefix=false --prefix"), Ok(Line { prefix: true, ..Line::default() }));
         assert_eq!(parsed("--prefix=true --from-key=true"), Err(ErrorKind::ArgumentConflict));
         assert_eq!(parsed("--prefix=perhaps"), Err(ErrorKind::TooManyValues));
     }
