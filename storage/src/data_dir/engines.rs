@@ -79,8 +79,10 @@ pub(super) fn remove_others(dir: &Path, current: EngineNumber) -> Result<(), Sto
     files::remove(&dir.join(POINTER_BESIDE))?;
     let mut removed = false;
     for number in numbers(dir)? {
-        if number != current {
-            files::remove(&dir.join(number.to_string()))?;
+        let path = dir.join(number.to_string());
+        // A file such as `db.20260101` is no engine, and may be a backup.
+        if number != current && path.is_dir() {
+            files::remove(&path)?;
             removed = true;
         }
     }

@@ -10,8 +10,8 @@
 //! snap/   arriving snapshots; emptied at every start
 //! ```
 //!
-//! Other files may be in the directory, as in etcd, and are never changed. A directory without `meta` is refused if a
-//! first start would overwrite or remove data that is not its own.
+//! Entries with other names may be in the directory, as in etcd. A directory without `meta` is refused if it has such
+//! entries, and also one with a name of this list that no interrupted first start has left.
 
 mod engines;
 mod meta;
@@ -358,11 +358,15 @@ fn inspect(dir: &Path) -> Result<Found, StorageError> {
 
 /// Returns whether an interrupted first start may have left this entry of `dir`. Such an entry holds no data.
 fn is_remnant(dir: &Path, name: &str) -> bool {
-    let path = dir.join(name);
-    let Ok(found) = fs::symlink_metadata(&path) else { return false };
+    let is_empty_dir = || is_empty(&dir.join(name)).unwrap_or(false);
+    // A first start creates the lock file before anything else.
+    let was_locked =
+        text::read(&dir.join(LOCK)).is_ok_and(|note| note.is_empty() || note.starts_with(b"pid "));
     match name {
-        LOCK | META_BESIDE => found.is_file(),
-        _ => (found.is_dir() || name == WAL) && is_empty(&path).unwrap_or(false),
+        LOCK | META_BESIDE => was_locked,
+        // The operator may have created it for `--wal-dir`.
+        WAL => is_empty_dir(),
+        _ => was_locked && is_empty_dir(),
     }
 }
 

@@ -63,8 +63,19 @@ fn a_second_process_is_refused_with_the_pid_of_the_lock_holder() {
 
 #[test]
 fn foreign_directories_are_refused_and_untouched() {
-    for name in ["member/snap/db", "wal/0.wal", "tmp/a", "tmp", "snap/a", "boot", "db/a", "db.1/a", "engine"]
-    {
+    for name in [
+        "member/snap/db",
+        "wal/0.wal",
+        "tmp/a",
+        "tmp",
+        "snap/a",
+        "boot",
+        "db/a",
+        "db.1/a",
+        "engine",
+        "LOCK",
+        "meta.new",
+    ] {
         let (dir, is_etcd) = (tempfile::tempdir().expect("temp dir"), name.starts_with("member"));
         fs::write(dir.path().join("notes.txt"), b"precious").expect("write");
         let path = dir.path().join(name);
@@ -88,9 +99,19 @@ fn unrelated_files_stay_in_a_new_directory() {
     // As after a crash just before the end of the first start.
     fs::rename(dir.path().join(META), dir.path().join(META_BESIDE)).expect("rename");
     assert!(DataDir::open(dir.path(), create(OURS)).expect("create").is_new());
-    for name in names {
+    fs::write(dir.path().join("db.20260101"), "db.20260101").expect("write");
+    DataDir::open(dir.path(), create(OURS)).expect("open");
+    for name in names.into_iter().chain(["db.20260101"]) {
         assert_eq!(fs::read_to_string(dir.path().join(name)).expect("is there"), name);
     }
+}
+
+#[test]
+fn an_empty_directory_of_another_program_is_not_taken_over() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    ["lib", TMP].iter().for_each(|name| fs::create_dir(dir.path().join(name)).expect("dir"));
+    let error = DataDir::open(dir.path(), create(OURS)).expect_err("foreign");
+    assert!(matches!(&error, StorageError::ForeignDir { found, .. } if found == TMP), "{error}");
 }
 
 #[test]
