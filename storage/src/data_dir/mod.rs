@@ -10,8 +10,8 @@
 //! snap/   arriving snapshots; emptied at every start
 //! ```
 //!
-//! Entries with other names may be in the directory, as in etcd. A directory without `meta` is refused if it has such
-//! entries, and also one with a name of this list that no interrupted first start has left.
+//! As in etcd, the directory may contain unrelated entries. Next to them, an entry with one of the names above may
+//! belong to another program. A first start then refuses the directory, unless an interrupted start left that entry.
 
 mod engines;
 mod meta;
