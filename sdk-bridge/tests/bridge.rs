@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use folkmoot_bridge::*;
-use support::{Server, eventually, soon};
+use support::{PATIENCE, Server, eventually, soon};
 
 fn client(server: &Server) -> Client {
     let options = ConnectOptions {
@@ -165,18 +165,27 @@ on_each! {
         let client = client(&server);
         let session = session(&client).await;
         let mutex = session.mutex("m/y".into(), MutexOptions::default()).expect("no fork");
-        let mut delivered = 0;
-        for turn in 0..200_u64 {
+        // The delay follows the duration of a call on this machine, so that calls are aborted around their end.
+        let mut delay = Duration::ZERO;
+        let (mut delivered, mut aborted) = (0, 0);
+        while delivered < 30 || aborted < 30 {
             // Spawn the call as a language binding would, so that it can complete without its result ever being
             // collected.
             let mutex = mutex.clone();
             let task = tokio::spawn(async move { mutex.lock(None).await });
-            tokio::time::sleep(Duration::from_micros(turn * 7919 % 4000)).await;
+            // The timers of tokio are too coarse for a fast store.
+            tokio::task::block_in_place(|| std::thread::sleep(delay));
             task.abort();
-            delivered += u32::from(task.await.is_ok());
+            if task.await.is_ok() {
+                delivered += 1;
+                delay /= 2;
+            } else {
+                aborted += 1;
+                delay += delay / 4 + Duration::from_micros(20);
+                assert!(delay < PATIENCE / 4, "an aborted call has kept the lock");
+            }
         }
         eventually("an empty queue", async || (count(&client, "m/y/").await == 0).then_some(())).await;
-        assert!((1..200).contains(&delivered), "{delivered} of 200");
         soon("the lock", mutex.lock(None)).await.expect("is free");
     }
 
