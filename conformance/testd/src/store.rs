@@ -187,7 +187,6 @@ impl Store {
             Kind::Process(program) => program.clone(),
         };
         let name = format!("m{}", self.members.len());
-        let is_folkmoot = program.kind == ProgramKind::Folkmoot;
         let process = folkmoot_harness::Member::alone(program, &name, self.dir.path().join(&name));
         let mut process = process.map_err(Refusal::failed)?;
         let settings = &mut process.settings;
@@ -195,7 +194,7 @@ impl Store {
         settings.flags =
             vec![format!("--heartbeat-interval={HEARTBEAT_MS}"), format!("--election-timeout={ELECTION_MS}")];
         settings.flags.push(format!("--bcrypt-cost={BCRYPT_COST}"));
-        settings.flags.extend(is_folkmoot.then(|| "--unsafe-no-fsync".into()));
+        settings.flags.push("--unsafe-no-fsync".into());
         let admin_port = Port::reserve().map_err(|error| Refusal::failed(error.to_string()))?;
         if let Some(certificates) = &self.certificates {
             settings.flags.extend(certificates.flags(settings.client, admin_port.address()));

@@ -99,9 +99,7 @@ impl Server {
         };
         let process = Process::alone(Program::new(kind, path), name, folder.path().join("data"));
         let mut process = process.expect("there are free ports");
-        if kind == Kind::Folkmoot {
-            process.settings.flags.push("--unsafe-no-fsync".into());
-        }
+        process.settings.flags.push("--unsafe-no-fsync".into());
         Self { kind, process, folder }
     }
 
