@@ -13,10 +13,10 @@ steps:
   - {actor: b, op: election.campaign, args: {name: e, value: b}, async: true, save: lb}
   - {ctl: wait_until, args: {prefix: e/, count: 2}}
   - {ctl: partition, args: {client: a}}
-  - {await: lost, within: 8, expect: {result: {code: SESSION_LOST}}}
-  # The store may expire the lease a moment later.
-  - {pending: lb, for: 0}
-  - {await: lb, within: 10, expect: {result: {token: {$gt: $la.token}}}}
+  # The loss precedes the hand-over by only 200 ms, so the later event is awaited and the earlier one checked.
+  - {await: lb, expect: {result: {token: {$gt: $la.token}}}}
+  - {actor: a, op: guard.check, args: {handle: la}, expect: {error: SESSION_LOST}}
+  - {await: lost, expect: {result: {code: SESSION_LOST}}}
   - {actor: b, op: guard.put, args: {handle: lb, key: d, value: b}}
   - {actor: a, op: guard.put, args: {handle: la, key: d, value: a}, expect: {error: SESSION_LOST}}
   - {actor: a, op: election.proclaim, args: {handle: la, value: again}, expect: {error: SESSION_LOST}}

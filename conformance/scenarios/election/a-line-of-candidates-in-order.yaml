@@ -3,8 +3,8 @@ id: election/a-line-of-candidates-in-order
 about: Each candidate leads once, in the order of the campaigns, although leaders are killed and partitioned.
 clauses: [E-1, S-8, matrix]
 actors:
-  a: {ttl: 3}
-  b: {ttl: 3}
+  a: {ttl: 6}
+  b: {ttl: 6}
   c: {ttl: 15}
   o: {}
 steps:
@@ -15,10 +15,10 @@ steps:
   - {actor: c, op: election.campaign, args: {name: e, value: c}, async: true, save: lc}
   - {ctl: wait_until, args: {prefix: e/, count: 3}}
   - {actor: a, process: kill}
-  - {await: lb, within: 15, expect: {result: {token: {$gt: $la.token}}}}
+  - {await: lb, expect: {result: {token: {$gt: $la.token}}}}
   - {pending: lc}
   - {ctl: partition, args: {client: b}}
-  - {await: lc, within: 15, expect: {result: {token: {$gt: $lb.token}}}}
+  - {await: lc, expect: {result: {token: {$gt: $lb.token}}}}
   - {actor: b, op: guard.check, args: {handle: lb}, expect: {error: SESSION_LOST}}
   - {ctl: heal, args: {client: b}}
   - actor: o

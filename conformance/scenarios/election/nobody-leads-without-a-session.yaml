@@ -4,7 +4,7 @@ about: A candidate whose session is lost while it waits never becomes the leader
 clauses: [E-1, matrix]
 actors:
   a: {ttl: 15}
-  b: {ttl: 3}
+  b: {ttl: 6}
 steps:
   - {actor: a, op: election.campaign, args: {name: e, value: a}, save: la}
   - {actor: b, op: election.campaign, args: {name: e, value: b}, async: true, save: lb}

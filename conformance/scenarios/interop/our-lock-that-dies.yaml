@@ -3,7 +3,7 @@ id: interop/our-lock-that-dies
 about: When a client of the SDK is killed while it holds a lock, etcdctl acquires the lock after the session's TTL.
 clauses: [S-8, interop]
 actors:
-  a: {ttl: 3}
+  a: {ttl: 6}
   f: {foreign: true}
 steps:
   - {actor: a, op: mutex.lock, args: {name: my/lock}, save: ga}

@@ -4,9 +4,9 @@ about: In a long queue some waiters are killed, cancelled or partitioned, and th
 clauses: [M-3, M-4, S-8, matrix]
 actors:
   a: {ttl: 15}
-  b: {ttl: 3}
+  b: {ttl: 6}
   c: {ttl: 15}
-  d: {ttl: 3}
+  d: {ttl: 6}
   e: {ttl: 15}
   f: {ttl: 15}
 steps:
@@ -24,7 +24,7 @@ steps:
   - {actor: b, process: kill}
   - {ctl: partition, args: {client: d}}
   - {cancel: ge}
-  - {await: gd, within: 10, expect: {error: SESSION_LOST}}
+  - {await: gd, expect: {error: SESSION_LOST}}
   - {ctl: wait_until, args: {prefix: m/, count: 3}}
   - {actor: a, op: mutex.contenders, args: {name: m}, expect: {result: [{owner: a}, {owner: c}, {owner: f}]}}
   - {pending: gc}

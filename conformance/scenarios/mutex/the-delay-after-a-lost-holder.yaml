@@ -3,7 +3,7 @@ id: mutex/the-delay-after-a-lost-holder
 about: The lock delay applies after the previous holder's session was lost, and not after an unlock.
 clauses: [M-9]
 actors:
-  a: {ttl: 3}
+  a: {ttl: 6}
   b: {ttl: 20}
   c: {ttl: 20}
 steps:

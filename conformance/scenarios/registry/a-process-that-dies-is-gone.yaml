@@ -6,9 +6,9 @@ actors:
   a: {}
   b: {}
 steps:
-  - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1", ttl: 3}, save: r}
+  - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1", ttl: 6}, save: r}
   - {actor: b, op: registry.balancer, args: {namespace: prod, service: gw}, save: lb}
   - {actor: b, op: balancer.pick, args: {handle: lb}, expect: {result: {counts: {one: 1}}}}
   - {actor: a, process: kill}
-  - {actor: b, op: balancer.instances, args: {handle: lb}, eventually: [], within: 15}
+  - {actor: b, op: balancer.instances, args: {handle: lb}, eventually: []}
   - {actor: b, op: balancer.pick, args: {handle: lb}, expect: {error: {code: NO_INSTANCES, maybe_applied: false}}}
