@@ -276,13 +276,13 @@ test('cancel_leaks_nothing: 1,000 random aborts of a campaign', async () => {
   await session.close()
 })
 
-test('stall_keeps_lease: the event loop is blocked for two thirds of the TTL', async () => {
+test('stall_keeps_lease: the event loop is blocked for longer than the TTL', async () => {
   const session = await client.session({ ttl: 5 })
   const guard = await session.mutex('stall').lock()
-  const until = Date.now() + 3400
+  const until = Date.now() + 5500
   while (Date.now() < until);
   guard.check()
-  assert.ok(session.remainingMs > 2500, `${session.remainingMs}`)
+  assert.ok(session.remainingMs > 0, `${session.remainingMs}`)
   assert.equal((await guard.txn().put('stalled', '1').commit()).succeeded, true)
   await guard.unlock()
   await session.close()

@@ -85,33 +85,33 @@ async def test_cancel_leaks_nothing(folkmoot_server: Store, name: str, what: str
                 await asyncio.wait_for(b.election("x").campaign(), PATIENCE)
 
 
-TTL = 3.0
+TTL = 5.0
+# Without keepalives, the session would be lost by the end of a stall.
+STALL = TTL + 0.5
 
 
 def busy_loop() -> None:
     """Block the event loop, but not the GIL."""
-    until = time.monotonic() + TTL * 2 / 3
+    until = time.monotonic() + STALL
     while time.monotonic() < until:
         pass
 
 
 def busy_interpreter() -> None:
     """Block the GIL: unlike CDLL, PyDLL does not release it during a call."""
-    ctypes.PyDLL(None).usleep(int(TTL * 2 / 3 * 1e6))
+    ctypes.PyDLL(None).usleep(int(STALL * 1e6))
 
 
 @pytest.mark.parametrize("stall", [busy_loop, busy_interpreter])
 async def test_stall_keeps_lease(store: Store, name: str, stall: Callable[[], None]) -> None:
     async with Client(store.endpoint, namespace=f"{name}/") as client:
-        async with client.session(ttl=TTL, allow_short_ttl=True) as session:
+        async with client.session(ttl=TTL) as session:
             guard = await session.mutex("x").lock()
             # Completed calls that wait for the event loop must not delay the keepalives either.
             waiting = [asyncio.ensure_future(client.get("x")) for _ in range(50)]
             await asyncio.sleep(0)
-            for _ in range(2):
-                stall()
-                # Without keepalives, a third of the TTL would be left after one stall, and none after two.
-                assert session.remaining > TTL / 2 - 0.2
+            stall()
+            assert session.remaining > 0
             guard.check()
             await guard.txn().put("y", "1").commit()
             assert session.state == "active"

@@ -160,10 +160,10 @@ fn a_revoked_lease_deletes_its_keys() {
 #[test]
 fn keep_alive_survives_a_server_restart_and_ends_with_the_lease() {
     let mut server = Server::start();
-    let lease = server.text(["lease", "grant", "3"]).split(' ').nth(1).expect("names the lease").to_owned();
+    let lease = server.text(["lease", "grant", "6"]).split(' ').nth(1).expect("names the lease").to_owned();
     let mut keeper = server.spawn(["lease", "keep-alive", &lease]);
     let mut lines = keeper.lines();
-    let renewed = format!("lease {lease} keepalived with TTL(3)");
+    let renewed = format!("lease {lease} keepalived with TTL(6)");
     assert_eq!(lines.next(), renewed);
     server.restart();
     // Four renewals take longer than the TTL.

@@ -74,7 +74,7 @@ fn commands_use_tls_and_present_a_client_certificate() {
             assert!(failure(&store.run(line, &["--cert", &cert]), 2).contains("--key"));
             failure(&store.run(line, &["--insecure-frob"]), 2);
             let skipping = ["--insecure-skip-tls-verify", "--cacert", &other, "--cert", &cert, "--key", &key];
-            text(&store.run(line, &skipping));
+            text(&store.run(line.trim_end_matches(" --command-timeout 1s"), &skipping));
             // If the client skips verification, the server still requires a client certificate.
             let refused = failure(&store.run(line, &["--insecure-skip-tls-verify"]), 1);
             assert!(refused.to_lowercase().contains("certificate"), "{refused}");

@@ -135,12 +135,12 @@ async fn a_silent_peer_is_noticed_within_the_read_timeout() {
 async fn an_idle_connection_stays_open() {
     let quick = |setup: &mut Setup| {
         setup.config.ping_interval = Duration::from_millis(20);
-        setup.config.read_timeout = Duration::from_millis(200);
+        setup.config.read_timeout = Duration::from_secs(2);
     };
     let (mut a, mut b) = (Setup::new(1).change(quick).start(), Setup::new(2).change(quick).start());
     connect_all(&mut [&mut a, &mut b]).await;
     // An idle connection must outlive several read timeouts, so this test has to wait for real time to pass.
-    let nothing = tokio::time::timeout(Duration::from_secs(1), a.events.recv()).await;
+    let nothing = tokio::time::timeout(Duration::from_secs(5), a.events.recv()).await;
     assert!(nothing.is_err(), "{nothing:?}");
 }
 

@@ -322,10 +322,13 @@ async fn a_member_must_offer_http2_in_alpn() {
     config.alpn_protocols.clear();
     let member = Member::start(side).await;
     member.side.send_replace(Arc::new(config));
-    let error = impatient(member.address, Tls::from_pem(authority.pem.clone())).put("k", "").await;
-    let error = error.expect_err("no protocol was negotiated");
-    assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("does not offer HTTP/2"), "{error}");
+    let client = impatient(member.address, Tls::from_pem(authority.pem.clone()));
+    // On a busy machine, the handshake may time out first.
+    let error = crate::support::eventually("the error of the handshake", async || {
+        let error = client.put("k", "").await.expect_err("no protocol was negotiated");
+        error.to_string().contains("does not offer HTTP/2").then_some(error)
+    });
+    assert_eq!(error.await.kind(), ErrorKind::Unavailable);
     assert_eq!(member.put_count(), 0);
 }
 

@@ -195,15 +195,12 @@ on_each! {
         let dir = tempfile::tempdir().unwrap();
         direct.config("gw").publish().set("timeout_ms", "500").commit().await.unwrap();
         let client = support::client(&proxy.endpoint()).await;
-        let open = async |client: &Client| {
-            let typed = client.config("gw").typed::<Gateway>().cache_dir(dir.path());
-            typed.initial_timeout(Duration::from_millis(500)).open().await
-        };
-        open(&client).await.unwrap();
+        let cached = |client: &Client| client.config("gw").typed::<Gateway>().cache_dir(dir.path());
+        cached(&client).initial_timeout(support::PATIENCE).open().await.unwrap();
         proxy.set(Faults::CUT);
         direct.config("gw").publish().set("timeout_ms", "600").commit().await.unwrap();
         let fresh = Client::builder().endpoints([proxy.endpoint()]).connect_lazy().unwrap();
-        let mut watch = open(&fresh).await.unwrap();
+        let mut watch = cached(&fresh).initial_timeout(Duration::from_millis(500)).open().await.unwrap();
         let first = changed(&mut watch, "the cached value").await;
         assert_eq!((first.new.timeout_ms, first.source), (500, Source::DiskCache));
         assert!(matches!(soon("the Stale event", watch.next()).await, Ok(ConfigEvent::Stale)));

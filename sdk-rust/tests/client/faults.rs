@@ -328,7 +328,7 @@ fn paused_child() {
     let Ok(endpoint) = std::env::var("SDK_TEST_PAUSED") else { return };
     futures_executor::block_on(async {
         let client = Client::connect([endpoint]).await.unwrap();
-        let session = client.session().ttl(Duration::from_secs(2)).allow_short_ttl().open().await.unwrap();
+        let session = client.session().ttl(Duration::from_secs(5)).open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
         client.put("child", "holds").await.unwrap();
         // Keep checking the lock and writing, until either the check or the write fails.

@@ -97,16 +97,17 @@ on_each! {
     async fn c_3_a_lost_response_makes_a_write_ambiguous_and_a_read_is_retried(server) {
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
-        proxy.set(Faults::BLACK_HOLE);
+        proxy.set(Faults::HOLD);
         let lost = tokio::spawn({
             let client = client.clone();
-            async move { client.put("k", "v").await }
+            async move { client.put("written-key", "v").await }
         });
         let read = tokio::spawn({
             let client = client.clone();
-            async move { client.get("k").await }
+            async move { client.get("read-key").await }
         });
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        let are_sent = async || (proxy.holds(0, b"written-key") && proxy.holds(0, b"read-key")).then_some(());
+        support::eventually("both requests", are_sent).await;
         proxy.set(Faults::CUT);
         let error = soon("the end of the put", lost).await.unwrap().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Ambiguous, "{error}");

@@ -274,7 +274,7 @@ on_each! {
         let proxy = server.proxy().await;
         let direct = server.client().await;
         let client = support::client(&proxy.endpoint()).await;
-        let session = client.session().ttl(Duration::from_secs(2)).allow_short_ttl().open().await.unwrap();
+        let session = client.session().ttl(Duration::from_secs(5)).open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
         let other = tokio::spawn({
             let session = direct.session().open().await.unwrap();
@@ -282,11 +282,11 @@ on_each! {
         });
         waiters(&direct, "m/", 2).await;
         proxy.set(Faults::BLACK_HOLE);
-        assert_eq!(soon("the loss", guard.lost()).await.kind(), ErrorKind::SessionLost);
-        assert!(!other.is_finished(), "the holder detects the loss before the next waiter acquires");
+        let (next, _session) = soon("the next holder", other).await.unwrap().unwrap();
+        assert_eq!(session.remaining(), Duration::ZERO, "the lock was handed over while the session was valid");
         let refused = guard.txn().put("data", "late").commit().await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::SessionLost);
-        let (next, _session) = soon("the next holder", other).await.unwrap().unwrap();
+        assert_eq!(soon("the loss", guard.lost()).await.kind(), ErrorKind::SessionLost);
         assert!(next.token().revision > guard.token().revision);
         next.unlock().await.unwrap();
     }

@@ -377,9 +377,9 @@ fn c_9_a_blocking_health_check_does_not_delay_keepalives() {
         futures_executor::block_on(async {
             let client = server.client().await;
             let registry = client.registry("prod");
-            let session =
-                client.session().ttl(Duration::from_secs(2)).allow_short_ttl().open().await.unwrap();
-            let long = session.ttl() * 2;
+            let session = client.session().ttl(Duration::from_secs(5)).open().await.unwrap();
+            // Longer than the TTL, even if a keepalive is sent just before the checks begin.
+            let long = session.ttl() + Duration::from_secs(1);
             let (over, ended) = std::sync::mpsc::channel();
             let mut registrations = Vec::new();
             // Register enough blocking health checks to occupy every keepalive thread.

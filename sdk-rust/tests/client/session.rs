@@ -7,8 +7,6 @@ use folkmoot_client::{ErrorKind, LostReason, Put, SessionState};
 use folkmoot_harness::Faults;
 use futures_util::StreamExt as _;
 
-const SHORT: Duration = Duration::from_secs(2);
-
 on_each! {
     async fn s_2_a_session_outlives_its_ttl_while_it_is_renewed(server) {
         let client = server.client().await;
@@ -124,7 +122,7 @@ on_each! {
 
     async fn s_11_the_session_of_a_closed_client_is_left_to_expire(server) {
         let client = server.client().await;
-        let session = client.session().ttl(SHORT).allow_short_ttl().open().await.unwrap();
+        let session = client.session().ttl(Duration::from_secs(5)).open().await.unwrap();
         let held = session.mutex("m").lock().await.unwrap();
         client.close();
         assert_eq!(soon("the end", held.lost()).await.kind(), ErrorKind::Closed);

@@ -62,9 +62,11 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_get_ttl_zero() {
 async fn a_lease_that_is_not_kept_alive_expires_and_deletes_its_keys() {
     let server = TestServer::start();
     let (mut lease, mut kv, mut watcher) = (server.lease().await, server.kv().await, server.watcher().await);
-    let granted = lease.lease_grant(grant(9, 1)).await.unwrap().into_inner();
-    kv.put(pb::PutRequest { lease: granted.id, ..put_request("a", "1") }).await.unwrap();
-    watcher.create(watch_key("a")).await;
+    let granted = lease.lease_grant(grant(9, 3)).await.unwrap().into_inner();
+    let put = kv.put(pb::PutRequest { lease: granted.id, ..put_request("a", "1") }).await.unwrap();
+    // The lease may expire before the watch is created.
+    let start_revision = put.into_inner().header.unwrap().revision + 1;
+    watcher.create(pb::WatchCreateRequest { start_revision, ..watch_key("a") }).await;
     let response = watcher.next().await;
     assert_eq!(response.events[0].r#type(), EventType::Delete);
     let all = lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();

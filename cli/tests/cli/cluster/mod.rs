@@ -77,17 +77,17 @@ fn a_lease_is_kept_alive_when_the_leader_is_lost() {
     let mut members = Members::start(3, "one");
     let leader = members.leader();
     let endpoints = members.endpoints();
-    let lease = run_json(&endpoints, ["lease", "grant", "3"])["ID"].as_i64().expect("is a number");
+    let lease = run_json(&endpoints, ["lease", "grant", "6"])["ID"].as_i64().expect("is a number");
     let lease = format!("{lease:016x}");
     run_text(&endpoints, ["put", "a", "1", "--lease", &lease]);
     let mut command = support::folkmoot(["lease", "keep-alive", &lease, "--endpoints", &endpoints]);
     let mut keeper = support::spawn(&mut command);
     let mut lines = keeper.lines();
-    let renewed = format!("lease {lease} keepalived with TTL(3)");
+    let renewed = format!("lease {lease} keepalived with TTL(6)");
     assert_eq!(lines.next(), renewed);
     members.0[leader].process.kill();
-    // Nine renewals take three times the TTL, enough to try every endpoint.
-    for _ in 0..9 {
+    // Six renewals take twice the TTL, enough to try every endpoint.
+    for _ in 0..6 {
         assert_eq!(lines.next(), renewed);
     }
     assert_eq!(run_text(&endpoints, ["get", "a"]), "a\n1\n");
