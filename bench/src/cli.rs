@@ -30,20 +30,20 @@ pub enum Command {
     Run(RunArgs),
     /// Measure Folkmoot and etcd in turn on this machine, and print the ratios.
     #[command(after_help = "Examples:\n  \
-        folkmoot-bench compare --folkmoot target/dist/folkmoot --etcd /usr/bin/etcd --quick\n  \
-        folkmoot-bench compare --folkmoot target/dist/folkmoot --members 3 --by-thread\n  \
-        folkmoot-bench compare --folkmoot target/dist/folkmoot --etcd /usr/bin/etcd \\\n      \
+        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd /usr/bin/etcd --quick\n  \
+        folkmoot-bench compare --folkmoot target/package/folkmoot --members 3 --by-thread\n  \
+        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd /usr/bin/etcd \\\n      \
         --out-json compare.json --out-md compare.md --work-dir /var/tmp")]
     Compare(CompareArgs),
     /// Grant many leases on a cluster, and keep all of them alive.
     #[command(after_help = "Examples:\n  \
-        folkmoot-bench leases --folkmoot target/dist/folkmoot\n  \
-        folkmoot-bench leases --folkmoot target/dist/folkmoot --leases 100000 --duration 70s")]
+        folkmoot-bench leases --folkmoot target/package/folkmoot\n  \
+        folkmoot-bench leases --folkmoot target/package/folkmoot --leases 100000 --duration 70s")]
     Leases(LeasesArgs),
     /// Fill a cluster, add a member, and measure the leader while the new member catches up.
     #[command(after_help = "Examples:\n  \
-        folkmoot-bench catch-up --folkmoot target/dist/folkmoot\n  \
-        folkmoot-bench catch-up --folkmoot target/dist/folkmoot --etcd /usr/bin/etcd --gib 10")]
+        folkmoot-bench catch-up --folkmoot target/package/folkmoot\n  \
+        folkmoot-bench catch-up --folkmoot target/package/folkmoot --etcd /usr/bin/etcd --gib 10")]
     CatchUp(CatchUpArgs),
     /// Replace the certificate for clients every second under load, and count failed calls.
     Certificates(CertificatesArgs),
@@ -207,6 +207,9 @@ pub struct CompareArgs {
     /// Path of the etcd binary.
     #[arg(long, default_value = "/usr/bin/etcd")]
     pub etcd: PathBuf,
+    /// Measure only Folkmoot.
+    #[arg(long, conflicts_with = "etcd")]
+    pub no_etcd: bool,
     /// Number of members of each cluster.
     #[arg(long, default_value_t = 1, value_parser = parse_members)]
     pub members: usize,

@@ -108,12 +108,13 @@ async fn measure(args: &CompareArgs) -> Result<Comparison, CompareError> {
     let plan = Plan::new(args)?;
     let file_system = output::file_system(&args.work_dir).map_err(CompareError)?;
     let version = |program: &Path| program_version(program).map_err(CompareError);
-    let programs = [version(&args.etcd)?, version(&args.folkmoot)?];
+    let etcd = if args.no_etcd { "no etcd".to_owned() } else { version(&args.etcd)? };
+    let programs = [etcd, version(&args.folkmoot)?];
     let mut bench =
         Bench { args, plan, values: Values::default(), problems: Vec::new(), versions: [None, None] };
     for round in 0..bench.plan.rounds {
         let sides = if round % 2 == 0 { [Side::Etcd, Side::Folkmoot] } else { [Side::Folkmoot, Side::Etcd] };
-        for side in sides {
+        for side in sides.into_iter().filter(|side| *side == Side::Folkmoot || !args.no_etcd) {
             println!("round {}/{}: {}", round + 1, bench.plan.rounds, side.name());
             for setup in [Setup::Shared, Setup::Secure, Setup::LargeValues] {
                 bench.steady(side, setup).await;

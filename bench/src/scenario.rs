@@ -95,14 +95,14 @@ pub async fn measure_each<S: ScenarioResults>(
     args: &ClusterArgs,
     data_bytes: u64,
     more_flags: &[&str],
-    story: impl AsyncFn(Cluster) -> Result<S, Error>,
+    story: impl AsyncFn(&mut Cluster) -> Result<S, Error>,
 ) -> Result<ExitCode, String> {
     let mut results = serde_json::Map::new();
     let sides = [(Side::Folkmoot, args.folkmoot.as_deref()), (Side::Etcd, args.etcd.as_deref())];
     for (side, path) in sides.into_iter().filter_map(|(side, path)| Some((side, path?))) {
         println!("{}, {} member(s)", side.name(), args.members);
-        let result = story(cluster(args, side, path, data_bytes, more_flags).map_err(text)?);
-        let result = result.await.map_err(text)?;
+        let mut cluster = cluster(args, side, path, data_bytes, more_flags).map_err(text)?;
+        let result = story(&mut cluster).await.map_err(text)?;
         let width = result.lines().iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         for (name, value) in result.lines() {
             println!("  {name:width$}  {value}");
@@ -113,6 +113,11 @@ pub async fn measure_each<S: ScenarioResults>(
             }
         }
         results.insert(side.name().to_lowercase(), serde_json::to_value(&result).map_err(text)?);
+        if side == Side::Folkmoot {
+            // The instrumented server of `scripts/dist` writes its profile only if it is not killed.
+            cluster.stop().await.map_err(text)?;
+        }
+        drop(cluster);
         rustix::fs::sync();
     }
     if results.is_empty() {

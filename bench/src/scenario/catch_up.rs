@@ -116,7 +116,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &CatchUpArgs, key_count: u64, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &CatchUpArgs, key_count: u64, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let leader = cluster.leader().await?;
     let endpoint = cluster.members()[leader.index].endpoint();
@@ -145,7 +145,7 @@ async fn measure(args: &CatchUpArgs, key_count: u64, mut cluster: Cluster) -> Re
     let (during, admitted) = run_until(&spec, admitting).await?;
     let (newcomer, serves_after) = admitted?;
     let (before, during) = (sound(before)?, sound(during)?);
-    still_leads(&cluster, leader).await?;
+    still_leads(cluster, leader).await?;
     let newcomer = &cluster.members()[newcomer.index];
     Ok(Results {
         value_bytes: args.value_bytes,

@@ -76,7 +76,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &CertificatesArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &CertificatesArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     let authority = cluster.require_tls()?;
     cluster.start().await?;
     let spec = Spec {

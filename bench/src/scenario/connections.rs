@@ -84,7 +84,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &ConnectionsArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &ConnectionsArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let leader = cluster.leader().await?;
     let member = &cluster.members()[leader.index];
@@ -129,7 +129,7 @@ async fn measure(args: &ConnectionsArgs, mut cluster: Cluster) -> Result<Results
         tokio::time::sleep(Duration::from_secs(1)).await;
         results.rss_after_mib.push(rss_mib()?);
     }
-    still_leads(&cluster, leader).await?;
+    still_leads(cluster, leader).await?;
     Ok(results)
 }
 

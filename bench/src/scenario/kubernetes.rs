@@ -256,7 +256,7 @@ fn at_rate(per_second: f64) -> impl Iterator<Item = Duration> {
     (0..u64::MAX).map(move |number| Duration::from_secs_f64(number as f64 / per_second))
 }
 
-async fn measure(args: &KubernetesArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &KubernetesArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let endpoints: Vec<_> = cluster.members().iter().map(Member::endpoint).collect();
     let pod_count = args.nodes * args.pods_per_node;

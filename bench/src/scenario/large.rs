@@ -114,13 +114,13 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &LargeArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &LargeArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let member = &cluster.members()[0];
     let began = Instant::now();
     fill(member, 0..args.keys, args.value_bytes).await?;
     let filled_per_s = args.keys as f64 / began.elapsed().as_secs_f64();
-    let rounds = compare_gets(args, &cluster).await?;
+    let rounds = compare_gets(args, cluster).await?;
     let used_bytes = member.settled_memory().await?.rss_bytes;
     let disk_bytes = member.status().await?.db_size.unsigned_abs();
     cluster.kill().await?;

@@ -129,7 +129,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &LeasesArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &LeasesArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let leader = cluster.leader().await?;
     let members = || cluster.beginning_with(leader.index);
@@ -169,7 +169,7 @@ async fn measure(args: &LeasesArgs, mut cluster: Cluster) -> Result<Results, Err
     keepers.iter().for_each(|keeper| keeper.end());
     // Keepalives that get no response within `DRAIN` count as unanswered.
     let _ = tokio::time::timeout(DRAIN, async { while streams.join_next().await.is_some() {} }).await;
-    still_leads(&cluster, leader).await?;
+    still_leads(cluster, leader).await?;
 
     let mut total = Recorder::new(window, Loop::Open);
     let lost = keepers.iter().map(|keeper| keeper.add_to(&mut total)).sum();

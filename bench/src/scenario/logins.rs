@@ -64,7 +64,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(args: &LoginsArgs, mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(args: &LoginsArgs, cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let users: Vec<_> = (0..args.users).map(|number| format!("user-{number}")).collect();
     let access = cluster.enable_auth(&users).await?;
@@ -101,7 +101,7 @@ async fn measure(args: &LoginsArgs, mut cluster: Cluster) -> Result<Results, Err
             *counts.entry(outcome).or_default() += 1;
         }
     }
-    still_leads(&cluster, leader).await?;
+    still_leads(cluster, leader).await?;
     Ok(results)
 }
 

@@ -42,7 +42,7 @@ impl ScenarioResults for Results {
     }
 }
 
-async fn measure(mut cluster: Cluster) -> Result<Results, Error> {
+async fn measure(cluster: &mut Cluster) -> Result<Results, Error> {
     cluster.start().await?;
     let leader = cluster.leader().await?.index;
     let gets = |cluster: &Cluster| Spec {
@@ -53,10 +53,10 @@ async fn measure(mut cluster: Cluster) -> Result<Results, Error> {
         pids: cluster.beginning_with(leader).filter_map(Member::pid).collect(),
         ..Spec::default()
     };
-    let voters = sound(run(&gets(&cluster)).await?)?;
+    let voters = sound(run(&gets(cluster)).await?)?;
     for _ in 0..2 {
         let observer = cluster.add(leader, Role::Observer).await?;
         cluster.settle(&observer, leader, JOIN_MAX).await?;
     }
-    Ok(Results { voters, with_observers: sound(run(&gets(&cluster)).await?)? })
+    Ok(Results { voters, with_observers: sound(run(&gets(cluster)).await?)? })
 }
