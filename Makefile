@@ -24,7 +24,7 @@ PARITY := $(TARGET)/release/folkmoot-parity
 # features, and the features depend on the selected packages. Only the code generators are built separately.
 ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen)
 # The release binary does not need the features that these SDKs enable.
-DIST_BUILD := build --profile dist --locked $(ALL) $(addprefix --exclude folkmoot-,python ffi) --bin folkmoot
+DIST_PACKAGES := $(ALL) $(addprefix --exclude folkmoot-,python ffi)
 CARGO_LIBRARIES := $(abspath scripts/cargo-libraries)
 HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
 
@@ -55,7 +55,7 @@ STORES ?= embedded etcd
 # `make run ARGS='...'` passes these arguments to `folkmoot serve`.
 ARGS ?=
 
-.PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist unit sdk python python-wheel \
+.PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist dist-binary unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
 	client-tools generators ffi-dev jvm-dev jvm jvm-bench ruby swift \
 	packages packages-aarch64 jar gem parity actors spring-dev \
@@ -87,7 +87,7 @@ help:
 	@echo 'make bench            compare the speed of Folkmoot and etcd on this machine'
 	@echo 'make verify           check format, lints, generated code and dependencies; changes no files'
 	@echo 'make fix              format, apply lint fixes and generate code'
-	@echo 'make dist             build and test the release binary'
+	@echo 'make dist             build and test the release binary (PGO=no for a faster build)'
 
 setup:
 	@scripts/setup build
@@ -139,13 +139,11 @@ clients:
 check: setup-test
 	scripts/check
 
-# The release binary, with link-time optimisation. It keeps the names of functions for profiles; line tables are in a
-# separate file.
-dist: setup-test
-	$(CARGO) $(DIST_BUILD)
-	mkdir -p $(dir $(DIST))
-	objcopy --only-keep-debug $(TARGET)/dist/folkmoot $(DIST).debug
-	objcopy --strip-debug --add-gnu-debuglink=$(DIST).debug $(TARGET)/dist/folkmoot $(DIST)
+# The release binary, with link-time and profile-guided optimisation. PGO=no compiles it only once, without a profile.
+dist-binary: tools
+	CARGO='$(CARGO)' scripts/dist $(if $(filter no,$(PGO)),,--train-with $(BENCH)) --out $(DIST) -- $(DIST_PACKAGES)
+
+dist: setup-test dist-binary
 	$(MAKE) --no-print-directory oracle crash tour FOLKMOOT=$(DIST)
 	@ls -lh $(DIST) $(DIST).debug
 
@@ -465,9 +463,8 @@ fix: generators
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-test tools
-	$(CARGO) $(DIST_BUILD)
-	$(BENCH) compare --folkmoot $(TARGET)/dist/folkmoot --etcd "$$(scripts/setup which-etcd)" $(ARGS)
+bench: setup-test dist-binary
+	$(BENCH) compare --folkmoot $(DIST) --etcd "$$(scripts/setup which-etcd)" $(ARGS)
 
 clean:
 	$(CARGO) clean
