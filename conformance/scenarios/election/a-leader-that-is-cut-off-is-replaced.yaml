@@ -15,8 +15,8 @@ steps:
   - {ctl: partition, args: {client: a}}
   # The loss precedes the hand-over by only 200 ms, so the later event is awaited and the earlier one checked.
   - {await: lb, expect: {result: {token: {$gt: $la.token}}}}
-  - {actor: a, op: guard.check, args: {handle: la}, expect: {error: SESSION_LOST}}
-  - {await: lost, expect: {result: {code: SESSION_LOST}}}
+  # No call of the leader comes first, because it would report the loss even without a timer.
+  - {await: lost, within: 3, expect: {result: {code: SESSION_LOST}}}
   - {actor: b, op: guard.put, args: {handle: lb, key: d, value: b}}
   - {actor: a, op: guard.put, args: {handle: la, key: d, value: a}, expect: {error: SESSION_LOST}}
   - {actor: a, op: election.proclaim, args: {handle: la, value: again}, expect: {error: SESSION_LOST}}

@@ -284,9 +284,11 @@ on_each! {
         proxy.set(Faults::BLACK_HOLE);
         let (next, _session) = soon("the next holder", other).await.unwrap().unwrap();
         assert_eq!(session.remaining(), Duration::ZERO, "the lock was handed over while the session was valid");
+        // Wait before the transaction, whose check would report the loss even without a timer.
+        let lost = tokio::time::timeout(Duration::from_secs(3), guard.lost()).await.expect("the timer has fired");
+        assert_eq!(lost.kind(), ErrorKind::SessionLost);
         let refused = guard.txn().put("data", "late").commit().await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::SessionLost);
-        assert_eq!(soon("the loss", guard.lost()).await.kind(), ErrorKind::SessionLost);
         assert!(next.token().revision > guard.token().revision);
         next.unlock().await.unwrap();
     }
