@@ -25,6 +25,8 @@ PARITY := $(TARGET)/release/folkmoot-parity
 ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen)
 # The release binary does not need the features that these SDKs enable.
 DIST_PACKAGES := $(ALL) $(addprefix --exclude folkmoot-,python ffi)
+# $(call build_dist,PATH)
+build_dist = CARGO='$(CARGO)' scripts/dist $(if $(filter no,$(PGO)),,--train-with $(BENCH)) --out $1 -- $(DIST_PACKAGES)
 CARGO_LIBRARIES := $(abspath scripts/cargo-libraries)
 HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
 
@@ -55,7 +57,7 @@ STORES ?= embedded etcd
 # `make run ARGS='...'` passes these arguments to `folkmoot serve`.
 ARGS ?=
 
-.PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist dist-binary unit sdk python python-wheel \
+.PHONY: help setup setup-test setup-ruby build tools programs run cluster check test soak dist unit sdk python python-wheel \
 	python-bench python-dev clients node node-dev node-package oracle crash compat software tour sim mutants chaos quick-starts \
 	client-tools generators ffi-dev jvm-dev jvm jvm-bench ruby swift \
 	packages packages-aarch64 jar gem parity actors spring-dev \
@@ -140,10 +142,8 @@ check: setup-test
 	scripts/check
 
 # The release binary, with link-time and profile-guided optimisation. PGO=no compiles it only once, without a profile.
-dist-binary: tools
-	CARGO='$(CARGO)' scripts/dist $(if $(filter no,$(PGO)),,--train-with $(BENCH)) --out $(DIST) -- $(DIST_PACKAGES)
-
-dist: setup-test dist-binary
+dist: setup-test tools
+	$(call build_dist,$(DIST))
 	$(MAKE) --no-print-directory oracle crash tour FOLKMOOT=$(DIST)
 	@ls -lh $(DIST) $(DIST).debug
 
@@ -463,8 +463,9 @@ fix: generators
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-test dist-binary
-	$(BENCH) compare --folkmoot $(DIST) --etcd "$$(scripts/setup which-etcd)" $(ARGS)
+bench: setup-test tools
+	$(call build_dist,$(TARGET)/bench/folkmoot)
+	$(BENCH) compare --folkmoot $(TARGET)/bench/folkmoot --etcd "$$(scripts/setup which-etcd)" $(ARGS)
 
 clean:
 	$(CARGO) clean

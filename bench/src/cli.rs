@@ -94,6 +94,9 @@ pub struct LargeArgs {
     /// Overwrite a quarter of the keys at the end, and measure puts while their old revisions are removed.
     #[arg(long)]
     pub compact: bool,
+    /// Stop the members with SIGTERM before the restart, not with SIGKILL.
+    #[arg(long)]
+    pub clean_restart: bool,
 }
 
 /// Settings of one run.

@@ -94,7 +94,7 @@ impl ScenarioResults for Results {
             ),
             ("memory with full caches", memory(self.used_bytes)),
             ("memory after a start", memory(self.started_bytes)),
-            ("start after kill -9", format!("{:.2} s", self.restart_s)),
+            ("restart", format!("{:.2} s", self.restart_s)),
         ];
         lines.extend(self.during_compaction.iter().map(|puts| {
             ("puts during compaction", format!("{:.0?}, {}", puts.elapsed, latency_line(&puts.latency)))
@@ -123,7 +123,10 @@ async fn measure(args: &LargeArgs, cluster: &mut Cluster) -> Result<Results, Err
     let rounds = compare_gets(args, cluster).await?;
     let used_bytes = member.settled_memory().await?.rss_bytes;
     let disk_bytes = member.status().await?.db_size.unsigned_abs();
-    cluster.kill().await?;
+    match args.clean_restart {
+        true => cluster.stop().await?,
+        false => cluster.kill().await?,
+    }
     let restart_s = cluster.start().await?.as_secs_f64();
     let member = &cluster.members()[0];
     tokio::time::sleep(RELEASED_AFTER).await;
