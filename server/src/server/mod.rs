@@ -291,8 +291,8 @@ impl Drop for Server {
 }
 
 /// Serves until the process receives SIGINT or SIGTERM, then shuts down and re-raises the signal, so that the exit
-/// status reflects it. Returns only on an error, after the member was removed, or if the signal cannot kill the process
-/// (PID 1 in a container). Calls `ready` once the server accepts clients.
+/// status reflects it. Returns only on an error, after the member was removed, if `LLVM_PROFILE_FILE` is set, or if the
+/// signal cannot kill the process (PID 1 in a container). Calls `ready` once the server accepts clients.
 ///
 /// # Errors
 /// The reason why the server did not start, or why it failed.
