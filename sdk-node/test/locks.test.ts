@@ -282,7 +282,7 @@ test('stall_keeps_lease: the event loop is blocked for longer than the TTL', asy
   const until = Date.now() + 5500
   while (Date.now() < until);
   guard.check()
-  assert.ok(session.remainingMs > 0, `${session.remainingMs}`)
+  assert.ok(session.remainingMs > 2500, `${session.remainingMs}`)
   assert.equal((await guard.txn().put('stalled', '1').commit()).succeeded, true)
   await guard.unlock()
   await session.close()

@@ -111,7 +111,7 @@ async def test_stall_keeps_lease(store: Store, name: str, stall: Callable[[], No
             waiting = [asyncio.ensure_future(client.get("x")) for _ in range(50)]
             await asyncio.sleep(0)
             stall()
-            assert session.remaining > 0
+            assert session.remaining > TTL / 2 - 0.2
             guard.check()
             await guard.txn().put("y", "1").commit()
             assert session.state == "active"

@@ -14,7 +14,7 @@ steps:
   - {ctl: wait_until, args: {prefix: e/, count: 2}}
   - {ctl: partition, args: {client: a}}
   # The loss precedes the hand-over by only 200 ms, so the later event is awaited and the earlier one checked.
-  - {await: lb, expect: {result: {token: {$gt: $la.token}}}}
+  - {await: lb, within: 10, expect: {result: {token: {$gt: $la.token}}}}
   # No call of the leader comes first, because it would report the loss even without a timer.
   - {await: lost, within: 3, expect: {result: {code: SESSION_LOST}}}
   - {actor: b, op: guard.put, args: {handle: lb, key: d, value: b}}

@@ -12,7 +12,7 @@ steps:
   - {ctl: wait_until, args: {prefix: m/, count: 2}}
   - {ctl: partition, args: {client: a}}
   # The loss precedes the hand-over by only 200 ms, so the later event is awaited and the earlier one checked.
-  - {await: gb, expect: {result: {token: {$gt: $ga.token}}}}
+  - {await: gb, within: 10, expect: {result: {token: {$gt: $ga.token}}}}
   - {actor: a, op: guard.put, args: {handle: ga, key: d, value: a}, expect: {error: {code: SESSION_LOST, maybe_applied: false}}}
   - {await: lost, expect: {result: {code: SESSION_LOST}}}
   - {actor: b, op: guard.put, args: {handle: gb, key: d, value: b}}

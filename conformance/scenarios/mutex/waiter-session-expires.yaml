@@ -10,7 +10,7 @@ steps:
   - {actor: b, op: mutex.lock, args: {name: m}, async: true, save: fb}
   - {ctl: wait_until, args: {prefix: m/, count: 2}}
   - {ctl: partition, args: {client: b}}
-  - {await: fb, expect: {error: SESSION_LOST}}
+  - {await: fb, within: 15, expect: {error: SESSION_LOST}}
   - {ctl: heal, args: {client: b}}
   - {ctl: wait_until, args: {prefix: m/, count: 1}}
   - {actor: a, op: guard.put, args: {handle: ga, key: d, value: "1"}}

@@ -10,6 +10,6 @@ steps:
   - {ctl: expire, args: {prefix: m/}}
   # Keepalives are at least 4.5 s apart, so the first one must report the loss.
   - {actor: a, op: session.lost, within: 9, expect: {result: {code: SESSION_LOST}}}
-  - {await: lost, expect: {result: {code: {$in: [SESSION_LOST, NOT_HELD]}}}}
+  - {await: lost, within: 2, expect: {result: {code: {$in: [SESSION_LOST, NOT_HELD]}}}}
   - {actor: a, op: guard.put, args: {handle: g, key: d, value: v}, expect: {error: SESSION_LOST}}
   - {ctl: keys, args: {prefix: d}, expect: {result: {count: 0}}}

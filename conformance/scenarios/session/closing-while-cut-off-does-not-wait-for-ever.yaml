@@ -7,6 +7,6 @@ actors:
 steps:
   - {actor: a, op: kv.put, args: {key: k, value: v, lease: session}}
   - {ctl: partition, args: {client: a}}
-  - {actor: a, op: session.close, within: 10, expect: {error: {code: {$any: true}}}}
+  - {actor: a, op: session.close, within: 7, expect: {error: {code: {$any: true}}}}
   - {actor: a, op: session.check, expect: {error: {code: CLOSED}}}
   - {ctl: wait_until, args: {prefix: k, count: 0, within: 15}}

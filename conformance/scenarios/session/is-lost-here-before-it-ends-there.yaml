@@ -9,7 +9,7 @@ steps:
   - {actor: a, op: kv.put, args: {key: k, value: v, lease: session}}
   - {ctl: partition, args: {client: a}}
   # The loss precedes the deletion by only 200 ms, so the later event is awaited and the earlier one checked.
-  - {ctl: wait_until, args: {prefix: k, count: 0}}
+  - {ctl: wait_until, args: {prefix: k, count: 0, within: 8}}
   - {actor: a, op: session.check, expect: {error: {code: SESSION_LOST, retryable: false}}}
   - {actor: a, op: session.lost, expect: {result: {code: SESSION_LOST}}}
   - {actor: a, collect: states, until: {state: lost}}

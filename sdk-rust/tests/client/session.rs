@@ -93,12 +93,12 @@ on_each! {
         session.close().await.unwrap();
     }
 
-    async fn s_5_a_revoked_lease_is_detected_by_the_next_keepalive(server) {
+    async fn s_5_a_revoked_lease_is_detected_within_a_third_of_its_ttl(server) {
         let client = server.client().await;
-        let session = client.session().ttl(Duration::from_secs(15)).open().await.unwrap();
+        let session = client.session().ttl(Duration::from_secs(30)).open().await.unwrap();
         client.lease_revoke(session.lease()).await.unwrap();
-        // Keepalives are 4.5 to 5.5 s apart, so the second one is not sent before this time.
-        let error = tokio::time::timeout(Duration::from_secs(9), session.lost()).await.expect("in time");
+        // The first keepalive is sent after 9 to 11 s. The TTL is long so that a busy machine has 2 s more.
+        let error = tokio::time::timeout(Duration::from_secs(13), session.lost()).await.expect("in time");
         assert_eq!(error.kind(), ErrorKind::SessionLost);
         // Poll, because the loss is reported just before `state()` changes.
         let lost = SessionState::Lost(LostReason::LeaseGone);
