@@ -135,6 +135,32 @@ fn a_failed_leader_transfer_blocks_writes_for_one_election_timeout() {
 }
 
 #[test]
+fn leadership_is_transferred_to_a_member_that_has_not_applied_its_promotion() {
+    let mut world = World::new(1);
+    let leader = world.elect();
+    named(&mut world, leader);
+    world.command(leader, add(2, true));
+    let second = world.join(2);
+    world.pass(3 * SECOND);
+    named(&mut world, second);
+    world.pass(6 * SECOND);
+
+    // The leader commits last, so the commit index and the request to campaign arrive together.
+    world.stuck = vec![MemberId(1)];
+    let promoted = world.command(leader, codec::cluster::member_promote(MemberId(2)));
+    world.stuck.clear();
+    world.finish_log_writes(leader);
+    world.drain(leader);
+    ok(world.answer(leader, promoted));
+    assert!(world.hosts[second].node().status().learner);
+
+    let moved = world.ask(leader, |slot| Input::TransferLeader { slot, target: MemberId(2) });
+    world.pass(Duration::from_millis(200));
+    assert_eq!(world.answer(leader, moved), Some(&Ok(Reply::Transferred)));
+    assert_eq!(world.leader(), Some(second));
+}
+
+#[test]
 fn leadership_is_not_transferred_to_a_corrupt_member() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;

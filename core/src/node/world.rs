@@ -348,13 +348,18 @@ impl World {
 
     /// Makes the outstanding log writes of a member durable.
     pub fn sync(&mut self, at: usize) {
+        self.finish_log_writes(at);
+        self.run();
+    }
+
+    /// Like [`Self::sync`], but carries out no outputs and delivers no messages.
+    pub fn finish_log_writes(&mut self, at: usize) {
         let now = self.now;
         let host = &mut self.hosts[at];
         for write in std::mem::take(&mut host.unsynced) {
             host.log.append(&write.batch);
             host.node.as_mut().unwrap().step(now, Input::WalDone { number: write.number });
         }
-        self.run();
     }
 
     pub fn pass(&mut self, time: Duration) {

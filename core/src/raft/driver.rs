@@ -212,6 +212,7 @@ impl RaftDriver {
         }
         self.draw_election_timeout();
         self.raw.tick();
+        self.repeat_timeout_now();
     }
 
     /// Advances the logical clock by one tick for a member that must not campaign.

@@ -81,6 +81,18 @@ impl RaftDriver {
         self.raw.transfer_leader(target.0);
     }
 
+    /// Sends the target of a leadership transfer the request to campaign again, if its log is complete.
+    ///
+    /// `raft` sends the request only once. It may be lost, and a member ignores it while a membership change, such as
+    /// its own promotion, is not applied yet. Writes would then stay blocked until the transfer is aborted.
+    pub(super) fn repeat_timeout_now(&mut self) {
+        if let Some(target) = self.transferring_to()
+            && self.matched(target) == Some(self.last_index())
+        {
+            self.raw.raft.send_timeout_now(target.0);
+        }
+    }
+
     /// Returns the target of a leadership transfer in progress.
     pub fn transferring_to(&self) -> Option<MemberId> {
         self.raw.raft.lead_transferee.map(MemberId)
