@@ -192,6 +192,7 @@ impl Node {
         } else {
             let given_up = self.raft.role() == Role::Leader && self.raft.transferring_to().is_none();
             match (given_up, transfer.named) {
+                (true, true) if self.may_still_win(transfer.target) => return,
                 (true, true) => Err(Error::LeaderTransferTimeout),
                 (true, false) => {
                     if let Some(next) = self.hand_over()
@@ -207,6 +208,12 @@ impl Node {
         if let Some(transfer) = self.leadership.transfer.take() {
             self.replies.push((transfer.slot, outcome));
         }
+    }
+
+    /// Whether the target of an aborted transfer can still be elected. Its vote requests may be late, because they wait
+    /// for the sync of its new term.
+    fn may_still_win(&self, target: MemberId) -> bool {
+        self.contacts.is_in_touch(target, self.now) && self.raft.is_up_to_date(target)
     }
 
     /// Whether a log write has taken so long that this member must not lead.

@@ -161,6 +161,47 @@ fn leadership_is_transferred_to_a_member_that_has_not_applied_its_promotion() {
 }
 
 #[test]
+fn a_transfer_that_takes_longer_than_an_election_timeout_is_reported_as_successful() {
+    let (mut world, leader) = settled();
+    let slow = (leader + 1) % 3;
+    let target = world.hosts[slow].id;
+    // The target requests votes only after it has synced its new term.
+    world.stuck = vec![target];
+    let moved = world.ask(leader, |slot| Input::TransferLeader { slot, target });
+    world.pass(Duration::from_millis(1_300));
+    world.stuck.clear();
+    world.sync(slow);
+    assert_eq!(world.leader(), Some(slow));
+    assert_eq!(world.answer(leader, moved), Some(&Ok(Reply::Transferred)));
+}
+
+#[test]
+fn a_transfer_to_a_lagging_member_fails_after_one_election_timeout() {
+    let (mut world, leader) = settled();
+    let target = world.hosts[(leader + 1) % 3].id;
+    world.stuck = vec![target];
+    world.put(leader, "a", "1", 0);
+    let moved = world.ask(leader, |slot| Input::TransferLeader { slot, target });
+    world.pass(Duration::from_millis(1_300));
+    assert_eq!(world.answer(leader, moved), Some(&Err(Error::LeaderTransferTimeout)));
+}
+
+#[test]
+fn a_transfer_to_a_member_that_declines_times_out() {
+    let (mut world, leader) = settled();
+    let stuck = (leader + 1) % 3;
+    let target = world.hosts[stuck].id;
+    world.hosts[stuck].node.as_mut().unwrap().leadership.disk.given_out(u64::MAX, Instant64(0));
+    let moved = world.ask(leader, |slot| Input::TransferLeader { slot, target });
+    let write = world.put(leader, "a", "1", 0);
+    world.pass(Duration::from_millis(1_500));
+    ok(world.answer(leader, write));
+    world.pass(world.hosts[leader].node().config.request_timeout);
+    assert_eq!(world.answer(leader, moved), Some(&Err(Error::LeaderTransferTimeout)));
+    assert_eq!(world.leader(), Some(leader));
+}
+
+#[test]
 fn leadership_is_not_transferred_to_a_corrupt_member() {
     let (mut world, leader) = settled();
     let wrong = (leader + 1) % 3;

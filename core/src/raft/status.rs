@@ -87,10 +87,15 @@ impl RaftDriver {
     /// its own promotion, is not applied yet. Writes would then stay blocked until the transfer is aborted.
     pub(super) fn repeat_timeout_now(&mut self) {
         if let Some(target) = self.transferring_to()
-            && self.matched(target) == Some(self.last_index())
+            && self.is_up_to_date(target)
         {
             self.raw.raft.send_timeout_now(target.0);
         }
+    }
+
+    /// Returns whether a follower has acknowledged this leader's whole log.
+    pub fn is_up_to_date(&self, id: MemberId) -> bool {
+        self.matched(id) == Some(self.last_index())
     }
 
     /// Returns the target of a leadership transfer in progress.
