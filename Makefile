@@ -121,14 +121,14 @@ programs: setup
 	$(CARGO) build --release --locked $(ALL) --lib --bins --tests
 
 # All tests. Each part is a target. Parts with a "!" run alone: the last build, and chaos, which limits the time without
-# a successful write.
+# a successful write. PART_TIMEOUT limits each part, in seconds.
 PARTS ?= programs client-tools clients! conformance unit sdk python node examples jvm ruby software compat sim quick-starts \
 	oracle crash tour chaos!
 # The limits keep the whole run short on slow machines.
 test: export MINUTES = 2
 test: export ROUNDS = 2
 test: setup-test
-	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(PARTS)
+	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(addprefix --timeout ,$(PART_TIMEOUT)) $(PARTS)
 
 # Downloads and compiles the parts of the SDKs that do not need cargo.
 client-tools: $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(JVM)/arguments
