@@ -79,6 +79,8 @@ pub struct Host {
     pub damaged: bool,
     /// A fault has corrupted its state, which now differs from the other members'.
     pub spoiled: bool,
+    /// Index of the last snapshot that it installed. Its log has no earlier entries.
+    pub installed: LogIndex,
     /// It has lost its disk and restarted under its old id.
     pub wiped: bool,
     /// Id of its disk.
@@ -205,6 +207,7 @@ impl World {
             gone: false,
             damaged: false,
             spoiled: false,
+            installed: LogIndex(0),
             wiped: false,
             disk_id: id.0 * 1000 + 7,
             durable: LogView::default(),

@@ -432,7 +432,10 @@ impl World {
         let spoiled = voters.iter().any(|at| self.hosts[*at].spoiled);
         let last = self.hosts[leader].applied();
         let kept = limits::tail_entries_for_lagging(self.plan.kept_entries) as u64;
-        let lags = |host: &Host| !host.spoiled && host.applied().0 + kept / 2 < last.0;
+        // The log of a member starts after its last snapshot, however many entries it would keep.
+        let installed = voters.iter().map(|at| self.hosts[*at].installed.0).max().unwrap_or(0);
+        let needed = last.0.saturating_sub(kept / 2).max(installed);
+        let lags = |host: &Host| !host.spoiled && host.applied().0 < needed;
         let all_there = all_there && !voters.iter().any(|at| lags(&self.hosts[*at]));
         if count < 3 || !all_there || !none_gone || !(spoiled || random.one_in(8)) {
             return;

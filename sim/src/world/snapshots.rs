@@ -164,6 +164,7 @@ impl World {
         mark_installed(&mut mark, index);
         new.write(&mark).expect("the model's engine does not fail");
         host.engine.replace(new.copy());
+        host.installed = index;
         let applied = Applied::load(host.engine.as_ref()).ok().flatten().expect("a snapshot has a position");
         running.stored = (applied.index, applied.revision);
         running.gc_state = None;
