@@ -94,6 +94,9 @@ pub fn wait_until_it_serves(member: &mut Member) {
     }
 }
 
+/// On a busy machine, a sync or a password hash at the default cost can take longer than a command waits.
+const SERVER_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
+
 /// A single member with a data directory of its own.
 pub struct Server {
     pub member: Member,
@@ -110,7 +113,7 @@ impl Server {
     /// Starts the member with the data directory `data` in this folder.
     pub fn start_in(folder: TempDir) -> Self {
         let mut member = member("default", folder.path().join("data"));
-        member.settings.flags.push("--unsafe-no-fsync".into());
+        member.settings.flags.extend(SERVER_FLAGS.map(String::from));
         let mut server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
         server.restart();
         server
@@ -123,6 +126,7 @@ impl Server {
         }
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut member = member_as(kind, folder.path().join("data"))?;
+        member.settings.flags.extend(SERVER_FLAGS.map(String::from));
         member.start().expect("etcd starts");
         let server = Self { endpoint: member.settings.client.to_string(), member, _folder: folder };
         eventually("etcd", || server.run(["endpoint", "health"]).status.success());

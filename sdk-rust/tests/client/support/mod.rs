@@ -99,7 +99,7 @@ impl Server {
         };
         let process = Process::alone(Program::new(kind, path), name, folder.path().join("data"));
         let mut process = process.expect("there are free ports");
-        process.settings.flags.push("--unsafe-no-fsync".into());
+        process.settings.flags.extend(["--unsafe-no-fsync", "--bcrypt-cost=4"].map(String::from));
         Self { kind, process, folder }
     }
 
