@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::authority::Authority;
 use crate::support::{PATIENCE, eventually, soon};
 use folkmoot_client::{Client, ErrorKind, Tls};
-use folkmoot_harness::Proxy;
+use folkmoot_harness::{P521_KEY, Proxy};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use rcgen::{
@@ -434,18 +434,6 @@ async fn a_version_1_certificate_can_identify_the_client_but_not_a_member() {
         check_member(trusted, &old, Err("not X.509 version 3")).await;
     }
 }
-
-/// A P-521 key that protects nothing.
-const P521_KEY: &str = "\
------BEGIN PRIVATE KEY-----
-MIHuAgEAMBAGByqGSM49AgEGBSuBBAAjBIHWMIHTAgEBBEIACaTLHAkzNe1gEDR/
-PQmcy1p2bw6bztbQkl9PFjYTiXnn3Q3gIi2QiYvJwiVINbSiM1H0rOZcPKeRLgzy
-b1nG/U+hgYkDgYYABAF4iG7eT/nMGrRpGsofPX8PlOXpwV0QZ+qNlNeqi3/GdXUF
-TkoQaFTddm5WZFyTk0ZZzgQGjU9iLA77Bw8NEskMrACvhnqq6TcfaSTtTk6csQRk
-1Lx/wvLcFkz2vUoMulvwTRA23PV5HgJunNDRk9YC3uPrqeSa57b4PDOuvXQA3ZKc
-/w==
------END PRIVATE KEY-----
-";
 
 #[tokio::test]
 async fn the_error_for_an_unsupported_key_lists_the_supported_types() {

@@ -10,6 +10,18 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, SigningKey as _, date_time_ymd,
 };
 
+/// A P-521 key that protects nothing, in PEM. `ring` does not support this curve.
+pub const P521_KEY: &str = "\
+-----BEGIN PRIVATE KEY-----
+MIHuAgEAMBAGByqGSM49AgEGBSuBBAAjBIHWMIHTAgEBBEIACaTLHAkzNe1gEDR/
+PQmcy1p2bw6bztbQkl9PFjYTiXnn3Q3gIi2QiYvJwiVINbSiM1H0rOZcPKeRLgzy
+b1nG/U+hgYkDgYYABAF4iG7eT/nMGrRpGsofPX8PlOXpwV0QZ+qNlNeqi3/GdXUF
+TkoQaFTddm5WZFyTk0ZZzgQGjU9iLA77Bw8NEskMrACvhnqq6TcfaSTtTk6csQRk
+1Lx/wvLcFkz2vUoMulvwTRA23PV5HgJunNDRk9YC3uPrqeSa57b4PDOuvXQA3ZKc
+/w==
+-----END PRIVATE KEY-----
+";
+
 /// A certificate authority that writes the certificates it signs to a folder. Its methods panic if a file cannot be
 /// written.
 pub struct Authority {
@@ -119,24 +131,29 @@ impl Authority {
     }
 
     fn write_revoked(&self, serials: impl IntoIterator<Item = u64>) -> PathBuf {
-        let revoked = |serial| RevokedCertParams {
-            serial_number: SerialNumber::from(serial),
-            revocation_time: date_time_ymd(2020, 1, 1),
-            reason_code: None,
-            invalidity_date: None,
-        };
-        let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(2020, 1, 1),
-            next_update: date_time_ymd(4000, 1, 1),
-            crl_number: SerialNumber::from(1),
-            issuing_distribution_point: None,
-            revoked_certs: serials.into_iter().map(revoked).collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
+        let list = revocation_list(serials.into_iter().map(SerialNumber::from));
         let path = self.folder.join(format!("{}.crl", self.name));
         let list = list.signed_by(&self.issuer).and_then(|list| list.pem()).expect("a signature");
         fs::write(&path, list).expect("the folder can be written");
         path
+    }
+}
+
+/// Returns an unsigned revocation list with these serial numbers, which does not expire.
+pub fn revocation_list(serials: impl IntoIterator<Item = SerialNumber>) -> CertificateRevocationListParams {
+    let revoked = |serial_number| RevokedCertParams {
+        serial_number,
+        revocation_time: date_time_ymd(2020, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    };
+    CertificateRevocationListParams {
+        this_update: date_time_ymd(2020, 1, 1),
+        next_update: date_time_ymd(4000, 1, 1),
+        crl_number: SerialNumber::from(1),
+        issuing_distribution_point: None,
+        revoked_certs: serials.into_iter().map(revoked).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
     }
 }
 

@@ -10,7 +10,7 @@ mod member;
 mod port;
 mod proxy;
 
-pub use authority::{Authority, Issued, to_version_1};
+pub use authority::{Authority, Issued, P521_KEY, revocation_list, to_version_1};
 pub use host::Host;
 pub use member::{Kind, Member, Program, Settings};
 pub use port::Port;

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use folkmoot_harness::to_version_1;
+use folkmoot_harness::{P521_KEY, revocation_list, to_version_1};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CustomExtension, DnType,
-    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    NameConstraints, RevokedCertParams, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
 };
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -86,20 +85,7 @@ impl Custom {
 
     /// Returns a revocation list of this issuer, in PEM.
     fn revoke(&self, revoked: &Self) -> String {
-        let revoked = RevokedCertParams {
-            serial_number: revoked.params.serial_number.clone().unwrap(),
-            revocation_time: date_time_ymd(2020, 1, 1),
-            reason_code: None,
-            invalidity_date: None,
-        };
-        let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(2020, 1, 1),
-            next_update: date_time_ymd(4000, 1, 1),
-            crl_number: 1.into(),
-            issuing_distribution_point: None,
-            revoked_certs: vec![revoked],
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
+        let list = revocation_list([revoked.params.serial_number.clone().unwrap()]);
         list.signed_by(&self.issuer()).unwrap().pem().unwrap()
     }
 }
@@ -380,18 +366,6 @@ async fn a_server_can_present_a_version_1_certificate_but_it_covers_no_host() {
     let text = refusal(&TlsOptions { key_file: Some(world.server.key.clone()), ..options });
     assert!(text.contains("cannot be used together") && text.contains("KeyMismatch"), "{text}");
 }
-
-/// A P-521 key that protects nothing.
-const P521_KEY: &str = "\
------BEGIN PRIVATE KEY-----
-MIHuAgEAMBAGByqGSM49AgEGBSuBBAAjBIHWMIHTAgEBBEIACaTLHAkzNe1gEDR/
-PQmcy1p2bw6bztbQkl9PFjYTiXnn3Q3gIi2QiYvJwiVINbSiM1H0rOZcPKeRLgzy
-b1nG/U+hgYkDgYYABAF4iG7eT/nMGrRpGsofPX8PlOXpwV0QZ+qNlNeqi3/GdXUF
-TkoQaFTddm5WZFyTk0ZZzgQGjU9iLA77Bw8NEskMrACvhnqq6TcfaSTtTk6csQRk
-1Lx/wvLcFkz2vUoMulvwTRA23PV5HgJunNDRk9YC3uPrqeSa57b4PDOuvXQA3ZKc
-/w==
------END PRIVATE KEY-----
-";
 
 #[test]
 fn the_error_for_an_unsupported_key_lists_the_supported_types() {
