@@ -154,7 +154,7 @@ soak: setup-test tools
 	$(MAKE) --no-print-directory crash CRASHES=100
 	$(CARGO) test --release --locked $(ALL) --test against_etcd -- --ignored --test-threads 1
 	$(MAKE) --no-print-directory chaos ROUNDS=50
-	$(MAKE) --no-print-directory engines parity packages packages-aarch64
+	$(MAKE) --no-print-directory mutants engines parity packages packages-aarch64
 	$(MAKE) --no-print-directory fuzz FUZZ_SECONDS=300
 	$(MAKE) --no-print-directory software SOFTWARE='apiserver kubernetes'
 	if command -v go >/dev/null; then $(MAKE) --no-print-directory attacks; \

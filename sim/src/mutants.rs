@@ -76,9 +76,10 @@ mutants! {
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
 }
 
-/// A mutant that is detectable only if the power is cut during one particular sync of a rare membership change. A test
-/// in the core crate covers it, so the simulator runs it only if it is named on the command line.
-const LEFT_TO_THE_CORE: &str = "the_last_but_one_hears_of_its_end_first";
+/// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
+/// named on the command line.
+const LEFT_TO_THE_CORE: [&str; 2] =
+    ["the_last_but_one_hears_of_its_end_first", "a_wrong_member_says_nothing"];
 
 /// Mutants that are detectable only while authentication is enabled.
 const ABOUT_USERS: [&str; 3] = [
@@ -102,7 +103,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
         return false;
     }
     let wanted = |mutant: &&Mutant| match names.is_empty() {
-        true => mutant.name != LEFT_TO_THE_CORE,
+        true => !LEFT_TO_THE_CORE.contains(&mutant.name),
         false => names.iter().any(|name| name == mutant.name),
     };
     print(&format!("{:<40} {:>6}  {:<20} bug", "mutant", "seeds", "found by"));

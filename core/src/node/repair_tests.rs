@@ -252,7 +252,7 @@ fn a_repair_after_a_lost_append_response_does_not_block_writes() {
 }
 
 #[test]
-fn a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader() {
+pub(super) fn a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader() {
     let (mut world, leader) = settled();
     let (wrong, third) = about_to_repair(&mut world, leader, Duration::ZERO);
     world.crash(third);

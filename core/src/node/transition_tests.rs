@@ -75,15 +75,20 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
     assert_eq!(world.hosts[leader].node().status().leader, Some(leader_id));
 }
 
-/// Injects a known bug and checks that the removal test catches it, since the simulator does not. Run by
+/// Injects the known bugs that the simulator finds too rarely, and checks that a test catches each. Run by
 /// `make mutants`.
 #[cfg(mutant = "any")]
 #[test]
 #[ignore = "puts a bug into the whole process"]
-fn a_removal_is_not_durable_in_time_with_the_bug() {
-    crate::mutant::choose(Some("the_last_but_one_hears_of_its_end_first"));
-    let end = std::panic::catch_unwind(a_removal_is_durable_on_the_last_voter_before_the_peer_stops);
-    assert!(end.is_err(), "the bug went unnoticed");
+fn each_test_fails_with_the_bug() {
+    use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
+    let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
+    for (bug, test) in
+        [("the_last_but_one_hears_of_its_end_first", removal), ("a_wrong_member_says_nothing", repair)]
+    {
+        crate::mutant::choose(Some(bug));
+        assert!(std::panic::catch_unwind(test).is_err(), "the bug went unnoticed: {bug}");
+    }
 }
 
 #[test]
