@@ -81,13 +81,6 @@ for (const program of [FOLKMOOT, ETCD]) {
       }),
     )
     assert.equal(members.find((member) => member.id === id)?.isLearner, false)
-    // etcd requests the campaign only once, and the member ignores it until it has applied its promotion.
-    if (program === ETCD) {
-      await until('the member to have applied its promotion', async () => {
-        const endpoint = (await cluster.members()).find((member) => member.id === id)?.clientUrls[0]
-        return endpoint !== undefined && !(await maintenance.status(endpoint)).isLearner
-      })
-    }
     await maintenance.moveLeader(store.endpoint, id)
     assert.equal((await maintenance.status(store.endpoint)).leader, id)
     await client.close()
