@@ -16,8 +16,11 @@ use crate::http::{PREFIX_BYTES, ResponseBody};
 use crate::observe::metrics::Call;
 use crate::work::{Charge, current_usage, held_until_sent};
 
-/// JSON is produced on demand, in chunks of about this size. A single key or value is never split.
+/// A unary response is converted on demand, in chunks of about this size. A single key or value is never split.
 const PART_BYTES: usize = 64 << 10;
+/// A message of a stream is exactly one chunk, as in etcd, because clients such as etcd3gw parse each chunk as one
+/// message. Only a message with more JSON than this is split.
+const LINE_BYTES_MAX: usize = 8 << 20;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -154,6 +157,10 @@ impl JsonResponse {
                 // Replace `wire`, because even an empty slice keeps its whole buffer alive.
                 (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
             }
+            if self.method.server_streams && part.len() > PART_BYTES {
+                let _charge = self.charge.usage().charge(part.capacity());
+                return Poll::Ready(Some(Ok(Bytes::from_owner(ChargedLine { json: part, _charge }))));
+            }
             if !part.is_empty() {
                 return Poll::Ready(Some(Ok(part.into())));
             }
@@ -182,15 +189,16 @@ impl JsonResponse {
         }
     }
 
-    /// Converts the bytes received so far, stopping after about `PART_BYTES` of JSON.
+    /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         let mut out = Vec::new();
-        while out.len() < PART_BYTES {
+        let limit = if self.method.server_streams { LINE_BYTES_MAX } else { PART_BYTES };
+        while out.len() < limit {
             let Some(message) = &mut self.message else {
                 let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 self.wire.advance(PREFIX_BYTES);
-                out.reserve(PART_BYTES.min(128 + length * 2));
+                out.reserve(limit.min(128 + length * 2));
                 if self.method.server_streams {
                     out.extend_from_slice(b"{\"result\":");
                 }
@@ -206,8 +214,8 @@ impl JsonResponse {
                         out.extend_from_slice(b"}\n");
                     } else {
                         self.ended = true;
-                        break;
                     }
+                    break;
                 }
             }
         }
@@ -222,6 +230,18 @@ impl JsonResponse {
             true => Ok(Frame::data(error_line(&status))),
             false => Err(status),
         }
+    }
+}
+
+/// A long line of a stream, which is charged to the connection until it is sent.
+struct ChargedLine {
+    json: Vec<u8>,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for ChargedLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
     }
 }
 

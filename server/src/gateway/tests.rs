@@ -299,6 +299,24 @@ async fn messages_of_a_stream_become_lines_and_an_error_the_last_line() {
 }
 
 #[tokio::test]
+async fn each_message_of_a_stream_is_one_chunk_unless_it_is_huge() {
+    let message = |events: usize| {
+        let kv = folkmoot_proto::mvccpb::KeyValue { value: vec![0; 100_000].into(), ..Default::default() };
+        let event = folkmoot_proto::mvccpb::Event { kv: Some(kv), ..Default::default() };
+        frame_message(&pb::WatchResponse { events: vec![event; events], ..Default::default() })
+    };
+    let wire = Bytes::from([0, 0, 30, 0, 100].map(message).concat());
+    let body = ResponseBody::Messages(Box::pin(tokio_stream::iter([Ok(wire)])));
+    let mut body = convert(Response::new(body), method_at("watch").unwrap(), None).await.into_body();
+    let mut is_one_value = Vec::new();
+    while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let chunk = frame.unwrap().into_data().unwrap();
+        is_one_value.push(serde_json::from_slice::<serde_json::Value>(&chunk).is_ok());
+    }
+    assert_eq!(is_one_value, [true, true, true, true, false, false]);
+}
+
+#[tokio::test]
 async fn an_error_before_the_first_message_decides_the_http_status() {
     let error = Status::unauthenticated("etcdserver: invalid auth token");
     let text = "{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}";

@@ -3,12 +3,14 @@
 usage: main.py URL,URL,URL
 """
 
+import queue
 import sys
 import threading
 import urllib.parse
 import uuid
 
 from etcd3gw.client import Etcd3Client
+from etcd3gw.watch import Watcher
 
 PREFIX = f"etcd3gw-{uuid.uuid4().hex}/"
 
@@ -52,11 +54,21 @@ def watches(client):
     assert put["kv"]["value"] == b"1" and delete["type"] == "DELETE", (put, delete)
 
 
+def large_event(client):
+    """etcd3gw parses each HTTP chunk as one message."""
+    key, value = PREFIX + "large", "v" * 1_000_000
+    other, events = Etcd3Client(client.host, client.port), queue.Queue()
+    watcher = Watcher(client, key, events.put)
+    other.put(key, value)
+    assert events.get(timeout=60)["kv"]["value"] == value.encode()
+    watcher.stop()
+
+
 def main():
     url = urllib.parse.urlsplit(sys.argv[1].split(",")[0])
     client = Etcd3Client(url.hostname, url.port, timeout=10)
     assert client.status()["version"] and len(client.members()) == 3
-    for check in (keys, leases, locks, watches):
+    for check in (keys, leases, locks, watches, large_event):
         check(client)
     client.delete_prefix(PREFIX)
     print("keys, transactions, leases, locks and watches")
