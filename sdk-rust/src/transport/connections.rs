@@ -412,7 +412,8 @@ impl Connections {
                                 return Err(Error::new(ErrorKind::StaleRead, text).at(&link.name));
                             }
                             avoid = Some(index);
-                            backoff.wait().await;
+                            tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until))
+                                .await;
                             continue;
                         }
                         Verdict::Reset => {
@@ -436,8 +437,8 @@ impl Connections {
                                 }
                                 last = Some(refusal);
                                 avoid = Some(index);
-                                let wait = backoff.next();
-                                tokio::time::sleep_until((Instant::now() + wait).min(until)).await;
+                                tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until))
+                                    .await;
                                 continue;
                             }
                         }
@@ -484,8 +485,7 @@ impl Connections {
                         return Err(error);
                     }
                     if renewals > 1 {
-                        let wait = backoff.next();
-                        tokio::time::sleep_until((Instant::now() + wait).min(until)).await;
+                        tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until)).await;
                     }
                     continue;
                 }
@@ -495,9 +495,7 @@ impl Connections {
             }
             last = Some(error);
             avoid = Some(index);
-            let wait = backoff.next();
-            // The deadline also limits this pause.
-            tokio::time::sleep_until((Instant::now() + wait).min(until)).await;
+            tokio::time::sleep_until(next_attempt(Instant::now(), backoff.next(), until)).await;
         }
     }
 
@@ -528,6 +526,13 @@ impl Drop for Waiting<'_> {
     }
 }
 
+/// Returns when a pause ends. A long pause ends [`ATTEMPT_MIN`] before the deadline `until`, because the call would
+/// otherwise fail without another attempt, although the store may have been back for seconds.
+fn next_attempt(now: Instant, pause: Duration, until: Instant) -> Instant {
+    let latest = if now + ATTEMPT_MIN < until { until - ATTEMPT_MIN } else { until };
+    latest.min(now + pause)
+}
+
 /// Returns the error of a write whose result is not known.
 fn ambiguous(error: Error) -> Error {
     match error.kind() {
@@ -544,5 +549,19 @@ fn out_of_time(is_in_doubt: bool, last: Option<Error>) -> Error {
         Some(error) => error.with_kind(ErrorKind::DeadlineExceeded).with_maybe_applied(is_in_doubt),
         None => Error::new(ErrorKind::DeadlineExceeded, "timed out before the request was sent")
             .with_maybe_applied(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn c_3_a_long_pause_leaves_time_for_another_attempt() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (now, pause, next) in [(0, 50, 50), (2000, 3200, 4000), (4000, 500, 4500), (4000, 5000, 5000)] {
+            assert_eq!(next_attempt(at(now), Duration::from_millis(pause), at(5000)), at(next));
+        }
     }
 }
