@@ -334,13 +334,20 @@ impl Keeper {
             return false;
         };
         let written = *self.written.borrow();
-        // If this process has set a health status that is not written yet, that status takes precedence.
-        let wanted = *self.health.borrow();
-        let pending = Some(wanted.health) != written && wanted.by == Who::Process;
-        let foreign = written.is_some_and(|written| written != said) && !pending;
+        let mut foreign = false;
+        // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the record
+        // already has this health.
+        self.health.send_if_modified(|wanted| {
+            // If this process has set a health status that is not written yet, that status takes precedence.
+            let pending = Some(wanted.health) != written && wanted.by == Who::Process;
+            foreign = written.is_some_and(|written| written != said) && !pending;
+            if foreign {
+                *wanted = Wanted { health: said, by: Who::Operator };
+            }
+            false
+        });
         if foreign {
             self.written.send_replace(Some(said));
-            self.health.send_replace(Wanted { health: said, by: Who::Operator });
         }
         foreign
     }
@@ -377,11 +384,8 @@ impl Keeper {
                         let later = batch.events.iter().rfind(|event| {
                             event.kind == EventKind::Put && event.kv.mod_revision > revision
                         });
-                        if let Some(event) = later
-                            && self.heed(&event.kv.value)
-                        {
-                            // The record already has this health.
-                            self.wanted.mark_unchanged();
+                        if let Some(event) = later {
+                            self.heed(&event.kv.value);
                         }
                         if gone {
                             deleted += 1;
@@ -406,8 +410,8 @@ impl Keeper {
                         match answer.first() {
                             Some(kv) if kv.lease != session.lease() => return End::Taken,
                             Some(kv) => {
-                                if kv.mod_revision > revision && self.heed(&kv.value) {
-                                    self.wanted.mark_unchanged();
+                                if kv.mod_revision > revision {
+                                    self.heed(&kv.value);
                                 }
                             }
                             None => {
