@@ -171,18 +171,7 @@ impl Leadership {
     /// # Cancel safety
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn lost(&self) -> Result<Option<BridgeError>, BridgeError> {
-        let state = self.0.get()?;
-        let mut over = state.over.subscribe();
-        ffi_future(async {
-            let lost = state.leadership.read().await.as_ref().map(sdk::Leadership::watch_lost);
-            let Some(lost) = lost else { return Ok(None) };
-            tokio::select! {
-                biased;
-                _ = over.wait_for(|over| *over) => Ok(None),
-                why = lost => Ok(Some(why.into())),
-            }
-        })
-        .await
+        self.watch_lost()?.wait().await
     }
 
     /// Like [`Leadership::lost`], but the returned value does not keep this handle alive. Use it for background

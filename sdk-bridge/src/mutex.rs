@@ -96,12 +96,14 @@ impl LostWatch {
         let (over, lost) = self.0.get_mut()?;
         let Some(lost) = lost else { return Ok(None) };
         ffi_future(async {
-            tokio::select! {
+            let why = tokio::select! {
                 biased;
                 // An error means that the guard was dropped, which also counts as a release.
-                _ = over.wait_for(|over| *over) => Ok(None),
-                why = lost => Ok(Some(why.into())),
-            }
+                _ = over.wait_for(|over| *over) => return Ok(None),
+                why = lost => why,
+            };
+            // A release deletes the key, so `lost` also completes if the release happens while it is polled.
+            Ok((!*over.borrow()).then(|| why.into()))
         })
         .await
     }
@@ -158,18 +160,7 @@ impl Guard {
     /// # Cancel safety
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn lost(&self) -> Result<Option<BridgeError>, BridgeError> {
-        let state = self.0.get()?;
-        let mut over = state.over.subscribe();
-        let lost = state.guard.lock().as_ref().map(sdk::Guard::watch_lost);
-        let Some(lost) = lost else { return Ok(None) };
-        ffi_future(async {
-            tokio::select! {
-                biased;
-                _ = over.wait_for(|over| *over) => Ok(None),
-                why = lost => Ok(Some(why.into())),
-            }
-        })
-        .await
+        self.watch_lost()?.wait().await
     }
 
     /// Like [`Guard::lost`], but the returned value does not keep the guard alive. Use it for background listeners,
@@ -207,5 +198,21 @@ impl Guard {
             state.over.send_replace(true);
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_release_during_the_wait_is_not_a_loss() {
+        let (release, over) = watch::channel(false);
+        let lost = async move {
+            release.send_replace(true);
+            sdk::Client::builder().endpoints(["ftp://invalid"]).connect_lazy().expect_err("any error")
+        };
+        let reason = LostWatch::new(over, Some(lost)).wait().await.expect("there is a runtime");
+        assert!(reason.is_none(), "{reason:?}");
     }
 }
