@@ -9,7 +9,7 @@ use tokio::sync::{RwLock, watch};
 
 use crate::client::Client;
 use crate::error::BridgeError;
-use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future, runtime};
+use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
 use crate::mutex::{LostWatch, within};
 use crate::session::Session;
 use crate::stream::{Cell, Source, stream};
@@ -202,14 +202,6 @@ impl Leadership {
                 None => Ok(false),
             }
         };
-        // A separate task, so that the resignation continues if the caller drops the future.
-        let resigning = runtime()?.spawn(ffi_future(resigning));
-        ffi_future(async {
-            let ended = |error| {
-                BridgeError::new(sdk::ErrorKind::Internal, format!("resignation task failed: {error}"))
-            };
-            resigning.await.map_err(ended)?
-        })
-        .await
+        detached(resigning).await
     }
 }

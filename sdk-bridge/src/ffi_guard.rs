@@ -48,6 +48,18 @@ pub(crate) fn ffi_future<T, F: Future<Output = Result<T>>>(future: F) -> FfiFutu
     FfiFuture { handle: runtime(), future: Box::pin(future) }
 }
 
+/// Starts a call at once, on a task that continues if the returned future is dropped.
+///
+/// Use it for calls that release something: if such a call is dropped before its first poll, it releases nothing.
+pub fn detached<T: Send + 'static>(
+    call: impl Future<Output = Result<T, BridgeError>> + Send + 'static,
+) -> impl Future<Output = Result<T, BridgeError>> + Send {
+    let task = runtime().map(|runtime| runtime.spawn(ffi_future(call)));
+    let failed =
+        |error| BridgeError::new(folkmoot_client::ErrorKind::Internal, format!("task failed: {error}"));
+    async move { task?.await.map_err(failed)? }
+}
+
 /// Runs synchronous code, and converts panics to errors.
 pub(crate) fn ffi_call<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let handle = runtime()?;

@@ -77,7 +77,7 @@ pub use config::{
 };
 pub use election::{Election, LeaderStream, Leadership};
 pub use error::BridgeError;
-pub use ffi_guard::runtime;
+pub use ffi_guard::{detached, runtime};
 pub use folkmoot_client::kv::{GetOptions, PutOptions};
 pub use folkmoot_client::recipes::config::{ConfigOptions, Source as ConfigSource};
 pub use folkmoot_client::recipes::mutex::MutexOptions;

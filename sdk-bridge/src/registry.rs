@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client as sdk;
 use folkmoot_client::recipes::registry::{
     self as recipe, Health, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
 };
@@ -15,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::client::Client;
 use crate::error::BridgeError;
-use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future, runtime};
+use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
 use crate::stream::{Cell, Source, stream};
 
 /// The handle through which a health check reports its result. Dropping it without an answer counts as
@@ -270,15 +269,7 @@ impl Registration {
             };
             Ok(alone.deregister().await?)
         };
-        // A separate task, so that the deregistration continues if the caller drops the future.
-        let leaving = runtime()?.spawn(ffi_future(leaving));
-        ffi_future(async {
-            let ended = |error| {
-                BridgeError::new(sdk::ErrorKind::Internal, format!("deregistration task failed: {error}"))
-            };
-            leaving.await.map_err(ended)?
-        })
-        .await
+        detached(leaving).await
     }
 }
 

@@ -24,10 +24,11 @@ type TlsTuple = (
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Client(bridge::Client);
 
-/// Defines methods that pass their arguments to `folkmoot-bridge` and start a call.
+/// Defines methods that pass their arguments to `folkmoot-bridge` and start a call. A method marked `as detached`
+/// continues if it is cancelled.
 macro_rules! calls {
     ($class:ident {
-        $($name:ident($($arg:ident: $type:ty $(=> $pass:expr)?),*);)*
+        $($name:ident($($arg:ident: $type:ty $(=> $pass:expr)?),*) $(as $wrapper:ident)?;)*
     } $(and { $($rest:tt)* })?) => {
         #[pymethods]
         impl $class {
@@ -35,7 +36,9 @@ macro_rules! calls {
             $(fn $name(&self, py: Python<'_>, $($arg: $type),*) -> PyResult<Pending> {
                 let handle = self.0.clone();
                 $($(let $arg = $pass;)?)*
-                start(py, async move { handle.$name($($arg),*).await })
+                let call = async move { handle.$name($($arg),*).await };
+                $(let call = folkmoot_bridge::$wrapper(call);)?
+                start(py, call)
             })*
         }
     };

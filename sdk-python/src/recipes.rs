@@ -28,7 +28,7 @@ class! { Session Mutex Guard Election Leadership }
 
 calls! { Session {
     lost();
-    end();
+    end() as detached;
 } and {
     fn lease(&self, py: Python<'_>) -> PyResult<i64> {
         self.0.lease().raise(py)
@@ -77,7 +77,7 @@ calls! { Mutex {
 calls! { Guard {
     commit(txn: Txn => txn.0);
     lost();
-    unlock();
+    unlock() as detached;
 } and {
     fn token(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.token().raise(py)?.to_py(py)
@@ -105,7 +105,7 @@ calls! { Election {
 calls! { Leadership {
     commit(txn: Txn => txn.0);
     lost();
-    resign();
+    resign() as detached;
 } and {
     fn token(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.token().raise(py)?.to_py(py)

@@ -90,7 +90,7 @@ calls! { Registry {
 
 calls! { Registration {
     drain(grace: f64 => duration(grace)?);
-    deregister();
+    deregister() as detached;
 } and {
     fn id(&self, py: Python<'_>) -> PyResult<String> {
         self.0.id().raise(py)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 
 import pytest
 
@@ -47,6 +48,19 @@ async def test_lock_can_run_as_a_task_and_tokens_compare_like_numbers(client: Cl
         with pytest.raises(asyncio.CancelledError):
             await waiting
         assert await first.unlock()
+
+
+async def test_a_cancelled_unlock_still_releases(client: Client) -> None:
+    async with client.session() as session:
+        # Keeping the guards stops the garbage collector from releasing their locks.
+        guards = []
+        for _ in range(200):
+            guards.append(await session.mutex("m").lock(timeout=20))
+            # This cancels the call right after its start, without a turn of the event loop.
+            unlocking = guards[-1].unlock()
+            with suppress(StopIteration):
+                unlocking.send(None)
+            unlocking.close()
 
 
 async def test_a_closed_watch_or_session_cannot_be_opened_again(client: Client) -> None:
