@@ -10,6 +10,7 @@ use clap::Args;
 use folkmoot_client::{Client, Delete, Event, EventKind, Get, KeyValue, Keys, Op, Put, Txn};
 use futures_util::StreamExt as _;
 use serde_json::json as value;
+use tokio::sync::Mutex;
 
 use super::Context;
 use crate::args::{boolean, credentials, tls_options};
@@ -92,9 +93,21 @@ impl MakeMirrorArgs {
         let mut stop_requests = StopRequests::listen()?;
         // The last source revision that has been fully copied to the destination.
         let mut reached = self.rev - 1;
+        // A stop waits for the changes in flight, so that the destination is exactly at the reported revision.
+        let writing = Mutex::new(());
+        let stop = async {
+            stop_requests.next().await;
+            tokio::select! {
+                biased;
+                _ = writing.lock() => return Ok(()),
+                () = tokio::time::sleep(context.connect.command_timeout) => {}
+                () = stop_requests.next() => {}
+            }
+            Err(Failure::new("interrupted during a write, later changes may be mirrored in part"))
+        };
         let end = tokio::select! {
-            end = self.mirror(context, &destination, &mut reached) => end,
-            () = stop_requests.next() => Ok(()),
+            end = self.mirror(context, &destination, &writing, &mut reached) => end,
+            end = stop => end,
         };
         if reached < 0 {
             return end.and(Err(Failure::new("interrupted during the initial copy")));
@@ -133,7 +146,13 @@ impl MakeMirrorArgs {
         })
     }
 
-    async fn mirror(&self, context: &Context, destination: &ConnectOptions, reached: &mut i64) -> Result<()> {
+    async fn mirror(
+        &self,
+        context: &Context,
+        destination: &ConnectOptions,
+        writing: &Mutex<()>,
+        reached: &mut i64,
+    ) -> Result<()> {
         let (source, destination) = (context.store().await?, destination.store().await?);
         let there = match (&self.dest_prefix, self.no_dest_prefix) {
             (Some(prefix), _) => prefix,
@@ -168,6 +187,7 @@ impl MakeMirrorArgs {
         let mut watcher = source.watch(Keys::all()).from_revision(*reached + 1).progress().open().await?;
         while let Some(batch) = watcher.next().await {
             let batch = batch?;
+            let _writing = writing.lock().await;
             self.write(&destination, batch.events.into_iter().map(change).collect()).await?;
             *reached = batch.revision;
         }
