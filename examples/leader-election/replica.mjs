@@ -31,7 +31,8 @@ for (;;) {
     await session.election(ELECTION).lead(name, (leadership) => {
       token = leadership.token
       console.log(`leading token=${token}`)
-      return job(leadership)
+      // A call times out if the process is paused meanwhile. The loss of the leadership takes precedence.
+      return job(leadership).finally(() => leadership.check())
     })
   } catch (error) {
     if (!(error instanceof SessionLostError || error instanceof NotLeaderError)) throw error

@@ -34,7 +34,13 @@ async def main(endpoints: str, name: str) -> None:
                     async with session.election(ELECTION).campaign(name) as leadership:
                         token = leadership.token
                         print(f"leading token={token}", flush=True)
-                        await job(client, name, leadership)
+                        try:
+                            await job(client, name, leadership)
+                        except folkmoot.DeadlineExceeded:
+                            # A call times out if the process is paused meanwhile. The loss of the leadership
+                            # takes precedence.
+                            leadership.check()
+                            raise
             except (folkmoot.SessionLost, folkmoot.NotLeader) as error:
                 # Another replica may be the leader by now. Campaign again with a new session.
                 print(f"rejected token={token} {error}", flush=True)

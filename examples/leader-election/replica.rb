@@ -26,6 +26,10 @@ Folkmoot::Client.open(endpoints) do |client|
           leadership.txn.put(LAST, "#{number} #{name} #{token}").commit
           puts "report #{number} token=#{token}"
           sleep 0.2
+        rescue Folkmoot::DeadlineExceeded
+          # A call times out if the process is paused meanwhile. The loss of the leadership takes precedence.
+          leadership.check
+          raise
         end
       end
     end

@@ -38,6 +38,8 @@ async fn main() -> Result<()> {
         let leadership = session.election(ELECTION).campaign(&name).await?;
         println!("leading token={}", leadership.token().revision);
         let Err(error) = job(&client, &name, &leadership).await else { return Ok(()) };
+        // A call times out if the process is paused meanwhile. The loss of the leadership takes precedence.
+        let error = leadership.check().err().unwrap_or(error);
         match error.kind() {
             // Another replica may be the leader by now. Campaign again with a new session.
             ErrorKind::SessionLost | ErrorKind::NotLeader => {
