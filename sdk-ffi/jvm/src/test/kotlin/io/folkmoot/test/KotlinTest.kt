@@ -3,6 +3,8 @@ package io.folkmoot.test
 import io.folkmoot.FolkmootException
 import io.folkmoot.Keys
 import io.folkmoot.kotlin.*
+import java.util.concurrent.Executor
+import java.util.concurrent.LinkedBlockingQueue
 import java.util.concurrent.locks.LockSupport
 import kotlin.random.Random
 import kotlin.time.Duration
@@ -22,10 +24,16 @@ class KotlinTest : WithStore() {
     @Test
     fun `cancelled coroutine releases the lock that it has just won`(): Unit = runBlocking {
         client.session().use { session ->
-            val job = launch(start = CoroutineStart.UNDISPATCHED) { session.mutex("m").lock() }
-            // This blocks the only thread of the dispatcher, so the job cannot receive its guard.
-            eventually { keyCount() == 1L }
-            job.cancelAndJoin()
+            // A free lock can be acquired before the job suspends, which leaves nothing to cancel.
+            val holder = session.mutex("m").lock()
+            val dispatched = LinkedBlockingQueue<Runnable>()
+            val dispatcher = Executor(dispatched::put).asCoroutineDispatcher()
+            val job = launch(dispatcher, CoroutineStart.UNDISPATCHED) { session.mutex("m").lock() }
+            holder.unlock()
+            val resumeWithGuard = dispatched.take()
+            assertEquals(1, keyCount())
+            job.cancel()
+            resumeWithGuard.run()
             eventually { keyCount() == 0L }
         }
     }
