@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::{Host, Port};
 
@@ -292,9 +292,14 @@ impl Member {
         self.wait()
     }
 
-    /// Pauses the process with SIGSTOP. Returns false if there is none.
+    /// Pauses the process with SIGSTOP, and waits until all its threads have stopped. Returns false if there is none.
     pub fn pause(&mut self) -> bool {
-        self.signal(Signal::STOP)
+        let is_sent = self.signal(Signal::STOP);
+        if is_sent && let Some(process) = &self.process {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let _ = waitid(WaitId::Pid(Pid::from_child(process)), options);
+        }
+        is_sent
     }
 
     /// Continues the process with SIGCONT. Returns false if there is none.

@@ -44,6 +44,8 @@ pub struct Faults {
     pub delay: Duration,
     /// Pause after the delivery of each chunk that was held back.
     pub spacing: Duration,
+    /// Data to the store is delivered up to this value of [`Proxy::held`], although later data is still held back.
+    pub released_bytes: usize,
 }
 
 impl Faults {
@@ -56,6 +58,7 @@ impl Faults {
         refuse: false,
         delay: Duration::ZERO,
         spacing: Duration::ZERO,
+        released_bytes: 0,
     };
     /// Discards all data.
     pub const BLACK_HOLE: Faults = Faults { discard: true, ..Faults::NONE };
@@ -310,33 +313,40 @@ impl Route {
 
     /// Forwards data in one direction until one side closes the connection. Returns true if the receiver closed it.
     async fn pump(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, direction: Direction) -> bool {
-        let (queue, mut chunks) = mpsc::channel::<(Instant, Duration, Vec<u8>)>(CHUNKS_MAX);
+        let (queue, mut chunks) = mpsc::channel::<(Instant, Duration, usize, Vec<u8>)>(CHUNKS_MAX);
         let take = async move {
             let mut frames = Frames { skip: PREFACE_BYTES, head: Vec::new() };
             let mut buffer = vec![0; CHUNK_BYTES];
             while let Ok(size @ 1..) = from.read(&mut buffer).await {
                 let (chunk, faults) = (buffer[..size].to_vec(), self.state.borrow().faults);
                 let is_held = faults.holds(direction);
+                let mut held_end = usize::MAX;
                 if direction == Direction::ToStore {
                     frames.count(&chunk, &self.counts);
                     if is_held {
-                        self.counts.held().extend_from_slice(&chunk);
+                        let mut held = self.counts.held();
+                        held.extend_from_slice(&chunk);
+                        held_end = held.len();
                     }
                 }
                 let spacing = if is_held { faults.spacing } else { Duration::ZERO };
                 if !faults.discard
-                    && queue.send((Instant::now() + faults.delay, spacing, chunk)).await.is_err()
+                    && queue.send((Instant::now() + faults.delay, spacing, held_end, chunk)).await.is_err()
                 {
                     return;
                 }
             }
         };
         let give = async {
-            while let Some((due, spacing, chunk)) = chunks.recv().await {
+            while let Some((due, spacing, held_end, chunk)) = chunks.recv().await {
                 if due > Instant::now() {
                     sleep_until(due).await;
                 }
-                let is_free = self.until(|state| !state.faults.holds(direction)).await;
+                let is_free = self
+                    .until(|State { faults, .. }| {
+                        !faults.holds(direction) || held_end <= faults.released_bytes
+                    })
+                    .await;
                 // Count before delivering, so that the counter is up to date when the receiver has the data.
                 self.counts.carried_bytes.fetch_add(chunk.len() as u64, SeqCst);
                 if !is_free || to.write_all(&chunk).await.is_err() {
