@@ -201,6 +201,12 @@ on_each! {
         let rival = b.election("e/x".into()).expect("no fork");
         let late = rival.campaign(text("b"), Some(Duration::from_millis(50))).await.expect_err("a is leader");
         assert_eq!(late.code, "DEADLINE_EXCEEDED");
+        // The rival leaves in the background, and its key may not exist yet. Its put and delete take two revisions.
+        eventually("the rival to leave the queue", async || {
+            let revision = client.get(Get::prefix("e/x/")).await.expect("reads").header.revision;
+            (revision >= seen.token + 2).then_some(())
+        })
+        .await;
         leader.proclaim(text("a2")).await.expect("leads");
         assert!(matches!(next!(observer), LeaderEvent::Updated(seen) if seen.value == "a2"));
         leader.check().expect("leads");

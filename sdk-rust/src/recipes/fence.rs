@@ -78,6 +78,8 @@ impl FencedTxn {
     /// - [`NotHeld`](crate::ErrorKind::NotHeld) or [`NotLeader`](crate::ErrorKind::NotLeader): the lock or leadership
     ///   was lost, and the store did not apply the transaction.
     /// - [`Ambiguous`](crate::ErrorKind::Ambiguous): the answer was lost, and the transaction may have been applied.
+    /// - [`DeadlineExceeded`](crate::ErrorKind::DeadlineExceeded): the same, after the request timeout. This also
+    ///   happens if this process is paused during the call.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.

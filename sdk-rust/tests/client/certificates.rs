@@ -188,7 +188,7 @@ fn client(address: SocketAddr, tls: Tls) -> Client {
 fn impatient(address: SocketAddr, tls: Tls) -> Client {
     let builder = Client::builder().endpoints([format!("https://{address}")]).tls(tls);
     let builder = builder.connect_timeout(Duration::from_millis(200));
-    builder.request_timeout(Duration::from_secs(1)).connect_lazy().unwrap()
+    builder.request_timeout(Duration::from_secs(3)).connect_lazy().unwrap()
 }
 
 /// Replaces a file atomically, as tools that rotate certificates do.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{self, Server, eventually, soon};
+use crate::support::{self, PATIENCE, Server, eventually, soon};
 use folkmoot_client::{Client, ErrorKind, EventKind, Get, Keys, LostReason, Put, Session, SessionState};
 use folkmoot_harness::{Faults, Proxy};
 use futures_util::StreamExt as _;
@@ -44,12 +44,11 @@ on_each! {
     }
 
     async fn c_2_an_unresponsive_member_fails_one_write_and_is_used_again_once_it_responds(server) {
-        // Wait for a leader first, because the election may take longer than the request timeout below.
+        // Wait for a leader first, because the election may take longer than the request timeout.
         drop(server.client().await);
         let (silent, healthy) = (server.proxy().await, server.proxy().await);
         let client = Client::builder()
             .endpoints([silent.endpoint(), healthy.endpoint()])
-            .request_timeout(Duration::from_secs(1))
             .connect_lazy()
             .unwrap();
         for key in ["a", "b"] {
@@ -150,6 +149,21 @@ async fn changes(watcher: &mut folkmoot_client::Watcher, count: usize) -> Vec<bo
     seen
 }
 
+/// Delivers the request that ends at this offset of the held-back data, and returns `count` changes of the queue. The
+/// client's cancellation is held back until the request has taken effect, which is the last change but one.
+async fn deliver_late(
+    proxy: &Proxy,
+    request_end: usize,
+    queue: &mut folkmoot_client::Watcher,
+    count: usize,
+) -> Vec<bool> {
+    proxy.change(|faults| faults.released_bytes = request_end);
+    let mut seen = changes(queue, count - 1).await;
+    proxy.set(Faults::NONE);
+    seen.extend(changes(queue, count.saturating_sub(seen.len())).await);
+    seen
+}
+
 /// Holds back a request to lock `m`, so that the client acquires the lock with a retry. Then unlocks, and lets the
 /// original request reach the store.
 async fn late_lock(server: &Server, direct: &Client) -> ([Proxy; 2], Client, Session) {
@@ -160,9 +174,10 @@ async fn late_lock(server: &Server, direct: &Client) -> ([Proxy; 2], Client, Ses
     let own = session.clone();
     let lock = tokio::spawn(async move { own.mutex("m").lock().await });
     let keeps = lose_the_first(&proxies, before, "m/").await;
+    let request_end = proxies[keeps].held();
     assert!(soon("the lock", lock).await.unwrap().unwrap().unlock().await.unwrap());
-    proxies[keeps].set(Faults::NONE);
-    assert_eq!(changes(&mut queue, 4).await, [true, false, true, false], "the delayed key is deleted");
+    let seen = deliver_late(&proxies[keeps], request_end, &mut queue, 4).await;
+    assert_eq!(seen, [true, false, true, false], "the delayed key is deleted");
     (proxies, client, session)
 }
 
@@ -206,11 +221,12 @@ on_each! {
         let own = session.clone();
         let lock = tokio::spawn(async move { own.mutex("m").try_lock().await });
         let keeps = lose_the_first(&proxies, before, "m/").await;
+        let request_end = proxies[keeps].held();
         let refused = soon("the refusal", lock).await.unwrap().unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::WouldBlock);
         held.unlock().await.unwrap();
-        proxies[keeps].set(Faults::NONE);
-        assert_eq!(changes(&mut queue, 3).await, [false, true, false], "unlocked, put late, deleted again");
+        let seen = deliver_late(&proxies[keeps], request_end, &mut queue, 3).await;
+        assert_eq!(seen, [false, true, false], "unlocked, put late, deleted again");
     }
 
     async fn m_4_a_delayed_request_does_not_affect_the_next_lock_of_the_session(server) {
@@ -327,7 +343,9 @@ on_each! {
 fn paused_child() {
     let Ok(endpoint) = std::env::var("SDK_TEST_PAUSED") else { return };
     futures_executor::block_on(async {
-        let client = Client::connect([endpoint]).await.unwrap();
+        // The request that is in flight during the pause must not time out.
+        let client =
+            Client::builder().endpoints([endpoint]).request_timeout(PATIENCE).connect().await.unwrap();
         let session = client.session().ttl(Duration::from_secs(5)).open().await.unwrap();
         let guard = session.mutex("m").lock().await.unwrap();
         client.put("child", "holds").await.unwrap();

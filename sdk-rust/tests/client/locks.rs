@@ -422,18 +422,22 @@ on_each! {
         let client = support::client(&proxy.endpoint()).await;
         let session = session(&client).await;
         let (led, leads) = tokio::sync::oneshot::channel();
+        let (notified, notification) = tokio::sync::oneshot::channel();
         let own = session.clone();
         let work = tokio::spawn(async move {
             own.election("e").run("me", |tenure| async move {
                 // The test waits for this below.
                 let _ = led.send(());
                 tenure.suspended().await;
-                tenure.check()
+                let validity = tenure.check();
+                let _ = notified.send(());
+                validity
             }).await
         });
         soon("the leadership", leads).await.unwrap();
         proxy.set(Faults::CUT);
         eventually("suspension", async || (session.state() == SessionState::Suspended).then_some(())).await;
+        soon("the notification", notification).await.unwrap();
         proxy.set(Faults::NONE);
         // The leadership was still valid when the work stopped, so `run` resigns normally.
         soon("the end of the work", work).await.unwrap().unwrap().unwrap();

@@ -31,20 +31,26 @@ on_each! {
         let client = server.client().await;
         let registry = client.registry("prod");
         let instance = || Instance::new("gw", "10.0.0.1:80").id("one").zone("a");
-        let registration = registry.register(instance()).open().await.unwrap();
+        // These leases cannot expire during the test, so the check at the end proves that they were revoked.
+        let lasting = || registry.register(instance()).ttl(Duration::from_secs(3600));
+        let registration = lasting().open().await.unwrap();
         let found = registry.resolve("gw").await.unwrap();
         assert_eq!((found.len(), found[0].addr(), found[0].zone.as_str()), (1, "10.0.0.1:80".into(), "a"));
-        let error = registry.register(instance()).open().await.unwrap_err();
+        let error = lasting().open().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AlreadyRegistered);
-        let second = registry.register(instance()).on_conflict(OnConflict::Suffix).open().await.unwrap();
+        let second = lasting().on_conflict(OnConflict::Suffix).open().await.unwrap();
         assert!(second.id().starts_with("one-"));
         second.deregister().await.unwrap();
         let mut registration = registration;
-        let third = registry.register(instance()).on_conflict(OnConflict::Takeover).open().await.unwrap();
+        let third = lasting().on_conflict(OnConflict::Takeover).open().await.unwrap();
         assert_eq!(soon("the conflict", registration.event()).await, Some(RegistrationEvent::Conflict));
         third.deregister().await.unwrap();
         assert!(registry.resolve("gw").await.unwrap().is_empty());
-        assert!(client.leases().await.unwrap().len() <= 1, "only the displaced instance may keep a lease");
+        let leases = async || client.leases().await.unwrap().len();
+        eventually("the end of all leases but that of the displaced instance", async || {
+            (leases().await <= 1).then_some(())
+        })
+        .await;
     }
 
     async fn r_2_s_10_a_registration_recovers_from_a_lost_session_and_a_deleted_key(server) {

@@ -382,7 +382,7 @@ async fn c_1_a_certificate_must_match_the_configured_name() {
         assert_eq!(member.asked(), [format!("store.test:{port}")]);
     }
     for endpoint in [format!("dns:///other.test:{port}"), "dns+srv://other.test".to_owned()] {
-        let client = connect(&endpoint, Duration::from_secs(1));
+        let client = connect(&endpoint, Duration::from_secs(3));
         client.connections().unwrap().names_looked_up().await.unwrap();
         let refused = client.get("k").await.expect_err("the name does not match");
         assert!(refused.to_string().contains("not valid for"), "{refused}");

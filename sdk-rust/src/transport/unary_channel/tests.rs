@@ -448,7 +448,9 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
     let call =
         |ms| channel.call::<PutRequest>(Method::Put, framed(&request), &None, Duration::from_millis(ms));
     // The third call times out while the first two still hold both permits, so it is never sent.
-    let late = join_all([call(1000), call(1000), call(100)]).await;
-    let was_sent = late.into_iter().map(|answer| answer.unwrap_err().was_sent);
+    let mut open = Box::pin(join_all([call(1000), call(1000)]));
+    assert!((&mut open).now_or_never().is_none());
+    let third = call(100).await;
+    let was_sent = open.await.into_iter().chain([third]).map(|answer| answer.unwrap_err().was_sent);
     assert_eq!(was_sent.collect::<Vec<_>>(), [true, true, false]);
 }

@@ -149,6 +149,8 @@ impl Server {
 /// A cluster of three members.
 pub struct Cluster {
     members: Vec<Server>,
+    /// These keep their ports reserved, because clients still connect to them.
+    replaced: Vec<Server>,
 }
 
 impl Cluster {
@@ -159,7 +161,7 @@ impl Cluster {
             member.process.settings.initial_cluster = entries.join(",");
             member.launch();
         }
-        Self { members }
+        Self { members, replaced: Vec::new() }
     }
 
     pub fn endpoints(&self) -> Vec<String> {
@@ -211,7 +213,7 @@ impl Cluster {
             members.iter().map(|member| format!("{}={}", called(member), member.peer_urls[0])).collect();
         (settings.initial_cluster, settings.joins) = (all.join(","), true);
         new.launch();
-        self.members[index] = new;
+        self.replaced.push(std::mem::replace(&mut self.members[index], new));
     }
 }
 
