@@ -321,7 +321,7 @@ async fn two_snapshots_are_sent_at_the_same_time_and_a_third_waits() {
         (Member::start(1), Member::start(2), Member::start(3), Member::start(4));
     connect_all(&mut [&mut a, &mut b, &mut c, &mut d]).await;
     let dir = directory(&[("a", 2 * MIB)]);
-    let slow = |id| SnapshotToSend { rate_bytes_per_second: Some(4 * MIB as u64), ..order(id, &dir) };
+    let slow = |id| SnapshotToSend { rate_bytes_per_second: Some(MIB as u64), ..order(id, &dir) };
     let start = Instant::now();
     a.handle.send_snapshot(b.id, slow(1));
     a.handle.send_snapshot(c.id, slow(2));
@@ -333,9 +333,9 @@ async fn two_snapshots_are_sent_at_the_same_time_and_a_third_waits() {
         order.push(id);
     }
     assert_eq!(order[2], 3);
-    // Each snapshot has eight chunks. The first is sent at once, and the other seven take 1/16 s each. The third
+    // Each snapshot has eight chunks. The first is sent at once, and the other seven take 1/4 s each. The third
     // snapshot has to wait for an earlier one, which doubles the total time.
-    assert!(start.elapsed() >= Duration::from_millis(2 * 7 * 1000 / 16), "{:?}", start.elapsed());
+    assert!(start.elapsed() >= Duration::from_millis(2 * 7 * 1000 / 4), "{:?}", start.elapsed());
     for member in [&mut b, &mut c, &mut d] {
         arrived(member).await;
     }

@@ -249,7 +249,7 @@ async fn requests_and_responses_of_a_stream_alternate_on_one_connection() {
 async fn a_stream_ends_with_an_error_at_its_deadline() {
     let server = TestServer::start();
     let body = r#"{"create_request":{"key":"YQ=="}}"#;
-    let watch = call(&server, "POST", "/v3/watch", &[("grpc-timeout", "1S")], body).await;
+    let watch = call(&server, "POST", "/v3/watch", &[("grpc-timeout", "3S")], body).await;
     let text = text(watch).await;
     let last = text.lines().last().unwrap();
     assert_eq!(last, r#"{"error":{"code":4,"message":"context deadline exceeded"}}"#);

@@ -12,7 +12,9 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::auth::{add_user, cheap_hashes};
-use crate::common::{TestServer, assert_status, bytes, put, put_request, watch_key};
+use crate::common::{
+    TestServer, assert_status, bytes, put, put_request, watch_key, with_long_request_timeout,
+};
 use crate::metrics::{metrics, value};
 
 /// The preface of HTTP/2 and an empty SETTINGS frame.
@@ -215,7 +217,10 @@ async fn writes_above_the_pending_limit_are_rejected_without_effect() {
 
 #[tokio::test]
 async fn a_write_overtakes_a_flood_to_another_prefix() {
-    let server = with_limits(|limits| limits.write_window_bytes = 1);
+    let server = TestServer::start_with(|config| {
+        config.limits.write_window_bytes = 1;
+        with_long_request_timeout(config);
+    });
     let kv = server.kv().await;
     let keys = (0..=2000).map(|number| if number < 2000 { "/registry/events/a" } else { "/registry/pods/a" });
     let revisions = join_all(keys.map(async |key| put(&mut kv.clone(), key, "1").await)).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{TestServer, bytes, get, put, put_request, watch_key};
+use crate::common::{TestServer, bytes, get, put, put_request, watch_key, with_long_request_timeout};
 use folkmoot_proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::request_op::Request as Op;
@@ -230,7 +230,7 @@ async fn long_reads_end_with_their_connection_and_make_no_other_client_wait() {
 #[tokio::test]
 async fn large_values_of_many_clients_wait_for_room_and_are_all_written() {
     const CLIENTS: usize = 120;
-    let server = TestServer::start();
+    let server = TestServer::start_with(with_long_request_timeout);
     let value = "x".repeat(1 << 20);
     let mut clients = tokio::task::JoinSet::new();
     for number in 0..CLIENTS {

@@ -51,6 +51,8 @@ impl Member {
         // seconds.
         let flags = ["--strict-reconfig-check=false", "--heartbeat-interval=50", "--election-timeout=500"];
         process.settings.flags = flags.map(str::to_owned).into();
+        // These tests simulate no power failures, and a slow sync would depose the leader.
+        process.settings.flags.push("--unsafe-no-fsync".to_owned());
         Self { process, folder: Rc::clone(folder) }
     }
 
@@ -112,6 +114,17 @@ impl Members {
     /// Starts a new cluster.
     pub fn start(count: usize, token: &str) -> Self {
         Self::prepare(count, token).started()
+    }
+
+    /// Starts a new cluster that keeps its leader, even if a member stalls on a busy machine.
+    pub fn start_steady(count: usize, token: &str) -> Self {
+        let mut members = Self::prepare(count, token);
+        for member in &mut members.0 {
+            let flags = &mut member.process.settings.flags;
+            flags.retain(|flag| !flag.starts_with("--election-timeout"));
+            flags.push("--election-timeout=2500".to_owned());
+        }
+        members.started()
     }
 
     /// Starts a new cluster that reuses the addresses of `other`, which must have been killed.

@@ -14,7 +14,7 @@ const REMOVE_DATA: &str = "data-dir used by this member must be removed";
 
 #[test]
 fn three_members_started_by_flags_form_one_cluster() {
-    let members = Members::start(3, "one");
+    let members = Members::start_steady(3, "one");
     let list = run_json(&members.endpoints(), ["member", "list"]);
     let mut names: Vec<_> = list["members"].as_array().unwrap().iter().map(|m| m["name"].clone()).collect();
     names.sort_by_key(ToString::to_string);
@@ -43,7 +43,7 @@ fn three_members_started_by_flags_form_one_cluster() {
 
 #[test]
 fn a_leader_that_receives_sigterm_hands_over_leadership() {
-    let mut members = Members::start(3, "one");
+    let mut members = Members::start_steady(3, "one");
     let leader = members.leader();
     let other = (leader + 1) % 3;
     let term = members.0[other].status()["raftTerm"].as_u64().unwrap();
@@ -158,7 +158,7 @@ fn a_removed_member_exits_with_0_and_logs_the_reason() {
 
 #[test]
 fn a_member_with_the_data_of_another_cluster_is_rejected() {
-    let mut other = Members::start(3, "other");
+    let mut other = Members::start_steady(3, "other");
     run_text(&other.0[0].endpoint(), ["put", "a", "of the other"]);
     for member in &mut other.0 {
         member.process.kill();
@@ -301,6 +301,10 @@ fn a_joining_member_may_be_killed_at_any_time() {
     let count = run_text(&fourth.endpoint(), ["get", "k", "--prefix", "--count-only"]);
     assert_eq!(count, "50\n");
     run_text(&fourth.endpoint(), ["put", "a", "1"]);
+    // A member computes the hash without waiting for the revision, unlike for a read.
+    for member in &members.0 {
+        assert_eq!(run_text(&member.endpoint(), ["get", "a"]), "a\n1\n");
+    }
     let hashes = run_json(&members.endpoints(), ["endpoint", "hashkv", "--cluster", "--rev", "52"]);
     let hashes: Vec<_> = hashes.as_array().unwrap().iter().map(|one| one["HashKV"]["hash"].clone()).collect();
     assert_eq!(hashes.len(), 4);

@@ -90,7 +90,9 @@ async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
     cluster.start_again(&[wrong]);
     let raised = [format!("memberID:{id} alarm:CORRUPT ")];
     let what = "the corrupt member's alarm";
-    eventually(what, async || (cluster.status(other).await.errors == raised).then_some(())).await;
+    for at in [other, wrong] {
+        eventually(what, async || (cluster.status(at).await.errors == raised).then_some(())).await;
+    }
     assert_status(cluster.read(wrong, "a", true).await, Code::DataLoss, CORRUPT);
     assert_status(cluster.try_put(other, "b").await, Code::DataLoss, CORRUPT);
     assert_eq!(cluster.get(other, "a").await.as_deref(), Some("1"));
@@ -141,8 +143,10 @@ async fn the_periodic_check_finds_a_value_that_changed_on_disk() {
     drop(engine);
     cluster.start_again(&[wrong]);
     let raised = format!("memberID:{id} alarm:CORRUPT ");
-    eventually("the alarm", async || cluster.status(other).await.errors.contains(&raised).then_some(()))
-        .await;
+    for at in [other, wrong] {
+        eventually("the alarm", async || cluster.status(at).await.errors.contains(&raised).then_some(()))
+            .await;
+    }
     assert_status(cluster.read(wrong, "b", true).await, Code::DataLoss, "etcdserver: corrupt cluster");
     let disarm = pb::AlarmRequest { action: 2, member_id: id, alarm: 2 };
     cluster.maintenance(other).await.alarm(disarm).await.unwrap();

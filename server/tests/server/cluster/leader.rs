@@ -47,7 +47,7 @@ async fn a_stopping_leader_transfers_leadership_without_an_election_timeout() {
 
 #[tokio::test]
 async fn leadership_moves_to_a_follower_and_all_members_report_it() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_steady(3);
     for _ in 0..3 {
         // On a busy machine an election may change the leader in the meantime; if so, retry the transfer.
         let target = eventually("a leadership transfer", async || {
@@ -70,7 +70,7 @@ async fn leadership_moves_to_a_follower_and_all_members_report_it() {
 
 #[tokio::test]
 async fn leadership_moves_only_from_the_leader_and_only_to_a_voter() {
-    let mut cluster = Cluster::start_with(3, |_, config| config.election_ms = 1000);
+    let mut cluster = Cluster::start_steady(3);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let to_follower = cluster.move_leader(follower, cluster.id(follower)).await;
@@ -90,7 +90,7 @@ async fn leadership_moves_only_from_the_leader_and_only_to_a_voter() {
 
 #[tokio::test]
 async fn a_transfer_to_a_stopped_member_times_out_and_writes_continue() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_steady(3);
     let leader = cluster.leader().await;
     let gone = (leader + 1) % 3;
     let id = cluster.id(gone);

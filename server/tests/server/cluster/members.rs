@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use folkmoot_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use super::support::{Cluster, eventually, free_port, peer_url};
+use super::support::{Cluster, STEADY_ELECTION_MS, eventually, free_port, peer_url};
 use crate::common::assert_status;
 
 #[tokio::test]
@@ -66,8 +66,7 @@ async fn membership_changes_survive_a_restart_of_all_members() {
 
 #[tokio::test]
 async fn a_member_offline_during_a_replacement_follows_the_unknown_new_leader() {
-    // The strict check would reject a new member while another one is offline.
-    let mut cluster = Cluster::start_with(3, |_, config| config.strict_reconfig_check = false);
+    let mut cluster = Cluster::start_steady(3);
     let away = cluster.follower().await;
     cluster.lose(away).await;
     let stays = cluster.running();
@@ -77,6 +76,7 @@ async fn a_member_offline_during_a_replacement_follows_the_unknown_new_leader() 
     let absent = &cluster.nodes[away].config;
     config.initial_cluster += &format!(",{}={}", absent.name, absent.initial_advertise_peer_urls[0]);
     config.strict_reconfig_check = false;
+    config.election_ms = STEADY_ELECTION_MS;
     cluster.nodes.push(super::support::Node { config, server: None });
     let added = cluster.nodes.len() - 1;
     cluster.start_again(&[added]);
@@ -180,12 +180,12 @@ async fn invalid_membership_changes_are_refused_with_etcds_messages() {
 
 #[tokio::test]
 async fn membership_changes_require_a_stably_connected_majority() {
-    let mut cluster = Cluster::start_with(3, |_, config| config.strict_reconfig_check = true);
     let started = Instant::now();
+    let mut cluster = Cluster::start_with(3, |_, config| config.strict_reconfig_check = true);
     let at = cluster.follower().await;
     let url = peer_url(free_port());
     let early = cluster.add(at, &url, false).await;
-    if started.elapsed() < Duration::from_secs(4) {
+    if started.elapsed() < Duration::from_secs(5) {
         assert_status(early, Code::Unavailable, "etcdserver: unhealthy cluster");
     }
     eventually("a healthy cluster", async || match cluster.add(at, &url, true).await {
@@ -196,7 +196,7 @@ async fn membership_changes_require_a_stably_connected_majority() {
         }
     })
     .await;
-    assert!(started.elapsed() >= Duration::from_secs(4), "{:?}", started.elapsed());
+    assert!(started.elapsed() >= Duration::from_secs(5), "{:?}", started.elapsed());
 
     // While one of three members is down, additions are rejected and only the member that is down can be removed.
     let leader = cluster.leader().await;
@@ -220,7 +220,10 @@ async fn membership_changes_require_a_stably_connected_majority() {
 
 #[tokio::test]
 async fn a_voter_that_has_not_started_keeps_others_from_being_added() {
-    let cluster = Cluster::start_with(1, |_, config| config.strict_reconfig_check = true);
+    let cluster = Cluster::start_with(1, |_, config| {
+        config.strict_reconfig_check = true;
+        config.election_ms = STEADY_ELECTION_MS;
+    });
     cluster.add(0, &peer_url(free_port()), false).await.unwrap();
     // Nothing can commit without the second voter, but the leader rejects this request without proposing it.
     let refused = cluster.add(0, &peer_url(free_port()), false).await;

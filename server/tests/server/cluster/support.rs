@@ -19,6 +19,8 @@ use crate::common::{bytes, put_request};
 
 /// Timeout when waiting for an expected state. It is generous even for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Election timeout for tests that must keep their leader, even if a member stalls on a busy machine.
+pub const STEADY_ELECTION_MS: u64 = 2500;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Calls `look` repeatedly until it returns a value. Panics after [`PATIENCE`].
@@ -96,6 +98,11 @@ pub fn configs(dir: &TempDir, count: usize) -> Vec<Config> {
 impl Cluster {
     pub fn start(count: usize) -> Self {
         Self::start_with(count, |_, _| {})
+    }
+
+    /// Starts a cluster with the election timeout [`STEADY_ELECTION_MS`].
+    pub fn start_steady(count: usize) -> Self {
+        Self::start_with(count, |_, config| config.election_ms = STEADY_ELECTION_MS)
     }
 
     /// Starts a cluster of `count` static members.

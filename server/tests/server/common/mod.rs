@@ -35,7 +35,6 @@ impl TestServer {
     pub fn start_with(change: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = Config::alone_in(dir.path().join("member"));
-        // A lone member is elected after its election timeout, which is short here.
         config.heartbeat_ms = 10;
         config.election_ms = 100;
         config.storage_engine = storage_engine();
@@ -170,4 +169,10 @@ pub async fn get(kv: &mut KvClient<Channel>, key: &str) -> Option<folkmoot_proto
 pub fn assert_status<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, message: &str) {
     let status = result.expect_err("is refused");
     assert_eq!((status.code(), status.message()), (code, message));
+}
+
+/// Lets requests wait for over a minute: the request timeout is 5 s plus two election timeouts. A sole member still
+/// elects itself at once.
+pub fn with_long_request_timeout(config: &mut Config) {
+    config.election_ms = 30_000;
 }
