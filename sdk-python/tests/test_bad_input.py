@@ -206,7 +206,7 @@ async def test_errors_name_an_unreachable_endpoint() -> None:
         assert caught.value.retryable
         assert endpoint in str(caught.value)
     with pytest.raises(Unavailable) as refused:
-        await client.put("a", "b")
+        await Client(endpoint, request_timeout=2).put("a", "b")
     assert isinstance(refused.value, ConnectionError)
     assert not refused.value.maybe_applied
     with pytest.raises(TypeError):

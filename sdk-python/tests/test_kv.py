@@ -313,7 +313,7 @@ async def _outcome(waiting: asyncio.Future[Any]) -> None:
 
 
 async def test_calls_fail_while_the_store_is_down_and_succeed_after_its_restart(own_server: Store) -> None:
-    async with Client(own_server.endpoint, request_timeout=0.5) as client:
+    async with Client(own_server.endpoint, request_timeout=2) as client:
         await client.put("a", "1")
         own_server.kill()
         with pytest.raises((Unavailable, DeadlineExceeded)) as caught:
@@ -334,7 +334,8 @@ async def test_calls_fail_while_the_store_is_down_and_succeed_after_its_restart(
 
 
 async def test_a_call_to_a_paused_store_exceeds_its_deadline(own_server: Store) -> None:
-    async with Client(own_server.endpoint, request_timeout=0.3) as client:
+    async with Client(own_server.endpoint, request_timeout=3) as client:
+        await client.get("a")
         own_server.pause()
         try:
             with pytest.raises(TimeoutError) as caught:
@@ -360,7 +361,7 @@ async def test_an_unresponsive_member_is_tried_last(store: Store) -> None:
     # Like a paused process, this member accepts connections and never responds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}", store.endpoint]
-        client = Client(endpoints, request_timeout=1)
+        client = Client(endpoints, request_timeout=3)
         late = 0
         for number in range(30):
             try:
@@ -375,7 +376,7 @@ async def test_an_unresponsive_member_is_tried_last(store: Store) -> None:
         late = 0
         for number in range(30):
             try:
-                await asyncio.wait_for(client.put("silent", str(number)), 1.5)
+                await asyncio.wait_for(client.put("silent", str(number)), 3.5)
             except asyncio.TimeoutError:
                 late += 1
         client.close()

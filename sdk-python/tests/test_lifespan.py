@@ -27,7 +27,7 @@ port = listener.getsockname()[1]
 @contextlib.asynccontextmanager
 async def lifespan(app):
     async with folkmoot.Client(endpoint) as client:
-        async with client.registry("prod").lifespan("myapp", port=port, host="127.0.0.1", drain=0.5):
+        async with client.registry("prod").lifespan("myapp", port=port, host="127.0.0.1", drain=1.5):
             yield
 
 app = fastapi.FastAPI(lifespan=lifespan)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -112,10 +113,10 @@ async def test_a_lock_has_one_holder_and_a_queue_of_waiters(client: Client) -> N
                 await b.mutex("m").try_lock()
             with pytest.raises(WouldBlock):
                 await a.mutex("m").try_lock()
-            with pytest.raises(TimeoutError) as late:
-                await b.mutex("m").lock(timeout=0.05)
+            async with _joining_and_leaving(client, "m/"):
+                with pytest.raises(TimeoutError) as late:
+                    await b.mutex("m").lock(timeout=0.05)
             assert isinstance(late.value, DeadlineExceeded)
-            await eventually("the waiter to leave the queue", lambda: _count(client, "m/", 1))
             waiting = asyncio.ensure_future(_lock(b))
             await eventually("the second waiter", lambda: _count(client, "m/", 2))
             holder, waiter = await a.mutex("m").contenders()
@@ -141,6 +142,15 @@ async def test_a_lock_has_one_holder_and_a_queue_of_waiters(client: Client) -> N
 
 async def _lock(session: folkmoot.Session) -> folkmoot.LockGuard:
     return await session.mutex("m").lock()
+
+
+@asynccontextmanager
+async def _joining_and_leaving(client: Client, prefix: str) -> AsyncGenerator[None, None]:
+    """Wait for the block's waiter to join and leave a queue. Both may happen after its call has timed out."""
+    async with client.watch(Keys.prefix(prefix)) as watch:
+        yield
+        for kind in ("put", "delete"):
+            assert (await asyncio.wait_for(watch.__anext__(), 20)).events[0].kind == kind
 
 
 async def _count(client: Client, prefix: str, count: int) -> bool:
@@ -233,8 +243,9 @@ async def test_leaders_are_elected_in_order_and_observed(client: Client) -> None
             assert elected.leader is not None
             assert (elected.kind, elected.leader.value) == ("elected", b"ann")
             assert elected.leader.token == leadership.token.revision
-            with pytest.raises(TimeoutError):
-                await b.election("e").campaign("bob", timeout=0.05)
+            async with _joining_and_leaving(client, "e/"):
+                with pytest.raises(TimeoutError):
+                    await b.election("e").campaign("bob", timeout=0.05)
             await leadership.proclaim("ann two")
             assert (await event()).kind == "updated"
             await leadership.txn().put("led", "1").commit()

@@ -446,9 +446,13 @@ def test_no_loop_needed_to_close(store: Store, name: str) -> None:
     for _ in range(20):
         asyncio.run(once())
     late.clear()
-    gc.collect()
-    after = len(os.listdir("/proc/self/fd")) if sys.platform == "linux" else 0
-    assert after <= before + 1
+
+    def are_closed() -> bool:
+        gc.collect()
+        return sys.platform != "linux" or len(os.listdir("/proc/self/fd")) <= before + 1
+
+    # A native thread holds the descriptors of an event loop while it wakes that loop.
+    eventually_sync("the descriptors to be closed", are_closed)
     client.close()
 
 

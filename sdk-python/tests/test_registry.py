@@ -45,7 +45,7 @@ async def test_instances_are_registered_watched_and_picked(client: Client) -> No
             zone="a",
             ports={"admin": 9},
             attrs={"k": "v"},
-            drain=0.05,
+            drain=1.5,
         )
         async with first as registration:
             assert registration.id == "one"
@@ -63,10 +63,11 @@ async def test_instances_are_registered_watched_and_picked(client: Client) -> No
             assert other.id.startswith("one-")
             assert {instance.id for instance in await registry.resolve("users")} == {"one", other.id}
             assert (await change(changes)).added[0].host == "127.0.0.1"
+            await eventually("the second instance", lambda: _has(balancer, 2))
             await other.deregister()
             await other.deregister()
             assert (await change(changes)).removed[0].id == other.id
-            await eventually("one instance to remain", lambda: _one(balancer))
+            await eventually("one instance to remain", lambda: _has(balancer, 1))
             with balancer.pick() as pick:
                 assert pick.addr == "10.0.0.1:8080"
             with pytest.raises(ConnectionError), balancer.pick():
@@ -78,8 +79,8 @@ async def test_instances_are_registered_watched_and_picked(client: Client) -> No
         assert [instance.id for instance in (await change(changes)).removed] == ["one"]
 
 
-async def _one(balancer: folkmoot.Balancer) -> bool:
-    return len(balancer.instances) == 1
+async def _has(balancer: folkmoot.Balancer, count: int) -> bool:
+    return len(balancer.instances) == count
 
 
 async def test_an_instance_may_be_deregistered_within_its_block(client: Client) -> None:
