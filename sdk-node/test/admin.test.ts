@@ -66,11 +66,17 @@ for (const program of [FOLKMOOT, ETCD]) {
     const own = (await cluster.members())[0]?.peerUrls[0] ?? ''
     const peers = (members: { peerUrls: string[] }[]) => members.flatMap(({ peerUrls }) => peerUrls).sort()
 
+    // etcd 3.4 responds to a change of members before its Raft has recorded it, and drops a second change until then.
+    const settle = async () => program === ETCD && (await client.put('k', ''))
+
     const spare = await cluster.add(['http://127.0.0.1:1'], { learner: true })
+    await settle()
     assert.equal(spare.isLearner, true)
     const changed = await cluster.update(spare.id, ['http://127.0.0.1:2'])
+    await settle()
     assert.deepEqual(peers(changed), ['http://127.0.0.1:2', own].sort())
     assert.deepEqual(peers(await cluster.remove(spare.id)), [own])
+    await settle()
 
     const { id } = await cluster.add([second.peer_url], { learner: true })
     await store.run('start', { member: second.member })
@@ -81,6 +87,13 @@ for (const program of [FOLKMOOT, ETCD]) {
       }),
     )
     assert.equal(members.find((member) => member.id === id)?.isLearner, false)
+    // etcd requests the campaign only once, and the member ignores it until it has applied its promotion.
+    if (program === ETCD) {
+      const url = async () => (await cluster.members()).find((member) => member.id === id)?.clientUrls[0]
+      const promoted = Client.create({ endpoints: await until('the URL of the member', url) })
+      await until('the member to accept writes', () => promoted.put('k', '').catch(() => undefined))
+      await promoted.close()
+    }
     await maintenance.moveLeader(store.endpoint, id)
     assert.equal((await maintenance.status(store.endpoint)).leader, id)
     await client.close()

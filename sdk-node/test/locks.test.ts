@@ -342,6 +342,7 @@ test('a session is suspended while the store is paused, and active after it resu
   session.on('state', (state) => states.push(state))
   await paused.pause()
   await until('the session to be suspended', () => session.state === 'suspended', 40_000)
+  await until('the listener to receive the suspension', () => states.includes('suspended'))
   await paused.resume()
   await until('the session to be active again', () => session.state === 'active', 20_000)
   await until('the listener to receive the states', () => states.join() === 'suspended,active')
