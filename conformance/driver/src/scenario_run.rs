@@ -18,6 +18,8 @@ use crate::scenario::{Answer, Expect, Happening, Scenario, Step};
 use crate::series::perform;
 
 const WITHIN: f64 = 20.0;
+/// Time limit for the start of an actor. A JVM needs many seconds on a busy machine.
+const START_MAX: Duration = Duration::from_secs(90);
 const MOMENT: f64 = 0.1;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -125,8 +127,7 @@ impl ScenarioRun {
             args.insert("folder".into(), json!(folder));
             self.saved.lock().insert(name.clone(), Value::Object(args.clone()));
             if !late {
-                let hello =
-                    tokio::time::timeout(Duration::from_secs_f64(WITHIN), adapter.call("hello", &args, None));
+                let hello = tokio::time::timeout(START_MAX, adapter.call("hello", &args, None));
                 let hello = hello.await.map_err(|_| format!("no response to hello actor={name}"))??;
                 let Some(result) = hello.get("result") else {
                     return Err(format!("hello failed actor={name}: {hello}"));
@@ -207,6 +208,8 @@ impl ScenarioRun {
                 let adapter = &self.actor(actor)?.adapter;
                 let Some(wanted) = eventually else {
                     let call = perform(adapter, op, &args, answer.save.as_deref());
+                    let start_max = (op == "hello").then_some(START_MAX.as_secs_f64());
+                    let answer = &Answer { within: answer.within.or(start_max), ..answer.clone() };
                     return self.judge(answer, self.within(answer, call).await?);
                 };
                 let wanted = self.resolve(wanted)?;

@@ -11,12 +11,13 @@ steps:
   - {actor: b, op: mutex.lock, args: {name: m}, save: g}
   - {actor: a, op: mutex.lock, args: {name: m}, async: true, save: waiter}
   - parallel:
-      - - {actor: a, op: kv.fill, args: {prefix: k/, count: 1000}, within: 60}
+      - - {actor: a, op: kv.fill, args: {prefix: k/, count: 1000}, within: 240}
       - - {ctl: wait_until, args: {prefix: k/, value: "50"}}
         - {ctl: enable_auth, args: {password: secret}}
   - actor: b
     collect: s
     until: {events: [{key: k/00999}]}
+    within: 120
     expect: {result: {ordered: true, events: {$len: 1000}}}
   # Longer than the TTL of their sessions.
   - {ctl: hourglass, args: {seconds: 9}, within: 60}

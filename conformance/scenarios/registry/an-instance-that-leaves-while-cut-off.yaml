@@ -6,7 +6,8 @@ actors:
   a: {}
   b: {}
 steps:
-  - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1", ttl: 4}, save: r}
+  # The lease must expire, and the partition end, before the deregistration times out after 5 s.
+  - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1", ttl: 2}, save: r}
   - {ctl: partition, args: {client: a}}
   - {actor: a, op: registration.deregister, args: {handle: r}, async: true, save: gone}
   - {ctl: wait_until, args: {prefix: services/, count: 0, within: 15}}

@@ -6,6 +6,8 @@ actors:
   a: {ttl: 5}
 steps:
   - {actor: a, op: kv.put, args: {key: k, value: v, lease: session}}
+  # The first error loads code, which must not count against the time limit.
+  - {actor: a, op: mutex.lock, args: {name: ""}, save: g, expect: {error: INVALID_ARGUMENT}}
   - {ctl: partition, args: {client: a}}
   - {actor: a, op: session.close, within: 7, expect: {error: {code: {$any: true}}}}
   - {actor: a, op: session.check, expect: {error: {code: CLOSED}}}

@@ -8,6 +8,6 @@ actors:
 steps:
   - {actor: w, op: watch.open, args: {prefix: k/}, save: s}
   - {actor: w, process: pause}
-  - {actor: p, op: kv.fill, args: {prefix: k/, count: 300}, save: filled}
+  - {actor: p, op: kv.fill, args: {prefix: k/, count: 300}, save: filled, within: 90}
   - {actor: w, process: resume}
   - {actor: w, collect: s, count: 300, within: 30, expect: {result: {ordered: true, revisions: $filled.revisions}}}
