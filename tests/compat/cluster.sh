@@ -43,13 +43,13 @@ wait_for() {
 }
 
 # free_ports COUNT: prints free ports below the ephemeral range, so that no outgoing connection can take a member's port
-# while the member restarts.
+# while the member restarts. Other tests use other ranges.
 free_ports() {
   python3 - "$1" <<'PYTHON'
 import random, socket, sys
 found = set()
 while len(found) < int(sys.argv[1]):
-    port = random.randint(10000, 30000)
+    port = random.randrange(30000, 31000)
     try:
         with socket.socket() as s:
             s.bind(("127.0.0.1", port))
@@ -71,6 +71,8 @@ start() {
 endpoints() { local list='' name; for name in "$@"; do list+="${list:+,}127.0.0.1:${client[$name]}"; done; echo "$list"; }
 # etcdctl accepts endpoints from a flag or from the environment, but not from both.
 serves() { ETCDCTL_ENDPOINTS=$(endpoints "$1") etcdctl get nothing; }
+# catch_up NAME...: waits until these members have applied all acknowledged changes.
+catch_up() { local name; for name in "$@"; do wait_for serves "$name"; done; }
 # id_of NAME: prints the hexadecimal id of a member.
 id_of() { etcdctl member list | grep ", $1, " | cut -d, -f1; }
 # leader: prints the name of the leader.
@@ -97,6 +99,7 @@ done
 export ETCDCTL_ENDPOINTS
 ETCDCTL_ENDPOINTS=$(endpoints a b c)
 
+catch_up a b c
 expect "member list" "3" "$(etcdctl member list | grep -c ', started, .*, false$')"
 expect_match "member list names a peer URL" "started, a, http://127.0.0.1:${peer[a]}, http://127.0.0.1:${client[a]}, false" "$(etcdctl member list)"
 expect "endpoint health of all" "3" "$(etcdctl endpoint health --cluster 2>&1 | grep -c 'is healthy')"
@@ -105,6 +108,7 @@ expect "one leader" "1" "$(etcdctl endpoint status | grep -c ', true, ')"
 expect "put at one member" "OK" "$(ETCDCTL_ENDPOINTS=$(endpoints a) etcdctl put k v1)"
 expect "get at another" "v1" "$(ETCDCTL_ENDPOINTS=$(endpoints c) etcdctl get k --print-value-only)"
 hashes() { etcdctl endpoint hashkv --cluster | cut -d, -f2 | sort -u | wc -l; }
+catch_up a b c
 expect "equal hashes" "1" "$(hashes)"
 
 old=$(leader)
@@ -144,6 +148,7 @@ expect "a restarted member receives the writes that it missed" "v2" "$(ETCDCTL_E
 peer_url="http://127.0.0.1:${peer[d]}"
 add() { etcdctl member add d --learner --peer-urls="$peer_url" >"$work/add" 2>&1; }
 wait_for add
+catch_up a b c
 expect_match "member add" "Member +[0-9a-f]+ added to cluster +[0-9a-f]+" "$(cat "$work/add")"
 expect_match "member add prints the variables for the start" "ETCD_INITIAL_CLUSTER_STATE=\"existing\"" "$(cat "$work/add")"
 expect_match "an unstarted learner" "unstarted, , $peer_url, , true" "$(etcdctl member list)"
@@ -155,6 +160,7 @@ if wait_for serves_itself; then ok "the learner has the old keys"; else bad "the
 expect_match "a learner rejects linearizable reads" "rpc not supported for learner" "$(ETCDCTL_ENDPOINTS=$(endpoints d) etcdctl get k 2>&1)"
 promote() { etcdctl member promote "$d"; }
 if wait_for promote; then ok "member promote"; else bad "member promote" "$(promote 2>&1)"; fi
+catch_up d
 expect "get at the promoted member" "v2" "$(ETCDCTL_ENDPOINTS=$(endpoints d) etcdctl get k --print-value-only)"
 gone=$(leader)
 ETCDCTL_ENDPOINTS=$(endpoints a b c d)
@@ -169,6 +175,7 @@ unset "pids[$gone]"
 left=()
 for name in a b c d; do [ "$name" = "$gone" ] || left+=("$name"); done
 ETCDCTL_ENDPOINTS=$(endpoints "${left[@]}")
+catch_up "${left[@]}"
 expect "remaining members" "3" "$(etcdctl member list | grep -c ', started, ')"
 expect "put after the removal" "OK" "$(etcdctl put k v3)"
 same() { [ "$(hashes)" = 1 ]; }

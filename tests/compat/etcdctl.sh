@@ -81,7 +81,8 @@ expect "delete with previous value" "$(printf '1\n%s\nb' "${p}b")" "$(etcdctl de
 from=$((old + 1))
 etcdctl watch "$p" --prefix --rev="$from" >"$work/watch" 2>&1 &
 background+=($!)
-wait_for grep -q "${p}b" "$work/watch"
+has_five_events() { [ "$(wc -l <"$work/watch")" -ge 15 ]; }
+wait_for has_five_events
 expect "watch history" "$(printf 'PUT\n%sa\nthree\nPUT\n%sa\nfour\nPUT\n%snew\nhere\nDELETE\n%snew\n\nDELETE\n%sb' "$p" "$p" "$p" "$p" "$p")" "$(sed -e '$d' "$work/watch")"
 etcdctl put "${p}live" now >/dev/null
 wait_for grep -q now "$work/watch"

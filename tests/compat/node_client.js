@@ -5,7 +5,7 @@ const assert = require('node:assert');
 const { Etcd3 } = require('etcd3');
 
 const [endpoint, prefix] = process.argv.slice(2);
-const patience = 10_000;
+const patience = 30_000;
 const client = new Etcd3({ hosts: `http://${endpoint}` });
 const key = (name) => prefix + name;
 
@@ -97,11 +97,11 @@ const checks = {
 
   async 'lease with keepalive'() {
     // The client renews the lease every ttl / 3 seconds.
-    const lease = client.lease(2);
+    const lease = client.lease(4);
     await lease.put(key('leased')).value('x');
     let renewed = 0;
     lease.on('keepaliveSucceeded', () => (renewed += 1));
-    await until('three renewals', () => (renewed >= 3 ? true : undefined));
+    await until('five renewals', () => (renewed >= 5 ? true : undefined));
     assert.strictEqual(await client.get(key('leased')).string(), 'x');
     await lease.revoke();
     assert.strictEqual(await client.get(key('leased')).string(), null);

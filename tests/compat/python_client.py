@@ -128,10 +128,10 @@ def lease(client):
 
 
 def lease_kept_alive(client):
-    lease = client.lease(2)
+    lease = client.lease(4)
     client.put(key("kept"), "x", lease=lease)
     # Longer than the TTL of the lease.
-    end = time.monotonic() + 5
+    end = time.monotonic() + 7
     while time.monotonic() < end:
         list(lease.refresh())
         time.sleep(0.5)

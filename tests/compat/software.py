@@ -26,8 +26,8 @@ CACHE = Path(os.environ.get("COMPAT_CACHE", HERE / ".cache")).resolve()
 # Timeout for each program in seconds, excluding package installation.
 PATIENCE = 120
 LOG_LINES = 20
-# Each port is tried only once, so no two members get the same one.
-UNTRIED_PORTS = random.sample(range(10000, 30000), 20000)
+# Each port is tried only once, so no two members get the same one. Other tests use other ranges.
+UNTRIED_PORTS = random.sample(range(31000, 32000), 1000)
 
 
 def free_port():
