@@ -54,6 +54,7 @@ maturin = cd sdk-python && $(IN_PYTHON_ENV) \
 ENDPOINT ?= 127.0.0.1:2379
 # Stores for `make conformance`, also folkmoot=PATH. ARGS is passed to the interpreter.
 STORES ?= embedded etcd
+SCENARIO_JOBS ?= 6
 # `make run ARGS='...'` passes these arguments to `folkmoot serve`.
 ARGS ?=
 
@@ -122,11 +123,13 @@ programs: setup
 
 # All tests. Each part is a target. Parts with a "!" run alone: the last build, and chaos, which limits the time without
 # a successful write. PART_TIMEOUT limits each part, in seconds.
-PARTS ?= programs client-tools clients! conformance unit sdk python node examples jvm ruby software compat sim quick-starts \
+PARTS ?= programs client-tools clients! conformance unit sdk python node examples sim jvm ruby software compat quick-starts \
 	oracle crash tour chaos!
 # The limits keep the whole run short on slow machines.
 test: export MINUTES = 2
 test: export ROUNDS = 2
+# More scenarios at a time would starve the other parts of CPU time.
+test: export SCENARIO_JOBS = 4
 test: setup-test
 	CLIENTS_READY=1 scripts/parts --lanes 3 --logs $(TARGET)/parts $(addprefix --timeout ,$(PART_TIMEOUT)) $(PARTS)
 
@@ -315,7 +318,7 @@ ACTOR_ruby = ruby sdk-ffi/ruby/conformance/actor.rb
 REPORTS := $(TARGET)/conformance
 # $(call play,LANGUAGES,FLAGS) runs the scenarios on each store.
 play = $(foreach store,$(STORES),$(WITH_LIBRARY) $(CONFORMANCE) $(foreach one,$1,--adapter '$(one)=$(ACTOR_$(one))') $2 \
-	--testd $(TARGET)/release/folkmoot-testd --jobs 6 --store '$(store)' \
+	--testd $(TARGET)/release/folkmoot-testd --jobs $(SCENARIO_JOBS) --store '$(store)' \
 	--report $(REPORTS)/$(firstword $1)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&) true
 COMPARE_SDKS = $(WITH_LIBRARY) $(PARITY) --java-arguments $(JVM)/arguments check --report $(REPORTS)/*.json
 
