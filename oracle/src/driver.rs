@@ -21,6 +21,7 @@ use crate::client::{Client, is_created};
 use crate::compare::{self, Verdict};
 use crate::diff::DiffConfig;
 use crate::generator::users::{PASSWORD, ROOT};
+use crate::known::HASH_OF_REVISION_0;
 use crate::mutate::Mutation;
 use crate::request::{Caller, Context, Request, StreamIndex, op};
 
@@ -390,7 +391,8 @@ impl Driver<'_> {
             mutation.corrupt(&mut right);
         }
         let verdict = compare::judge(&request, &self.context, &left, &right);
-        self.learn(&request, &left);
+        let is_left_stale = matches!(&verdict, Verdict::Same(known) if known.contains(&HASH_OF_REVISION_0));
+        self.learn(&request, if is_left_stale { &right } else { &left });
         self.run.exchanges.push(Exchange { request, left: left.clone(), right });
         match verdict {
             Verdict::Same(known) => {
@@ -403,7 +405,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Updates the context from the left server's answer.
+    /// Updates the context from an answer.
     fn learn(&mut self, request: &Request, answer: &Answer) {
         let context = &mut self.context;
         if let Some(header) = answer.header() {

@@ -26,6 +26,9 @@ pub struct Known {
 /// Value of [`Known::until`] for differences that every version has.
 const EVER: [u64; 3] = [u64::MAX; 3];
 
+/// Name of the difference in which etcd returns an old hash, with the compacted revision of that time.
+pub const HASH_OF_REVISION_0: &str = "hash-of-revision-0";
+
 /// All known differences, in the order in which they are applied.
 pub const TABLE: &[Known] = &[
     Known {
@@ -118,7 +121,7 @@ pub const TABLE: &[Known] = &[
         },
     },
     Known {
-        name: "hash-of-revision-0",
+        name: HASH_OF_REVISION_0,
         reason: "after a compaction at revision 0, newer etcd returns the hash of that time also for revision 0, which stands for the current one",
         until: EVER,
         forgive: |request, _, left, right| {
