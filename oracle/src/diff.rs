@@ -254,6 +254,7 @@ async fn start(config: &DiffConfig) -> Result<(Pair, Vec<Member>, TempDir), Stri
     let pair = Pair {
         left: Client::connect(&left_url, gateway).await?,
         right: Client::connect(&right_url, gateway).await?,
+        recreating: Default::default(),
     };
     Ok((pair, left.into_iter().chain(right).collect(), directory))
 }

@@ -8,7 +8,7 @@
 //! request, the driver lets the watchers *settle*: it writes to the first key in every watcher's range and waits until
 //! each watcher has received the event. The received events can then be compared exactly.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
@@ -31,6 +31,8 @@ pub struct Pair {
     pub left: Client,
     /// The server under test.
     pub right: Client,
+    /// [`Context::recreating`] of earlier scripts, whose revisions a later script may compact or hash.
+    pub recreating: HashSet<i64>,
 }
 
 /// A request with both answers.
@@ -105,7 +107,8 @@ struct Driver<'a> {
 
 /// Runs a script, stopping at the first difference.
 pub async fn run(pair: &mut Pair, script: &[Request], config: &DiffConfig) -> Run {
-    let context = Context { reference: pair.left.version(), ..Context::default() };
+    let recreating = std::mem::take(&mut pair.recreating);
+    let context = Context { reference: pair.left.version(), recreating, ..Context::default() };
     let mut driver = Driver {
         pair,
         mutation: config.mutation,
@@ -118,7 +121,8 @@ pub async fn run(pair: &mut Pair, script: &[Request], config: &DiffConfig) -> Ru
         run: Run::default(),
     };
     let differs = driver.script(script, config.profile.has_users()).await.is_err();
-    let Driver { pair, run, .. } = driver;
+    let Driver { pair, run, context, .. } = driver;
+    pair.recreating = context.recreating;
     pair.left.reset();
     pair.right.reset();
     Run { differs, ..run }
