@@ -2,6 +2,7 @@
 
 use std::future::Future as _;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
@@ -21,6 +22,10 @@ const PART_BYTES: usize = 64 << 10;
 /// A message of a stream is exactly one chunk, as in etcd, because clients such as etcd3gw parse each chunk as one
 /// message. Only a message with more JSON than this is split.
 const LINE_BYTES_MAX: usize = 8 << 20;
+/// While the unsent long lines of all streams exceed this, messages are split after `PART_BYTES`. Otherwise clients
+/// that never read would make memory grow faster than their connections can be closed.
+const UNSENT_LINE_BYTES_MAX: usize = 64 << 20;
+static UNSENT_LINE_BYTES: AtomicUsize = AtomicUsize::new(0);
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -158,8 +163,7 @@ impl JsonResponse {
                 (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
             }
             if self.method.server_streams && part.len() > PART_BYTES {
-                let _charge = self.charge.usage().charge(part.capacity());
-                return Poll::Ready(Some(Ok(Bytes::from_owner(ChargedLine { json: part, _charge }))));
+                return Poll::Ready(Some(Ok(Bytes::from_owner(UnsentLine::new(part, &self.charge)))));
             }
             if !part.is_empty() {
                 return Poll::Ready(Some(Ok(part.into())));
@@ -192,13 +196,16 @@ impl JsonResponse {
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         let mut out = Vec::new();
-        let limit = if self.method.server_streams { LINE_BYTES_MAX } else { PART_BYTES };
+        let is_whole = self.method.server_streams && UNSENT_LINE_BYTES.load(Relaxed) < UNSENT_LINE_BYTES_MAX;
+        let limit = if is_whole { LINE_BYTES_MAX } else { PART_BYTES };
         while out.len() < limit {
             let Some(message) = &mut self.message else {
                 let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 self.wire.advance(PREFIX_BYTES);
-                out.reserve(limit.min(128 + length * 2));
+                // Large messages consist mostly of keys and values, which base64 makes a third longer.
+                let estimate = PART_BYTES.min(128 + length * 2).max(length + length / 2);
+                out.reserve(limit.min(estimate));
                 if self.method.server_streams {
                     out.extend_from_slice(b"{\"result\":");
                 }
@@ -234,12 +241,26 @@ impl JsonResponse {
 }
 
 /// A long line of a stream, which is charged to the connection until it is sent.
-struct ChargedLine {
+struct UnsentLine {
     json: Vec<u8>,
-    _charge: Charge,
+    charge: Charge,
 }
 
-impl AsRef<[u8]> for ChargedLine {
+impl UnsentLine {
+    fn new(json: Vec<u8>, connection: &Charge) -> Self {
+        let charge = connection.usage().charge(json.capacity());
+        UNSENT_LINE_BYTES.fetch_add(charge.bytes(), Relaxed);
+        Self { json, charge }
+    }
+}
+
+impl Drop for UnsentLine {
+    fn drop(&mut self) {
+        UNSENT_LINE_BYTES.fetch_sub(self.charge.bytes(), Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for UnsentLine {
     fn as_ref(&self) -> &[u8] {
         &self.json
     }

@@ -298,22 +298,35 @@ async fn messages_of_a_stream_become_lines_and_an_error_the_last_line() {
     }
 }
 
-#[tokio::test]
-async fn each_message_of_a_stream_is_one_chunk_unless_it_is_huge() {
-    let message = |events: usize| {
-        let kv = folkmoot_proto::mvccpb::KeyValue { value: vec![0; 100_000].into(), ..Default::default() };
-        let event = folkmoot_proto::mvccpb::Event { kv: Some(kv), ..Default::default() };
-        frame_message(&pb::WatchResponse { events: vec![event; events], ..Default::default() })
+/// Returns the chunks of a watch whose messages have these numbers of large events.
+async fn watch_chunks(event_counts: &[usize]) -> Vec<Bytes> {
+    let kv = folkmoot_proto::mvccpb::KeyValue { value: vec![0; 100_000].into(), ..Default::default() };
+    let event = folkmoot_proto::mvccpb::Event { kv: Some(kv), ..Default::default() };
+    let message = |count: &usize| {
+        frame_message(&pb::WatchResponse { events: vec![event.clone(); *count], ..Default::default() })
     };
-    let wire = Bytes::from([0, 0, 30, 0, 100].map(message).concat());
+    let wire: Bytes = event_counts.iter().map(message).collect::<Vec<_>>().concat().into();
     let body = ResponseBody::Messages(Box::pin(tokio_stream::iter([Ok(wire)])));
     let mut body = convert(Response::new(body), method_at("watch").unwrap(), None).await.into_body();
-    let mut is_one_value = Vec::new();
+    let mut chunks = Vec::new();
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        let chunk = frame.unwrap().into_data().unwrap();
-        is_one_value.push(serde_json::from_slice::<serde_json::Value>(&chunk).is_ok());
+        chunks.push(frame.unwrap().into_data().unwrap());
     }
-    assert_eq!(is_one_value, [true, true, true, true, false, false]);
+    chunks
+}
+
+#[tokio::test]
+async fn each_message_of_a_stream_is_one_chunk_within_the_memory_limits() {
+    let is_one_value = |chunk: Bytes| serde_json::from_slice::<serde_json::Value>(&chunk).is_ok();
+    let chunks = watch_chunks(&[0, 0, 30, 0, 100]).await;
+    assert_eq!(
+        chunks.into_iter().map(is_one_value).collect::<Vec<_>>(),
+        [true, true, true, true, false, false]
+    );
+    let unsent = watch_chunks(&[30; 20]).await;
+    assert!(watch_chunks(&[30]).await.len() > 1);
+    drop(unsent);
+    assert_eq!(watch_chunks(&[30]).await.len(), 1);
 }
 
 #[tokio::test]
