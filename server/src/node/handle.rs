@@ -329,15 +329,15 @@ impl NodeHandle {
         if *caller == Caller::Member {
             return Ok(Default::default());
         }
+        if command.body.len() > self.settings().config.max_request_bytes {
+            limited(Limit::RequestBytes);
+            return Err(Error::RequestTooLarge.into());
+        }
         // Reject anonymous commands now. They would be denied at apply time, but only after every member had written
         // them to disk.
         if *caller == Caller::Anonymous && command.kind != Kind::Login && self.authenticator().is_enabled() {
             self.read_index().await?;
             self.authenticator().check_user(caller)?;
-        }
-        if command.body.len() > self.settings().config.max_request_bytes {
-            limited(Limit::RequestBytes);
-            return Err(Error::RequestTooLarge.into());
         }
         self.check_count(command.kind)?;
         let Ok(pending) = Arc::clone(&self.shared.proposals).try_acquire_owned() else {
