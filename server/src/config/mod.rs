@@ -188,9 +188,10 @@ pub struct Config {
     pub tracing: Tracing,
     /// `--enable-grpc-gateway`: serve the API as JSON over HTTP.
     pub enable_grpc_gateway: bool,
-    /// `--cors`: origins that browsers may send requests from; `*` for all.
+    /// `--cors`: foreign origins whose web pages may send requests; `*` for all.
     pub cors: Vec<String>,
-    /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all.
+    /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all. If it is empty, only
+    /// foreign domain names on loopback are refused.
     pub host_whitelist: Vec<String>,
     /// `--memory-mlock`: keep the memory of the process in RAM. The binary does this before starting the server.
     pub memory_mlock: bool,
@@ -272,8 +273,8 @@ impl Default for Config {
             enable_pprof: false,
             tracing: Tracing::default(),
             enable_grpc_gateway: true,
-            cors: vec!["*".into()],
-            host_whitelist: vec!["*".into()],
+            cors: Vec::new(),
+            host_whitelist: Vec::new(),
             memory_mlock: false,
             force_new_cluster: false,
             unsafe_no_fsync: false,

@@ -1,25 +1,33 @@
-//! Browser access rules: CORS origins, and a `Host` header check that prevents DNS rebinding.
+//! Browser access rules: a web page cannot use a member, unless the operator has allowed its origin.
 //!
-//! These rules apply to every non-gRPC request, not just to JSON gateway requests.
+//! CORS headers only hide a response from a page. A form, a `text/plain` POST and a WebSocket need no permission to be
+//! sent. [`AccessRules::refuse`] therefore checks each request of every listener before it is routed.
+
+use std::net::IpAddr;
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::routes::gateway_path;
-use crate::config::Config;
+use crate::config::{Config, ServiceUrl};
 use crate::http::{ResponseBody, plain_text};
 use crate::observe::LogThrottle;
 
 /// Value that allows every origin or host.
 const ANY: &str = "*";
 
-/// The rules for plain HTTP requests.
+static WARNINGS: LogThrottle = LogThrottle::new(1, Duration::from_secs(1));
+
+/// The rules for requests that a browser may have sent.
 pub struct AccessRules {
     /// Whether the gateway is enabled.
     gateway: bool,
-    /// Allowed origins. An empty list allows any origin.
+    /// Allowed foreign origins.
     origins: Vec<String>,
-    /// Accepted values of `Host`. An empty list allows any host.
+    /// `--host-whitelist`; empty for the default rule.
     hosts: Vec<String>,
+    /// Names that the operator has given to this member.
+    own_names: Vec<String>,
 }
 
 /// Security properties of the connection that a request arrived on.
@@ -27,8 +35,10 @@ pub struct AccessRules {
 pub struct Security {
     /// Whether it uses TLS.
     pub tls: bool,
-    /// Whether the client certificate's common name would authenticate this client on a gRPC call.
-    pub certificate_login: bool,
+    /// Whether it comes from a loopback address.
+    pub loopback: bool,
+    /// Whether its listener serves only metrics and health checks.
+    pub metrics_only: bool,
 }
 
 /// The origin that CORS allows to read the response; `None` if the request's origin is not allowed.
@@ -37,10 +47,12 @@ pub struct AllowedOrigin(Option<HeaderValue>);
 impl AccessRules {
     /// Reads the rules from the settings.
     pub fn new(config: &Config) -> Self {
+        let advertised = config.advertise_client_urls.iter().filter_map(|url| ServiceUrl::parse(url).ok());
         Self {
             gateway: config.enable_grpc_gateway,
-            origins: config.cors.clone(),
+            origins: config.cors.iter().map(|origin| origin.trim_end_matches('/').to_owned()).collect(),
             hosts: config.host_whitelist.clone(),
+            own_names: advertised.map(|url| url.host).chain(config.host_whitelist.iter().cloned()).collect(),
         }
     }
 
@@ -49,24 +61,88 @@ impl AccessRules {
         self.gateway && gateway_path(path).is_some()
     }
 
-    /// Checks a request.
+    /// Returns an error response if the request has a foreign `Host`, or comes from a page of a foreign origin.
+    pub fn refuse<B>(
+        &self,
+        request: &Request<B>,
+        is_grpc: bool,
+        security: Security,
+    ) -> Option<Response<ResponseBody>> {
+        // A gRPC call is a POST, to which a browser always adds the origin. Other clients send any authority.
+        if is_grpc && !request.headers().contains_key(header::ORIGIN) {
+            return None;
+        }
+        let host = without_port(authority(request));
+        if !self.accepts_host(host, security) {
+            if let Some(suppressed) = WARNINGS.admit() {
+                let host = format!("{host:.255}");
+                tracing::warn!(host, suppressed, "rejecting HTTP request to prevent DNS rebinding attacks");
+            }
+            return Some(plain_text(StatusCode::MISDIRECTED_REQUEST, unrecognized(host)));
+        }
+        if self.accepts_page(request, security) {
+            return None;
+        }
+        let origin = format!("{:.255}", text_of(request.headers(), "origin").unwrap_or(""));
+        if let Some(suppressed) = WARNINGS.admit() {
+            tracing::warn!(
+                origin,
+                suppressed,
+                "rejecting a request of a web page, allow its origin with --cors"
+            );
+        }
+        let text = format!("origin of the web page is not allowed, add it to --cors; origin={origin:?}\n");
+        Some(plain_text(StatusCode::FORBIDDEN, text))
+    }
+
+    fn accepts_host(&self, host: &str, security: Security) -> bool {
+        // With TLS, the browser has compared the name with the certificate.
+        if security.tls || allows(&self.hosts, host) {
+            return true;
+        }
+        // As in etcd, the list does not restrict Prometheus, which may scrape this machine under any name.
+        let has_default_rule = self.hosts.is_empty() || security.metrics_only;
+        // A name without a dot cannot be registered in the public DNS.
+        has_default_rule && (!security.loopback || !host.contains('.') || self.is_own_name(host))
+    }
+
+    fn accepts_page<B>(&self, request: &Request<B>, security: Security) -> bool {
+        let headers = request.headers();
+        let Some(origin) = text_of(headers, "origin") else {
+            // Images, scripts and frames are fetched without an origin. A link opens a document that the user sees.
+            let is_foreign = matches!(text_of(headers, "sec-fetch-site"), Some("cross-site" | "same-site"));
+            return !is_foreign
+                || text_of(headers, "sec-fetch-dest") == Some("document")
+                || allows(&self.origins, ANY);
+        };
+        let authority = authority(request);
+        // A proxy may have ended TLS, so `https` also fits a plain connection.
+        let page =
+            origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !security.tls));
+        // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
+        let is_own = page.is_some_and(|page| page.eq_ignore_ascii_case(authority))
+            && (security.tls || self.is_own_name(without_port(authority)));
+        is_own || allows(&self.origins, origin)
+    }
+
+    /// Returns whether no foreign DNS server decides the address of `host`.
+    fn is_own_name(&self, host: &str) -> bool {
+        host.parse::<IpAddr>().is_ok()
+            || host.rsplit('.').next().is_some_and(|top| top.eq_ignore_ascii_case("localhost"))
+            || self.own_names.iter().any(|name| name.eq_ignore_ascii_case(host))
+    }
+
+    /// Checks a plain HTTP request that [`Self::refuse`] has let through. `certificate_login` is whether the client
+    /// certificate's common name would authenticate a gRPC call.
     ///
     /// # Errors
     /// Returns the response to send if the request is rejected or is fully handled here, like a CORS preflight.
     pub fn check<B>(
         &self,
         request: &Request<B>,
-        security: Security,
+        certificate_login: bool,
     ) -> Result<AllowedOrigin, Box<Response<ResponseBody>>> {
-        let host = host(request);
-        if !security.tls && !allows(&self.hosts, host) {
-            static WARNINGS: LogThrottle = LogThrottle::new(1, std::time::Duration::from_secs(1));
-            if let Some(suppressed) = WARNINGS.admit() {
-                tracing::warn!(host, suppressed, "rejecting HTTP request to prevent DNS rebinding attacks");
-            }
-            return Err(Box::new(plain_text(StatusCode::MISDIRECTED_REQUEST, unrecognized(host))));
-        }
-        if security.certificate_login && self.is_gateway_call(request.uri().path()) {
+        if certificate_login && self.is_gateway_call(request.uri().path()) {
             let text = "CommonName of client sending a request against gateway will be ignored and not used as \
                         expected\n";
             return Err(Box::new(plain_text(StatusCode::BAD_REQUEST, text.into())));
@@ -93,6 +169,9 @@ impl AllowedOrigin {
     pub fn add_to(self, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
         if let Some(origin) = self.0 {
             let headers = response.headers_mut();
+            if origin != ANY {
+                headers.append(header::VARY, HeaderValue::from_static("origin"));
+            }
             let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
             let names = HeaderValue::from_static("accept, content-type, authorization");
             headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
@@ -104,22 +183,24 @@ impl AllowedOrigin {
 }
 
 fn allows(list: &[String], value: &str) -> bool {
-    list.is_empty() || list.iter().any(|item| item == ANY || item == value)
+    list.iter().any(|item| item == ANY || item.eq_ignore_ascii_case(value))
 }
 
-/// Returns the name of the server that the client addressed, without the port.
-fn host<B>(request: &Request<B>) -> &str {
-    let header = || request.headers().get(header::HOST).and_then(|value| value.to_str().ok());
-    let host = request.uri().authority().map(|authority| authority.as_str()).or_else(header).unwrap_or("");
-    match host.rsplit_once(':') {
-        // An IPv6 address has brackets if a port follows.
-        Some((name, _)) => match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
-            Some(address) => address,
-            None if name.contains(':') => host,
-            None => name,
-        },
-        None => host,
-    }
+/// Returns the value of a header. A value that is not ASCII becomes empty, so that it still counts as present.
+fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or(""))
+}
+
+/// Returns the name and the port of the server that the client addressed.
+fn authority<B>(request: &Request<B>) -> &str {
+    let of_uri = request.uri().authority().map(|authority| authority.as_str());
+    of_uri.or_else(|| text_of(request.headers(), "host")).unwrap_or("")
+}
+
+fn without_port(authority: &str) -> &str {
+    let ipv6 = authority.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    let other = authority.split_once(':').filter(|(_, port)| !port.contains(':'));
+    ipv6.or(other).map_or(authority, |(host, _)| host)
 }
 
 fn unrecognized(host: &str) -> String {
@@ -134,24 +215,39 @@ fn unrecognized(host: &str) -> String {
 mod tests {
     use super::*;
 
-    const PLAIN: Security = Security { tls: false, certificate_login: false };
+    const PLAIN: Security = Security { tls: false, loopback: true, metrics_only: false };
 
     fn rules(origins: &[&str], hosts: &[&str]) -> AccessRules {
         let owned = |list: &[&str]| list.iter().map(ToString::to_string).collect();
-        AccessRules::new(&Config { cors: owned(origins), host_whitelist: owned(hosts), ..Config::default() })
+        AccessRules::new(&Config {
+            cors: owned(origins),
+            host_whitelist: owned(hosts),
+            advertise_client_urls: owned(&["http://own.example:2379"]),
+            ..Config::default()
+        })
     }
 
     fn request(method: &str, host: &str, origin: &str) -> Request<()> {
-        let request = Request::builder().method(method).uri("/v3/kv/put");
-        request.header("host", host).header("origin", origin).body(()).unwrap()
+        let request = Request::builder().method(method).uri("/v3/kv/put").header("host", host);
+        let request = if origin.is_empty() { request } else { request.header("origin", origin) };
+        request.body(()).unwrap()
+    }
+
+    fn all_connections() -> impl Iterator<Item = Security> {
+        (0..8).map(|bits| Security {
+            tls: bits & 1 != 0,
+            loopback: bits & 2 != 0,
+            metrics_only: bits & 4 != 0,
+        })
     }
 
     /// Returns the status and the allowed origin of the response.
     fn outcome(rules: &AccessRules, request: &Request<()>, security: Security) -> (u16, Option<String>) {
-        let response = match rules.check(request, security) {
-            Ok(origin) => origin.add_to(Response::new(ResponseBody::End)),
-            Err(response) => *response,
-        };
+        let response =
+            rules.refuse(request, false, security).unwrap_or_else(|| match rules.check(request, false) {
+                Ok(origin) => origin.add_to(Response::new(ResponseBody::End)),
+                Err(response) => *response,
+            });
         let origin = response.headers().get("access-control-allow-origin");
         (response.status().as_u16(), origin.map(|origin| origin.to_str().unwrap().to_owned()))
     }
@@ -170,21 +266,87 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_origins_may_read_responses() {
-        let rules = rules(&["http://a.example"], &["*"]);
+    fn only_listed_origins_are_served() {
+        let rules = rules(&["http://A.example/"], &["*"]);
         for method in ["POST", "OPTIONS"] {
             let (a, b) = (request(method, "x", "http://a.example"), request(method, "x", "http://b.example"));
             assert_eq!(outcome(&rules, &a, PLAIN), (200, Some("http://a.example".into())));
-            assert_eq!(outcome(&rules, &b, PLAIN), (200, None));
+            assert_eq!(outcome(&rules, &b, PLAIN), (403, None));
+        }
+    }
+
+    #[test]
+    fn a_page_is_served_only_with_a_listed_origin_or_that_of_the_member() {
+        let own = ["localhost", "a.localhost", "127.0.0.1", "10.0.0.5", "[::1]", "own.example"];
+        let foreign = [
+            "evil.example",
+            "evil",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+            "xown.example",
+            "good.example.evil",
+        ];
+        let names = own.iter().chain(&foreign);
+        let hosts: Vec<_> = names
+            .flat_map(|name| {
+                ["", ":2379", ":23790"].map(|port| (format!("{name}{port}"), own.contains(name)))
+            })
+            .collect();
+        let origins =
+            hosts.iter().flat_map(|(host, _)| [format!("http://{host}"), format!("https://{host}")]);
+        let rules = [rules(&[], &[]), rules(&["https://good.example"], &["*"])];
+        for origin in origins.chain(["null", "*", "http://good.example", "https://é"].map(String::from)) {
+            for ((host, is_own), security) in
+                hosts.iter().flat_map(|host| all_connections().map(move |security| (host, security)))
+            {
+                let is_served = match security.tls {
+                    true => origin == format!("https://{host}"),
+                    false => *is_own && origin.ends_with(&format!("//{host}")),
+                };
+                for (rules, is_grpc) in rules.iter().flat_map(|rules| [(rules, false), (rules, true)]) {
+                    let refusal = rules.refuse(&request("POST", host, &origin), is_grpc, security);
+                    assert_eq!(refusal.is_none(), is_served, "{origin} {host} {security:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn by_default_a_foreign_host_is_rejected_only_on_plain_loopback() {
+        let rules = rules(&[], &[]);
+        for security in all_connections() {
+            for host in ["localhost:1", "127.0.0.1", "[::1]", "OWN.example:1", "etcd:2379", ""] {
+                assert_eq!(outcome(&rules, &request("GET", host, ""), security), (200, None), "{host}");
+            }
+            let foreign = request("GET", "evil.example:2379", "");
+            let status = if security.loopback && !security.tls { 421 } else { 200 };
+            assert_eq!(outcome(&rules, &foreign, security).0, status, "{security:?}");
+            assert!(rules.refuse(&foreign, true, security).is_none(), "gRPC clients send any authority");
+        }
+    }
+
+    #[test]
+    fn a_foreign_page_may_link_to_a_member_but_not_embed_it() {
+        for (site, destination, status) in [
+            ("cross-site", "image", 403),
+            ("same-site", "iframe", 403),
+            ("cross-site", "document", 200),
+            ("same-origin", "empty", 200),
+        ] {
+            let request =
+                Request::get("/metrics").header("sec-fetch-site", site).header("sec-fetch-dest", destination);
+            assert_eq!(
+                outcome(&rules(&[], &[]), &request.body(()).unwrap(), PLAIN).0,
+                status,
+                "{site} {destination}"
+            );
         }
     }
 
     #[test]
     fn certificate_login_is_rejected_only_on_gateway_paths() {
-        let security = Security { tls: true, certificate_login: true };
         let rules = rules(&["*"], &["*"]);
-        assert_eq!(outcome(&rules, &request("POST", "x", ""), security), (400, None));
-        let version = Request::get("/version").body(()).unwrap();
-        assert_eq!(outcome(&rules, &version, security).0, 200);
+        assert_eq!(rules.check(&request("POST", "x", ""), true).err().expect("is refused").status(), 400);
+        assert!(rules.check(&Request::get("/version").body(()).unwrap(), true).is_ok());
     }
 }

@@ -153,7 +153,14 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         if client.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
             limited_for(Limit::Streams, client.peer());
         }
-        if let Some(refusal) = serves.refuse(is_grpc) {
+        let security = Security {
+            tls: client.is_encrypted(),
+            loopback: client.peer().is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
+            metrics_only: serves == Serves::Metrics,
+        };
+        if let Some(refusal) =
+            serves.refuse(is_grpc).or_else(|| services.access.refuse(&request, is_grpc, security))
+        {
             return Box::pin(std::future::ready(Ok(counted.respond(SentBody::wrap(refusal, open)))));
         }
         let request = Box::new(request);
@@ -170,7 +177,6 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         let websocket = Arc::clone(&self.websocket);
         boxed_call(client, move || async move {
             let response = if serves == Serves::Metrics {
-                // As in etcd, skip the CORS and `Host` checks: Prometheus may scrape this machine under any host name.
                 Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
             } else {
                 services.handle_plain(request, &websocket).await
@@ -199,7 +205,7 @@ impl Services {
         request: Boxed<Incoming>,
         websocket: &Mutex<Option<WebSocket>>,
     ) -> Response<ResponseBody> {
-        let origin = match self.access.check(&request, self.security()) {
+        let origin = match self.access.check(&request, self.has_certificate_login()) {
             Ok(origin) => origin,
             Err(response) => return *response,
         };
@@ -221,16 +227,13 @@ impl Services {
         })
     }
 
-    /// Returns the current connection's TLS properties, which the access rules for non-gRPC requests need.
-    fn security(&self) -> Security {
+    /// Returns whether the certificate of the current connection would authenticate a gRPC call.
+    fn has_certificate_login(&self) -> bool {
         let client = Client::current();
         let certificate = client.as_ref().and_then(|client| client.certificate());
-        Security {
-            tls: client.as_ref().is_some_and(|client| client.is_encrypted()),
-            certificate_login: self.node.settings().config.client_tls.client_cert_auth
-                && self.node.authenticator().is_enabled()
-                && certificate.is_some_and(|certificate| !certificate.common_name().is_empty()),
-        }
+        self.node.settings().config.client_tls.client_cert_auth
+            && self.node.authenticator().is_enabled()
+            && certificate.is_some_and(|certificate| !certificate.common_name().is_empty())
     }
 
     /// Converts a gateway request to a gRPC request, or returns the response that refuses it.

@@ -296,7 +296,9 @@ async fn metadata_reaches_the_services() {
 
 #[tokio::test]
 async fn cors_requests_are_allowed_and_unknown_hosts_are_rejected() {
-    let server = TestServer::start_with(|config| config.host_whitelist = vec!["localhost".into()]);
+    let server = TestServer::start_with(|config| {
+        (config.cors, config.host_whitelist) = (vec!["*".into()], vec!["localhost".into()]);
+    });
     let response = call(&server, "OPTIONS", "/v3/kv/put", &[("origin", "http://a.example")], "").await;
     assert_eq!(
         (response.status().as_u16(), &response.headers()["access-control-allow-origin"]),
@@ -308,6 +310,27 @@ async fn cors_requests_are_allowed_and_unknown_hosts_are_rejected() {
     let disabled = TestServer::start_with(|config| config.enable_grpc_gateway = false);
     let response = call(&disabled, "POST", "/v3/kv/put", &[], "{}").await;
     assert_eq!((response.status().as_u16(), text(response).await.as_str()), (404, "404 page not found\n"));
+}
+
+#[tokio::test]
+async fn a_foreign_web_page_can_neither_write_nor_open_a_websocket() {
+    let server = TestServer::start_with(|config| config.cors = vec!["https://good.example".into()]);
+    for (origin, statuses) in [("https://evil.example", [403, 403]), ("https://good.example", [200, 101])] {
+        let form = [("origin", origin), ("content-type", "text/plain")];
+        let written = call(&server, "POST", "/v3/kv/put", &form, r#"{"key":"YQ=="}"#).await;
+        let upgrade = [
+            ("origin", origin),
+            ("connection", "Upgrade"),
+            ("upgrade", "websocket"),
+            ("sec-websocket-version", "13"),
+            ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
+        ];
+        let opened = call(&server, "GET", "/v3/watch", &upgrade, "").await;
+        assert_eq!([written.status().as_u16(), opened.status().as_u16()], statuses, "{origin}");
+    }
+    assert_eq!(put(&mut server.kv().await, "a", "1").await, 3, "only one page has written");
+    let rebound = Request::get("/metrics").header("host", "evil.example:2379").body(String::new()).unwrap();
+    assert_eq!(send(&server, rebound).await.status(), 421);
 }
 
 #[tokio::test]

@@ -149,6 +149,13 @@ fn serve(mut config: Config) -> Result<()> {
     if config.memory_mlock {
         lock_memory()?;
     }
+    if program::name() == "etcd" {
+        // etcd serves every web page by default.
+        for list in [&mut config.cors, &mut config.host_whitelist].into_iter().filter(|list| list.is_empty())
+        {
+            list.push("*".into());
+        }
+    }
     discovery::resolve(&mut config)?;
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let shown = (config.log_format == LogFormat::Console).then(|| config.clone());

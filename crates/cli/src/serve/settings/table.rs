@@ -11,8 +11,8 @@ use folkmoot_server::config::{Gate, LogRotation};
 
 use super::value::{
     any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_ca_file, former_gate,
-    limit_into, list_into, list_or_all_into, log_format, log_level, none, number_into, only, path_into,
-    seconds_into, switch_into, text_into, time_above_zero_into, urls_into,
+    limit_into, list_into, log_format, log_level, none, number_into, only, path_into, seconds_into,
+    switch_into, text_into, time_above_zero_into, urls_into,
 };
 use super::{DURATION, FORMER, SWITCH, Setting};
 
@@ -232,10 +232,12 @@ settings! {
             |config, text| text_into(&mut config.tls_protocol.min_version, text);
         "tls-max-version" "TLS1.2|TLS1.3" "" "Newest version of TLS" =>
             |config, text| text_into(&mut config.tls_protocol.max_version, text);
-        "cors" "ORIGIN,..." "*" "Origins from which browsers may send requests; * for all" =>
-            |config, text| list_or_all_into(&mut config.cors, text);
-        "host-whitelist" "HOST,..." "*" "Accepted values of the Host header without TLS; * for all" =>
-            |config, text| list_or_all_into(&mut config.host_whitelist, text);
+        "cors" "ORIGIN,..." "" "Origins whose web pages may send requests, such as https://app.example; * for all"
+            differs "other origins are refused, and the default is * only under the name etcd" =>
+            |config, text| list_into(&mut config.cors, text);
+        "host-whitelist" "HOST,..." "" "Accepted values of the Host header without TLS; * for all"
+            differs "foreign domain names are refused on loopback by default, except under the name etcd" =>
+            |config, text| list_into(&mut config.host_whitelist, text);
         "auth-token" "TYPE[,OPTIONS]" "simple" "Tokens of users: simple, or jwt with its options" =>
             |config, text| text_into(&mut config.auth_token, text);
         "auth-token-ttl" "SECONDS" "300" "Time without a request after which a simple token expires, in seconds; 0 is 300" =>

@@ -88,15 +88,6 @@ pub fn list_into(target: &mut Vec<String>, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Splits a comma-separated list; an empty one stands for `*`.
-pub fn list_or_all_into(target: &mut Vec<String>, text: &str) -> Outcome {
-    list_into(target, text)?;
-    if target.is_empty() {
-        target.push("*".into());
-    }
-    Ok(())
-}
-
 /// Splits a comma-separated list of URLs. The server checks whether it can use them.
 pub fn urls_into(target: &mut Vec<String>, text: &str) -> Outcome {
     list_into(target, text)?;

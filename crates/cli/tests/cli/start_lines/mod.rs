@@ -24,6 +24,11 @@ fn is_healthy(address: SocketAddr) -> bool {
     )
 }
 
+fn serves_foreign_pages(address: SocketAddr) -> bool {
+    let request = "GET /version HTTP/1.1\r\nHost: a.example\r\nOrigin: null\r\nConnection: close\r\n\r\n";
+    exchange(address, request).is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
 /// Rewrites a start line to run a single local member, with its certificates in the working directory.
 fn on_this_machine(text: &str) -> String {
     let replacements = [
@@ -151,7 +156,10 @@ fn common_etcd_command_lines_start_a_member() {
         let mut list = folkmoot(["member", "list", "--endpoints", &endpoint]);
         match expected.client_tls.cert_file {
             Some(_) => drop(list.args(["--cacert=ca.crt", "--cert=peer.crt", "--key=peer.key"])),
-            None => assert!(is_healthy(reserved[0].address()), "{}", line.of),
+            None => {
+                assert!(is_healthy(reserved[0].address()), "{}", line.of);
+                assert!(serves_foreign_pages(reserved[0].address()), "as etcd does: {}", line.of);
+            }
         }
         let members = text(&run(list.current_dir(folder.path()), ""));
         assert!(members.contains(&format!(", started, {}, ", expected.name)), "{}: {members}", line.of);
