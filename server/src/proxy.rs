@@ -14,15 +14,16 @@ use std::time::{Duration, Instant};
 use folkmoot_proto::etcdserverpb::cluster_client::ClusterClient;
 use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_tls::{Acceptor, Connector, Stream};
-pub use folkmoot_tls::{TlsError, TlsOptions, TlsProtocol};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Endpoint;
 
 use crate::config::{Scheme, ServiceUrl};
-use crate::listener::enable_keepalive;
-use crate::observe::LogThrottle;
+use crate::log::LogThrottle;
+use crate::os::enable_keepalive;
+
+pub use folkmoot_tls::{TlsError, TlsOptions, TlsProtocol};
 
 /// Timeout for connecting to a member, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +86,7 @@ impl Proxy {
 
     /// Forwards the connections of `listener`. Never returns.
     pub async fn serve(self, listener: TcpListener) {
-        crate::server::raise_file_limit();
+        crate::os::raise_file_limit();
         let proxy = Arc::new(self);
         if !proxy.sync_interval.is_zero() {
             tokio::spawn(Arc::clone(&proxy).follow_members(listener.local_addr().ok()));

@@ -98,7 +98,7 @@ impl EtcdctlFlags {
         if flag_or_variable(self.debug, "DEBUG", variable, boolean)? == Some(true) {
             let config =
                 Config { log_level: LogLevel::Debug, log_format: LogFormat::Console, ..Config::default() };
-            folkmoot_server::observe::log::init(&config).map_err(Failure::new)?;
+            folkmoot_server::log::init(&config).map_err(Failure::new)?;
         }
         Ok(())
     }

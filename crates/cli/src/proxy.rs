@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use folkmoot_server::config::{Config, LogLevel, ServiceUrl, parse_duration};
-use folkmoot_server::observe::log;
+use folkmoot_server::log;
 use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};
 use hickory_resolver::proto::rr::RData;
 

@@ -7,7 +7,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
-use folkmoot_core::error::Error;
 use memchr::memchr2;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
@@ -15,9 +14,9 @@ use tonic::Status;
 use super::base64;
 use super::scan::Scanner;
 use super::schema::{Field, Kind, MessageId};
-use crate::api;
-use crate::http::PREFIX_BYTES;
 
+/// Bytes of the prefix of a gRPC message: compressed flag and length.
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// Deepest nesting of messages, as in prost. Only transactions can be nested.
 const DEPTH_MAX: usize = 100;
 
@@ -47,7 +46,7 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn message(&mut self, message: MessageId, depth: usize) -> Result<(), Status> {
         if depth == DEPTH_MAX {
-            return Err(api::status(Error::TooManyOps));
+            return Err(Status::invalid_argument("etcdserver: too many operations in txn request"));
         }
         self.open(b'{')?;
         // Bit sets, indexed by field and by oneof.

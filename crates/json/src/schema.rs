@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use http::Uri;
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
@@ -16,23 +15,18 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 /// Methods and messages of the API.
 pub struct Schema {
     /// Keyed by full name, `/package.Service/Method`.
-    methods: HashMap<String, Method>,
+    methods: HashMap<String, Signature>,
     messages: Vec<Message>,
     enums: Vec<Enum>,
 }
 
-/// A gRPC method.
-pub struct Method {
-    /// The method's full name, as a request URI.
-    pub uri: Uri,
+/// The message types of a gRPC method.
+#[derive(Clone, Copy)]
+pub struct Signature {
     /// Message that the client sends.
     pub request: MessageId,
     /// Message that the server sends.
     pub response: MessageId,
-    /// Whether the client sends a stream.
-    pub client_streams: bool,
-    /// Whether the server sends a stream.
-    pub server_streams: bool,
 }
 
 /// Index of a message in the schema.
@@ -103,22 +97,16 @@ pub enum Kind {
 #[derive(Debug)]
 struct Enum(Vec<(String, i32)>);
 
-impl Method {
-    /// Returns the method with a full name, `/package.Service/Method`.
-    pub fn named(name: &str) -> Option<&'static Self> {
-        SCHEMA.methods.get(name)
-    }
-
-    /// Returns the full names of all methods.
-    #[cfg(test)]
-    pub fn names() -> impl Iterator<Item = &'static str> {
-        SCHEMA.methods.keys().map(String::as_str)
+impl Signature {
+    /// Returns the signature of the method with a full name, `/package.Service/Method`.
+    pub fn of(name: &str) -> Option<Self> {
+        SCHEMA.methods.get(name).copied()
     }
 }
 
 impl MessageId {
     /// Returns the message type.
-    pub fn get(self) -> &'static Message {
+    pub(crate) fn get(self) -> &'static Message {
         &SCHEMA.messages[self.0]
     }
 }
@@ -184,14 +172,8 @@ impl Schema {
             for service in &file.service {
                 for method in &service.method {
                     let name = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    let method = Method {
-                        uri: name.parse().expect("a method name is a path"),
-                        request: message(method.input_type()),
-                        response: message(method.output_type()),
-                        client_streams: method.client_streaming(),
-                        server_streams: method.server_streaming(),
-                    };
-                    methods.insert(name, method);
+                    let (request, response) = (message(method.input_type()), message(method.output_type()));
+                    methods.insert(name, Signature { request, response });
                 }
             }
         }

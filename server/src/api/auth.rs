@@ -17,12 +17,11 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
-use super::header::{header, header_now};
-use super::status;
+use super::checks::caller_of;
 use crate::auth::{Decision, NewToken, Secret};
-use crate::node::{CallError, NodeHandle};
-use crate::work::Client;
+use crate::limits::Client;
+use crate::member::NodeHandle;
+use crate::wire::{CallError, status};
 
 /// The `Auth` service.
 pub struct Auth {
@@ -38,7 +37,7 @@ impl Auth {
     /// Proposes a change and returns the header of its response.
     async fn change(&self, caller: &Caller, command: Command) -> Result<Option<pb::ResponseHeader>, Status> {
         match self.node.propose(caller, command).await.map_err(status)? {
-            Reply::Auth { revision } => Ok(header(&self.node, revision)),
+            Reply::Auth { revision } => Ok(self.node.header(revision)),
             other => unreachable!("unexpected reply to a change of users or roles: {other:?}"),
         }
     }
@@ -116,7 +115,7 @@ macro_rules! service {
                 self.node.read_index().await.map_err(status)?;
                 let state = self.node.authenticator().load();
                 Ok(Response::new(pb::AuthStatusResponse {
-                    header: header_now(&self.node),
+                    header: self.node.header_now(),
                     enabled: state.is_enabled(),
                     auth_revision: state.revision(),
                 }))
@@ -135,7 +134,7 @@ macro_rules! service {
                     audit.record(&Caller::Anonymous, decision.with_outcome(outcome));
                 }
                 let (token, revision) = result?;
-                Ok(Response::new(pb::AuthenticateResponse { header: header(&self.node, revision), token }))
+                Ok(Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token }))
             }
 
             async fn user_add(
@@ -177,7 +176,7 @@ macro_rules! service {
                 let state = self.state("UserGet", &caller, &Call::UserGet(&name)).await?;
                 let user = state.user(&name).ok_or_else(|| status(Error::UserNotFound))?;
                 let roles = user.roles.iter().map(|role| role.to_string()).collect();
-                Ok(Response::new(pb::AuthUserGetResponse { header: header_now(&self.node), roles }))
+                Ok(Response::new(pb::AuthUserGetResponse { header: self.node.header_now(), roles }))
             }
 
             async fn user_list(
@@ -186,7 +185,7 @@ macro_rules! service {
             ) -> Result<Response<pb::AuthUserListResponse>, Status> {
                 let state = self.state("UserList", &caller_of(&request), &Call::Administer).await?;
                 let users = state.users().map(|(name, _)| name.to_string()).collect();
-                Ok(Response::new(pb::AuthUserListResponse { header: header_now(&self.node), users }))
+                Ok(Response::new(pb::AuthUserListResponse { header: self.node.header_now(), users }))
             }
 
             async fn role_get(
@@ -198,7 +197,7 @@ macro_rules! service {
                 let state = self.state("RoleGet", &caller, &Call::RoleGet(&role)).await?;
                 let permissions = state.permissions(&role).map_err(status)?;
                 let perm = permissions.into_iter().map(codec::auth::permission_to_wire).collect();
-                Ok(Response::new(pb::AuthRoleGetResponse { header: header_now(&self.node), perm }))
+                Ok(Response::new(pb::AuthRoleGetResponse { header: self.node.header_now(), perm }))
             }
 
             async fn role_list(
@@ -207,7 +206,7 @@ macro_rules! service {
             ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
                 let state = self.state("RoleList", &caller_of(&request), &Call::Administer).await?;
                 let roles = state.roles().map(|(name, _)| name.to_string()).collect();
-                Ok(Response::new(pb::AuthRoleListResponse { header: header_now(&self.node), roles }))
+                Ok(Response::new(pb::AuthRoleListResponse { header: self.node.header_now(), roles }))
             }
         }
     };

@@ -1,40 +1,43 @@
-//! Checks that apply to all calls, run in the same order as in etcd.
+//! Checks that the services share, and the identity of the caller.
 
+use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 use http::{HeaderMap, HeaderName};
+use tonic::Request;
 
-use super::status;
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
+use crate::upkeep;
+use crate::wire::{CallError, Method, ServiceName, status};
 
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// Methods that a learner accepts. The `KV` service further restricts range requests to serializable ones.
-const LEARNER_METHODS: [&str; 3] =
-    ["/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot", "/etcdserverpb.KV/Range"];
-
-/// Services that a corrupt member still offers, so that an operator can diagnose and repair it.
-const CORRUPT_SERVICES: [&str; 3] = ["/etcdserverpb.Maintenance/", "/etcdserverpb.Cluster/", "/grpc.health."];
-
-/// Checks a call by its path and metadata.
+/// Checks a call by its method and metadata, in the same order as etcd.
 ///
 /// # Errors
 /// Returns the gRPC status with which to reject the call.
-pub fn check_call(node: &NodeHandle, path: &str, metadata: &HeaderMap) -> Result<(), tonic::Status> {
+pub fn check_call(
+    node: &NodeHandle,
+    service: ServiceName,
+    method: Option<Method>,
+    metadata: &HeaderMap,
+) -> Result<(), tonic::Status> {
     if node.status().cluster_version().is_empty() {
         return Err(status(Error::NotCapable));
     }
-    if node.status().corrupt() && !CORRUPT_SERVICES.iter().any(|service| path.starts_with(service)) {
+    if node.status().corrupt() && !service.is_served_when_corrupt() {
         return Err(status(Error::Corrupt));
     }
-    if node.status().learner() && !LEARNER_METHODS.contains(&path) {
+    if node.status().learner() && !method.is_some_and(Method::is_served_by_learners) {
         return Err(status(Error::NotSupportedForLearner));
     }
     let version = metadata.get(CLIENT_API_VERSION);
     if version.is_some_and(|version| std::str::from_utf8(version.as_bytes()).is_err()) {
         return Err(status(Error::InvalidClientApiVersion));
     }
-    node.metrics().client_request(path, version);
+    if let Some(method) = method {
+        node.metrics().client_request(method, version);
+    }
     if requires_leader(metadata) && node.status().leader().is_none() {
         return Err(status(Error::NoLeader));
     }
@@ -44,4 +47,36 @@ pub fn check_call(node: &NodeHandle, path: &str, metadata: &HeaderMap) -> Result
 /// Returns whether the client requires a leader.
 pub fn requires_leader(metadata: &HeaderMap) -> bool {
     metadata.get(HAS_LEADER).is_some_and(|value| value == "true")
+}
+
+/// Bytes charged against the quota for each lease, as in etcd.
+pub const LEASE_COST_BYTES: u64 = 64;
+
+/// If the quota or disk is exhausted, rejects a request that needs space and raises the `NOSPACE` alarm.
+///
+/// # Errors
+/// `NoSpace`. As in etcd, this is checked before anything else about the request.
+pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
+    let size = node.status().engine_total_bytes().saturating_add(cost);
+    let is_full = node.status().disk_low() || node.settings().quota_bytes.is_some_and(|quota| size >= quota);
+    if cost == 0 || !is_full {
+        return Ok(());
+    }
+    // The alarm blocks writes for all clients, so an unauthenticated caller must not be able to raise it.
+    if node.authenticator().check_user(caller).is_ok() {
+        // The request is rejected either way. If raising the alarm fails, the next request tries again.
+        let _ = Box::pin(upkeep::raise_space_alarm(node)).await;
+    }
+    Err(Error::NoSpace.into())
+}
+
+/// Returns the caller of a request, or the anonymous caller if none is attached.
+pub fn caller_of<T>(request: &Request<T>) -> Caller {
+    request.extensions().get().cloned().unwrap_or_default()
+}
+
+/// Returns why the request's token is invalid, if the router let the request through anyway. The caller of such a
+/// request is anonymous.
+pub fn refusal_of<T>(request: &Request<T>) -> Option<Error> {
+    request.extensions().get().copied()
 }

@@ -14,12 +14,10 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::cluster_server;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
-use super::header::header;
-use super::status;
-use crate::config::ServiceUrl;
-use crate::identity;
-use crate::node::{CallError, NodeHandle};
+use super::checks::caller_of;
+use crate::config::{ServiceUrl, identity};
+use crate::member::NodeHandle;
+use crate::wire::{CallError, status};
 
 /// gRPC metadata key that lists the unhealthy voters when a membership change is refused.
 const UNHEALTHY_REASON: &str = "folkmoot-unhealthy-reason";
@@ -60,7 +58,7 @@ impl Cluster {
 
     /// Returns a header without a revision, as in etcd's `Cluster` service.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        header(&self.node, 0)
+        self.node.header(0)
     }
 }
 

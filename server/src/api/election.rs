@@ -16,14 +16,14 @@ use futures_util::stream::unfold;
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
-use super::header::header;
+use super::checks::caller_of;
 use super::recipe::{
     QueueEntry, Recipe, first_of, first_under, prefix_end, queue_key, queue_prefix, revision_of,
 };
-use super::response_stream::{ResponseStream, while_permitted};
-use crate::node::NodeHandle;
-use crate::watch::WatchStream;
+use super::response_stream::while_permitted;
+use crate::member::NodeHandle;
+use crate::member::watch::WatchStream;
+use crate::wire::ResponseStream;
 
 /// The `Election` service.
 pub struct Election {
@@ -194,7 +194,7 @@ impl Observer {
                             break;
                         }
                         following.pending.push_back(LeaderResponse {
-                            header: header(self.recipe.node(), frame.revision),
+                            header: self.recipe.node().header(frame.revision),
                             kv: Some(codec::event::key_value_to_wire(event.kv.clone())),
                         });
                     }
@@ -220,7 +220,7 @@ impl Observer {
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {
                 let (key, revision) = (event.kv.key.clone(), event.kv.mod_revision);
                 let response = LeaderResponse {
-                    header: header(self.recipe.node(), revision),
+                    header: self.recipe.node().header(revision),
                     kv: Some(codec::event::key_value_to_wire(event.kv.clone())),
                 };
                 return Some((response, key, revision));

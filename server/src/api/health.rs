@@ -3,13 +3,11 @@
 use folkmoot_core::error::Error;
 use folkmoot_proto::health::health_check_response::ServingStatus;
 use folkmoot_proto::health::{HealthCheckRequest, HealthCheckResponse, health_server};
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
-use super::response_stream::ResponseStream;
-use super::status;
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
+use crate::wire::{ResponseStream, status};
 
 /// The gRPC health service.
 pub struct Health {

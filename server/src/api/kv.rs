@@ -8,18 +8,15 @@ use folkmoot_core::limits::{RESPONSE_BYTES_LIGHT, RESPONSE_BYTES_MAX};
 use folkmoot_core::mvcc::{self, RangeRequest, RequestOp, TxnRequest, validate};
 use folkmoot_core::node::Reply;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::etcdserverpb::kv_server;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use super::caller::caller_of;
-use super::header::{bare_header, header};
-use super::response_stream::{ResponseStream, while_permitted};
-use super::{quota, status};
-use crate::http::Received;
-use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::{Limit, Operation, limited};
+use super::checks::check_quota;
+use super::response_stream::while_permitted;
+use crate::counters::Operation;
+use crate::limits::{Limit, WorkLength, exceeded, in_background, limited, read_in_background};
+use crate::member::NodeHandle;
 use crate::read::{self, RangeOutput};
-use crate::work::{WorkLength, in_background, read_in_background};
+use crate::wire::{CallError, Received, ResponseStream, status};
 
 /// The `KV` service.
 pub struct Kv {
@@ -43,7 +40,7 @@ impl Kv {
         let response =
             self.node.authenticator().read("Range", caller, request, |range| Call::Range(range), read);
         let response = response.await.map_err(status)?;
-        Ok(codec::kv::range_to_wire(response, bare_header(&self.node)))
+        Ok(codec::kv::range_to_wire(response, self.node.bare_header()))
     }
 
     /// Reads a range. A large response is returned as a stream of encoded chunks (`Pieces`) of one message.
@@ -68,7 +65,7 @@ impl Kv {
         measured.succeeded();
         Ok(match response {
             RangeOutput::Whole(response) => {
-                RangeOutput::Whole(codec::kv::range_to_wire(response, bare_header(&self.node)))
+                RangeOutput::Whole(codec::kv::range_to_wire(response, self.node.bare_header()))
             }
             RangeOutput::Pieces(pieces) => {
                 RangeOutput::Pieces(while_permitted(&self.node, caller, pieces, move |state, caller| {
@@ -110,10 +107,10 @@ impl Kv {
         request: Received<pb::PutRequest>,
     ) -> Result<pb::PutResponse, Status> {
         let put = codec::kv::put_from_wire(request.message);
-        quota::check(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
+        check_quota(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
         match self.propose(caller, Kind::Put, &put.key, request.encoded).await.map_err(status)? {
-            Reply::Put(response) => Ok(codec::kv::put_to_wire(response, bare_header(&self.node))),
+            Reply::Put(response) => Ok(codec::kv::put_to_wire(response, self.node.bare_header())),
             other => unreachable!("unexpected reply to a put: {other:?}"),
         }
     }
@@ -141,7 +138,7 @@ impl Kv {
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
         let response = self.complete(reply.is_light(), || reply.complete()).await.map_err(status)?;
-        Ok(codec::kv::delete_range_to_wire(response, bare_header(&self.node)))
+        Ok(codec::kv::delete_range_to_wire(response, self.node.bare_header()))
     }
 
     /// Runs a transaction.
@@ -151,7 +148,7 @@ impl Kv {
         request: Received<pb::TxnRequest>,
     ) -> Result<pb::TxnResponse, Status> {
         let txn = codec::kv::txn_from_wire(request.message);
-        quota::check(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
+        check_quota(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
         self.check_txn(&txn).map_err(status)?;
         let read_only = validate::is_read_only(&txn);
         // A read-only transaction with one range needs no size check: like a range request, it returns each key at most
@@ -178,10 +175,11 @@ impl Kv {
             };
             self.complete(reply.is_light(), || reply.complete()).await.map_err(status)?
         };
-        Ok(codec::kv::txn_to_wire(response, bare_header(&self.node)))
+        Ok(codec::kv::txn_to_wire(response, self.node.bare_header()))
     }
 
-    async fn compact(
+    /// Compacts the history.
+    pub async fn compact(
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,
@@ -197,9 +195,7 @@ impl Kv {
             }
         }
         match result? {
-            Reply::Compact { revision } => {
-                Ok(pb::CompactionResponse { header: header(&self.node, revision) })
-            }
+            Reply::Compact { revision } => Ok(pb::CompactionResponse { header: self.node.header(revision) }),
             other => unreachable!("unexpected reply to a compaction: {other:?}"),
         }
     }
@@ -233,7 +229,7 @@ impl Kv {
             return Ok(());
         }
         Box::pin(self.check_reads(caller, reads, bytes_max)).await.map_err(|error| match error {
-            CallError::Request(Error::ResponseTooLarge) => CallError::exceeds(Limit::RangeBytes, bytes_max),
+            CallError::Request(Error::ResponseTooLarge) => exceeded(Limit::RangeBytes, bytes_max),
             other => other,
         })
     }
@@ -305,48 +301,4 @@ fn depth(txn: &TxnRequest) -> usize {
         _ => 0,
     });
     1 + nested.max().unwrap_or(0)
-}
-
-#[tonic::async_trait]
-impl kv_server::Kv for Kv {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        Kv::range(self, &caller_of(&request), request.into_inner()).await.map(Response::new)
-    }
-
-    type RangeStreamStream = ResponseStream<pb::RangeStreamResponse>;
-
-    async fn range_stream(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        Kv::range_stream(self, &caller_of(&request), request.into_inner()).await.map(Response::new)
-    }
-
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        Kv::put(self, &caller_of(&request), Received::from_message(request.into_inner()))
-            .await
-            .map(Response::new)
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        Kv::delete_range(self, &caller_of(&request), Received::from_message(request.into_inner()))
-            .await
-            .map(Response::new)
-    }
-
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        Kv::txn(self, &caller_of(&request), Received::from_message(request.into_inner()))
-            .await
-            .map(Response::new)
-    }
-
-    async fn compact(
-        &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
-        Kv::compact(self, &caller_of(&request), request.into_inner()).await.map(Response::new).map_err(status)
-    }
 }

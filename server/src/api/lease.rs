@@ -10,12 +10,11 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::caller::caller_of;
-use super::header::{header, header_now};
-use super::response_stream::{ResponseStream, respond_in_order};
-use super::{quota, status};
-use crate::node::NodeHandle;
-use crate::work::{WorkLength, in_background};
+use super::checks::{LEASE_COST_BYTES, caller_of, check_quota};
+use super::response_stream::respond_in_order;
+use crate::limits::{WorkLength, in_background};
+use crate::member::NodeHandle;
+use crate::wire::{ResponseStream, status};
 
 /// The `Lease` service.
 pub struct Lease {
@@ -41,8 +40,8 @@ pub async fn grant(
     caller: &Caller,
     id: i64,
     ttl: i64,
-) -> Result<(LeaseId, i64, i64), crate::node::CallError> {
-    quota::check(node, caller, quota::LEASE_COST_BYTES).await?;
+) -> Result<(LeaseId, i64, i64), crate::wire::CallError> {
+    check_quota(node, caller, LEASE_COST_BYTES).await?;
     let id = if id == 0 { random_lease_id() } else { id };
     match node.propose(caller, codec::lease::grant(id, ttl)).await? {
         Reply::LeaseGrant { id, ttl, revision } => Ok((id, ttl, revision)),
@@ -62,7 +61,7 @@ async fn keep_alive(
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     // Build the header first. Otherwise a successful renewal could report a revision at which the lease is already
     // revoked.
-    let header = header_now(node);
+    let header = node.header_now();
     let ttl = match LeaseId::from_wire(request.id) {
         Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
         // No such lease can exist, but still require authentication, because the response header reveals cluster state.
@@ -81,7 +80,7 @@ impl lease_server::Lease for Lease {
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
         let (id, ttl, revision) = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
-            header: header(&self.node, revision),
+            header: self.node.header(revision),
             id: id.get(),
             ttl,
             error: String::new(),
@@ -96,7 +95,7 @@ impl lease_server::Lease for Lease {
         let command = codec::lease::revoke(request.into_inner().id);
         match self.node.propose(&caller, command).await.map_err(status)? {
             Reply::LeaseRevoke { revision } => {
-                Ok(Response::new(pb::LeaseRevokeResponse { header: header(&self.node, revision) }))
+                Ok(Response::new(pb::LeaseRevokeResponse { header: self.node.header(revision) }))
             }
             other => unreachable!("unexpected reply to a lease revoke: {other:?}"),
         }
@@ -132,7 +131,7 @@ impl lease_server::Lease for Lease {
             }
         };
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: header(&self.node, revision),
+            header: self.node.header(revision),
             id,
             ttl,
             granted_ttl,
@@ -148,7 +147,7 @@ impl lease_server::Lease for Lease {
         // There may be a million leases to sort.
         let leases =
             in_background(WorkLength::Short, move || soonest_first(Arc::unwrap_or_clone(leases))).await;
-        Ok(Response::new(pb::LeaseLeasesResponse { header: header(&self.node, revision), leases }))
+        Ok(Response::new(pb::LeaseLeasesResponse { header: self.node.header(revision), leases }))
     }
 }
 

@@ -7,7 +7,7 @@ use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
 use super::recipe::{QueueEntry, Recipe, first_of, first_under, queue_key, queue_prefix, revision_of};
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
 
 /// The `Lock` service.
 pub struct Lock {

@@ -11,13 +11,14 @@ use folkmoot_proto::etcdserverpb::maintenance_server;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
-use super::header::{header, header_now};
-use super::response_stream::{ResponseStream, while_permitted};
-use super::{snapshot, status};
+use super::checks::caller_of;
+use super::response_stream::while_permitted;
+use super::snapshot;
 use crate::config::QUOTA_BYTES_DEFAULT;
-use crate::node::{CallError, NodeHandle};
+use crate::member::NodeHandle;
+use crate::upkeep::{hash_all, hash_kv};
 use crate::version::{ETCD_VERSION, major_minor, storage_version};
+use crate::wire::{CallError, ResponseStream, status};
 
 /// gRPC metadata key. If root sets it on a `Status` request, the response lists the busiest clients under the same key.
 const CLIENTS: &str = "folkmoot-clients-bin";
@@ -45,7 +46,7 @@ impl Maintenance {
     ) -> Result<pb::AlarmResponse, CallError> {
         match self.node.propose(caller, codec::cluster::alarm(&request)).await? {
             Reply::Alarm { alarms, revision } => Ok(pb::AlarmResponse {
-                header: header(&self.node, revision),
+                header: self.node.header(revision),
                 alarms: alarms.into_iter().map(codec::cluster::alarm_to_wire).collect(),
             }),
             other => unreachable!("unexpected reply to an alarm request: {other:?}"),
@@ -56,7 +57,7 @@ impl Maintenance {
     fn busiest_clients(&self) -> String {
         const CLIENTS_MAX: usize = 20;
         const USER_CHARS_MAX: usize = 40;
-        let clients = self.node.shared().connections.busiest(CLIENTS_MAX).into_iter().map(
+        let clients = self.node.budgets().connections.busiest(CLIENTS_MAX).into_iter().map(
             |((address, user), traffic)| {
                 serde_json::json!({
                     "address": address.map(|address| address.to_string()),
@@ -88,7 +89,7 @@ impl Maintenance {
         }
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         pb::StatusResponse {
-            header: header_now(&self.node),
+            header: self.node.header_now(),
             version: ETCD_VERSION.into(),
             // Never 0, because clients divide by it.
             db_size: bytes(published.engine_total_bytes()).max(1),
@@ -128,7 +129,7 @@ impl Maintenance {
             Ok(DowngradeAction::Cancel) => {}
             Err(_) => return Err(status(Error::UnknownMethod)),
         }
-        Ok(pb::DowngradeResponse { header: header_now(&self.node), version: format!("{major}.{minor}") })
+        Ok(pb::DowngradeResponse { header: self.node.header_now(), version: format!("{major}.{minor}") })
     }
 }
 
@@ -176,8 +177,8 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         self.check_root("Hash", &request)?;
-        let (hash, revision) = snapshot::hash_all(&self.node).await.map_err(status)?;
-        Ok(Response::new(pb::HashResponse { header: header(&self.node, revision), hash }))
+        let (hash, revision) = hash_all(&self.node).await.map_err(status)?;
+        Ok(Response::new(pb::HashResponse { header: self.node.header(revision), hash }))
     }
 
     async fn hash_kv(
@@ -185,9 +186,9 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         self.check_root("HashKV", &request)?;
-        let hash = snapshot::hash_kv(&self.node, request.into_inner().revision).await.map_err(status)?;
+        let hash = hash_kv(&self.node, request.into_inner().revision).await.map_err(status)?;
         Ok(Response::new(pb::HashKvResponse {
-            header: header(&self.node, hash.revision),
+            header: self.node.header(hash.revision),
             hash: hash.hash,
             compact_revision: hash.compact_revision,
             hash_revision: hash.hash_revision,

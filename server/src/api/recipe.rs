@@ -11,19 +11,17 @@ use folkmoot_core::error::Error;
 use folkmoot_core::event::EventKind;
 use folkmoot_core::types::KeyRange;
 use folkmoot_core::watch::CreateRequest;
-use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::mvccpb;
+use folkmoot_proto::{etcdserverpb as pb, mvccpb};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 use tonic::{Request, Status};
 
-use super::Kv;
-use super::caller::caller_of;
-use super::status::without_code;
-use crate::http::Received;
-use crate::node::NodeHandle;
-use crate::work::{Client, call_of_stream};
+use super::checks::caller_of;
+use super::kv::Kv;
+use crate::limits::{Client, call_of_stream};
+use crate::member::NodeHandle;
+use crate::wire::{Received, without_code};
 
 /// Wire number of the watch filter that drops put events.
 const FILTER_NO_PUT: i32 = 0;

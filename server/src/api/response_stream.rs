@@ -1,20 +1,17 @@
 //! Response streams.
 
 use std::future::Future;
-use std::pin::Pin;
 
 use folkmoot_core::auth::{Auth, Caller};
 use folkmoot_core::error::Error;
+use futures_util::StreamExt;
 use futures_util::stream::{FuturesOrdered, unfold};
-use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-use super::{status, stream_status};
-use crate::node::NodeHandle;
-
-/// Responses of a streaming call.
-pub type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+use crate::limits::too_large;
+use crate::member::NodeHandle;
+use crate::wire::{ResponseStream, UNDECODABLE, status, undecodable};
 
 /// Maximum number of requests processed concurrently per stream. Beyond this, the client gets backpressure.
 const IN_FLIGHT_MAX: usize = 4096;
@@ -112,4 +109,29 @@ where
             }
         }
     }
+}
+
+/// The parts of tonic's error message for an oversized request: before, between and after its two numbers.
+const TONIC_TOO_LARGE: [&str; 3] =
+    ["Error, decoded message length too large: found ", " bytes, the limit is: ", " bytes"];
+
+/// Translates tonic's "too large" and "cannot decode" errors into etcd's wording; `None` for any other status.
+pub fn in_etcds_words(status: &Status) -> Option<Status> {
+    match status.code() {
+        tonic::Code::OutOfRange => {
+            let numbers =
+                status.message().strip_prefix(TONIC_TOO_LARGE[0])?.strip_suffix(TONIC_TOO_LARGE[2])?;
+            let (length, limit) = numbers.split_once(TONIC_TOO_LARGE[1])?;
+            Some(too_large(length.parse().ok()?, limit.parse().ok()?))
+        }
+        tonic::Code::Internal => {
+            status.message().starts_with(UNDECODABLE).then(|| undecodable(status.message()))
+        }
+        _ => None,
+    }
+}
+
+/// Rewrites an error from reading a request stream to match etcd's wording.
+pub fn stream_status(failure: Status) -> Status {
+    in_etcds_words(&failure).unwrap_or(failure)
 }

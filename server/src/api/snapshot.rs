@@ -1,4 +1,4 @@
-//! Long-running calls of the `Maintenance` service: hashes, defragmentation and snapshots.
+//! Long-running calls of the `Maintenance` service: defragmentation and snapshots.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use folkmoot_core::error::{Error, Fatal};
-use folkmoot_core::mvcc::{HashKv, Reader};
 use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, write_archive};
@@ -15,57 +14,21 @@ use folkmoot_storage::{Database, StorageError};
 use futures_util::stream::unfold;
 use tonic::Status;
 
-use super::response_stream::ResponseStream;
-use super::status;
-use crate::node::{CallError, NodeHandle};
+use crate::limits::{CopyWriter, StoreCopy, WorkLength, acquire_permit, in_background};
+use crate::member::NodeHandle;
 use crate::version::storage_version;
-use crate::work::{CopyWriter, StoreCopy, WorkLength, acquire_permit, in_background, read_in_background};
+use crate::wire::{ResponseStream, status};
 
 /// Bytes per message of a snapshot stream, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
-
-/// Returns a checksum of the whole engine, and the revision.
-pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
-    // Waits until all applied rows are written.
-    node.storage().run(|_| ()).await?;
-    let revision = node.reader().revision();
-    let start = Instant::now();
-    let hash = read_whole_store(node, Reader::hash_all).await;
-    node.shared().metrics.engine.hashes.observe(start.elapsed());
-    Ok((hash.map_err(|failure| node.failed(failure))?, revision))
-}
-
-/// Returns the checksum of the history up to a revision. It covers this member's local state, which may lag behind the
-/// leader's.
-pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallError> {
-    let start = Instant::now();
-    let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
-    node.shared().metrics.engine.revision_hashes.observe(start.elapsed());
-    hash.map_err(|failure| node.failed(failure))
-}
-
-/// Reads the whole store. Only one such call runs at a time: on a large store it takes minutes, and several would
-/// block other long-running work.
-async fn read_whole_store<T: Send + 'static>(
-    node: &NodeHandle,
-    read: impl FnOnce(&Reader) -> T + Send + 'static,
-) -> T {
-    acquire_permit().await;
-    let permit = node.lock_whole_store().await;
-    let read = move |reader: &Reader| {
-        let _permit = permit;
-        read(reader)
-    };
-    read_in_background(WorkLength::Long, node.reader(), read).await
-}
 
 /// Reclaims the space of removed rows. Only one such call runs at a time.
 pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     acquire_permit().await;
     let permit = node.lock_whole_store().await;
     let engine = node.storage().run(Arc::clone).await.map_err(status)?;
-    let (metrics, start) = (&node.shared().metrics.engine, Instant::now());
+    let (metrics, start) = (&node.counters().engine, Instant::now());
     let _running = metrics.defragmenting.enter();
     let rewrite = in_background(WorkLength::Long, move || {
         // Hold the guard until the engine finishes, even if the call is cancelled first.
@@ -86,7 +49,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
 /// call starts. If too many such copies already exist, waits for a permit first.
 pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     acquire_permit().await;
-    let permit = node.copies().permit().await;
+    let permit = node.budgets().copies.permit().await;
     // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
     let engine = node.storage().run(Arc::clone).await.map_err(status)?;
     let path = node.data_dir().temp_path("snapshot");
@@ -107,9 +70,9 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
         false => Status::internal(format!("folkmoot: cannot create the snapshot: {error}")),
     })?;
     drop(waiting);
-    node.shared().metrics.engine.snapshots.observe(start.elapsed());
+    node.counters().engine.snapshots.observe(start.elapsed());
     tracing::info!("total-bytes" = summary.bytes, "sending database snapshot to client");
-    let copy = node.copies().finished(file, permit);
+    let copy = node.budgets().copies.finished(file, permit);
     let parts =
         Parts { node: node.clone(), copy, offset: 0, total_bytes: summary.bytes, sha256: summary.sha256 };
     Ok(Box::pin(unfold(Some(parts), |parts| async move {

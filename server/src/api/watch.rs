@@ -18,12 +18,12 @@ use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::server::StreamingService;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::header::header;
+use super::response_stream::stream_status;
 use super::watch_access::WatchAccess;
 use super::watch_limits::WatchPermits;
-use super::{status, stream_status};
-use crate::node::NodeHandle;
-use crate::watch::WatchStream;
+use crate::member::NodeHandle;
+use crate::member::watch::WatchStream;
+use crate::wire::status;
 
 /// Field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -137,7 +137,7 @@ impl Responses {
             self.permits.follow(&frame);
             if let Some(frame) = self.access.pass(frame, &self.stream) {
                 self.node.metrics().events.add(frame.event_count() as u64);
-                let header = header(&self.node, frame.revision);
+                let header = self.node.header(frame.revision);
                 return Poll::Ready(Ok(Framed { frame, header }));
             }
         }

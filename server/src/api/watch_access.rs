@@ -18,11 +18,11 @@ use futures_util::Stream as _;
 use tokio_stream::wrappers::WatchStream as Changes;
 use tonic::{Request, Status};
 
-use super::caller::{caller_of, refusal_of};
-use super::status::{cancel_reason, status};
-use crate::node::NodeHandle;
-use crate::watch::WatchStream;
-use crate::work::{Client, step_of_stream};
+use super::checks::{caller_of, refusal_of};
+use crate::limits::{Client, step_of_stream};
+use crate::member::NodeHandle;
+use crate::member::watch::WatchStream;
+use crate::wire::{cancel_reason, status};
 
 /// The caller of a stream, and the ranges that it watches.
 pub struct WatchAccess {

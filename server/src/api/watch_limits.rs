@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use folkmoot_core::watch::WatchFrame;
 
-use super::status::{cancel_reason, status};
-use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::limited_for;
-use crate::work::{Usage, WatchPermit, current_usage};
+use crate::limits::{Usage, WatchPermit, current_usage, limited_for};
+use crate::member::NodeHandle;
+use crate::wire::{CallError, cancel_reason, status};
 
 /// The permits of one stream's watches.
 pub struct WatchPermits {
@@ -30,12 +29,12 @@ impl WatchPermits {
             self.requested.push_back(None);
             return denied;
         }
-        let permit = node.shared().connections.admit_watch(&self.usage, key_bytes);
+        let permit = node.budgets().connections.admit_watch(&self.usage, key_bytes);
         let exceeded = permit.as_ref().err().copied();
         self.requested.push_back(permit.ok());
         let (limit, value) = exceeded?;
         limited_for(limit, self.usage.peer);
-        Some(cancel_reason(&status(CallError::Limited(limit, value))))
+        Some(cancel_reason(&status(CallError::Limited(limit.flag(), value))))
     }
 
     /// Returns false while too many create requests are pending, which happens if the client is not reading responses.

@@ -24,9 +24,8 @@ use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
 use crate::config::LogRotation;
-use crate::observe::log::timestamp;
-use crate::observe::{LogThrottle, RotatedFile};
-use crate::work::Client;
+use crate::limits::Client;
+use crate::log::{LogThrottle, RotatedFile, timestamp};
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
 const WAITING_BYTES_MAX: usize = 16 << 20;

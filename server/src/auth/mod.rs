@@ -30,8 +30,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::node::{CallError, NodeHandle};
-use crate::work::Client;
+use crate::limits::Client;
+use crate::wire::CallError;
 
 pub use audit::{Audit, Decision, revision_of};
 #[doc(hidden)]
@@ -147,13 +147,13 @@ impl Authenticator {
     }
 
     /// Identifies the caller from the request's token or the current connection's client certificate. While
-    /// authentication is disabled, credentials are ignored.
+    /// authentication is disabled, credentials are ignored. `read_index` waits until this member has caught up.
     ///
     /// # Errors
     /// `InvalidAuthToken`, or an error from the ReadIndex round that an unknown token may trigger.
-    pub async fn caller(
+    pub async fn caller<F: Future<Output = Result<(), CallError>>>(
         &self,
-        node: &NodeHandle,
+        read_index: impl FnOnce() -> F,
         headers: &HeaderMap,
         is_gateway: bool,
     ) -> Result<Caller, CallError> {
@@ -161,7 +161,7 @@ impl Authenticator {
             return Ok(Caller::Anonymous);
         }
         if let Some(token) = token_of(headers) {
-            return self.identity(node, token).await.map(Caller::User);
+            return self.identity(read_index, token).await.map(Caller::User);
         }
         // As in etcd, ignore the certificate of a gateway request: it could belong to a proxy (CVE-2018-16886).
         if self.by_certificate
@@ -178,16 +178,20 @@ impl Authenticator {
         Ok(Caller::Anonymous)
     }
 
-    async fn identity(&self, node: &NodeHandle, token: &str) -> Result<Identity, CallError> {
+    async fn identity<F: Future<Output = Result<(), CallError>>>(
+        &self,
+        read_index: impl FnOnce() -> F,
+        token: &str,
+    ) -> Result<Identity, CallError> {
         let tokens = match &self.provider {
             Provider::Simple(tokens) => tokens,
-            Provider::Jwt(jwt) => return self.signed_identity(node, jwt, token).await,
+            Provider::Jwt(jwt) => return self.signed_identity(read_index, jwt, token).await,
         };
         let identity = match tokens.find(token) {
             Some(identity) => identity,
             None => {
                 // The client may have logged in on another member, and this member may not have applied that entry yet.
-                node.read_index().await?;
+                read_index().await?;
                 tokens.find(token).ok_or(Error::InvalidAuthToken)?
             }
         };
@@ -198,9 +202,9 @@ impl Authenticator {
         }
     }
 
-    async fn signed_identity(
+    async fn signed_identity<F: Future<Output = Result<(), CallError>>>(
         &self,
-        node: &NodeHandle,
+        read_index: impl FnOnce() -> F,
         jwt: &Jwt,
         token: &str,
     ) -> Result<Identity, CallError> {
@@ -216,7 +220,7 @@ impl Authenticator {
         }
         if identity.revision > state.revision() {
             // The client may have logged in on another member, with a password that this member has not applied yet.
-            node.read_index().await?;
+            read_index().await?;
             if is_current(&self.load()) {
                 return Ok(identity);
             }

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use super::idle::preferably_when_idle;
 use crate::config::ClientLimits;
-use crate::observe::metrics::{Limit, limited};
+use crate::limits::{Limit, limited};
 
 /// Maximum wait for a hashing thread. Short enough that the client still has time to try another member.
 const WAIT_MAX: Duration = Duration::from_secs(3);

@@ -7,8 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::{ClusterState, Config, ConfigError, ServiceUrl, Settings};
-use crate::identity;
+use super::url::ServiceUrl;
+use super::validate::ConfigError;
+use super::{ClusterState, Config, Settings};
+use crate::config::identity;
 
 /// A member of the initial cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

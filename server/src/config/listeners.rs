@@ -1,7 +1,8 @@
 //! Validates the listener URLs and the certificates that they require.
 
-use super::validate::refuse;
-use super::{Config, ConfigError, ServiceUrl, Settings};
+use super::url::ServiceUrl;
+use super::validate::{ConfigError, refuse};
+use super::{Config, Settings};
 
 impl Settings {
     /// Returns the URLs of all listeners that use the client-facing TLS settings.

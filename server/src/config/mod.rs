@@ -8,6 +8,7 @@ mod client_limits;
 mod discovery;
 mod duration;
 mod gates;
+pub(crate) mod identity;
 mod initial_cluster;
 mod listeners;
 mod log_rotation;

@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use folkmoot_core::limits;
 
+use super::discovery::Discovery;
+use super::duration::parse_duration;
+use super::gates::Gate;
+use super::url::ServiceUrl;
 use super::{
-    AutoCompaction, ClusterState, Config, Discovery, Gate, LISTEN_CLIENT_URL_DEFAULT,
-    LISTEN_PEER_URL_DEFAULT, QUOTA_BYTES_DEFAULT, ServiceUrl, Settings, parse_duration,
+    AutoCompaction, ClusterState, Config, LISTEN_CLIENT_URL_DEFAULT, LISTEN_PEER_URL_DEFAULT,
+    QUOTA_BYTES_DEFAULT, Settings,
 };
 
 /// Reason why the settings are invalid. It names the flag to change.

@@ -1,7 +1,10 @@
 //! Counters and histograms built on plain atomics. Recording neither locks nor allocates.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use folkmoot_core::command::Kind;
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -193,6 +196,143 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// Type of an operation, as in the labels `op` and `type`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// A range read.
+    Range,
+    /// A transaction that only reads.
+    ReadonlyTxn,
+    /// A command that goes through the Raft log.
+    Command(Kind),
+}
+
+/// Number of read operations. Their indexes come before those of the commands.
+const READS: usize = 2;
+/// Size of the tables. A command whose index does not fit is not recorded.
+const OPERATIONS_MAX: usize = 64;
+
+impl Operation {
+    fn index(self) -> usize {
+        match self {
+            Self::Range => 0,
+            Self::ReadonlyTxn => 1,
+            Self::Command(kind) => READS + kind as usize,
+        }
+    }
+
+    /// Returns all operations.
+    pub fn all() -> impl Iterator<Item = Self> {
+        let commands = (0..=u8::MAX).filter_map(Kind::from_number).map(Self::Command);
+        [Self::Range, Self::ReadonlyTxn].into_iter().chain(commands)
+    }
+
+    /// Returns etcd's name for the operation, or the name of the command if etcd has no such operation.
+    pub fn name(self) -> String {
+        match self {
+            Self::Command(Kind::Compact) => "Compaction".into(),
+            Self::Command(Kind::MemberPublish) => "ClusterMemberAttrSet".into(),
+            Self::Command(Kind::ClusterVersion) => "ClusterVersionSet".into(),
+            Self::Command(kind) => format!("{kind:?}"),
+            other => format!("{other:?}"),
+        }
+    }
+}
+
+/// A histogram for each operation that occurred, separately for success and failure.
+pub struct Durations {
+    /// Indexed by operation. Each pair is `[failure, success]`.
+    histograms: [[OnceLock<Histogram>; 2]; OPERATIONS_MAX],
+    first: Duration,
+    buckets: usize,
+}
+
+impl Durations {
+    /// Creates a table of histograms in seconds. Each has `buckets` bounds, starting at `first` and doubling.
+    pub fn new(first: Duration, buckets: usize) -> Self {
+        let histograms = std::array::from_fn(|_| [OnceLock::new(), OnceLock::new()]);
+        Self { histograms, first, buckets }
+    }
+
+    /// Returns the histogram of an operation with this result, and creates it on first use. Returns `None` if the
+    /// operation's index is out of range.
+    pub fn of(&self, operation: Operation, success: bool) -> Option<&Histogram> {
+        let histogram = &self.histograms.get(operation.index())?[usize::from(success)];
+        Some(histogram.get_or_init(|| Histogram::in_seconds(self.first, self.buckets)))
+    }
+
+    /// Returns the histogram of an operation with this result, if the operation occurred.
+    pub fn get(&self, operation: Operation, success: bool) -> Option<&Histogram> {
+        self.histograms.get(operation.index())?[usize::from(success)].get()
+    }
+}
+
+/// Time that a request has spent in each stage.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stages {
+    /// Waiting for the client's request message.
+    pub receive: Duration,
+    /// Waiting while this member wrote its log.
+    pub log: Duration,
+    /// Waiting while this member synced its log.
+    pub sync: Duration,
+    /// Waiting while this member applied log entries.
+    pub apply: Duration,
+    /// The rest of the wait for a commit or a read index: mostly the network and other members.
+    pub quorum: Duration,
+    /// Reading or encoding on a blocking thread.
+    pub read: Duration,
+    /// From the start of a large response until its last byte was written.
+    pub send: Duration,
+}
+
+impl Stages {
+    /// Returns the part of `total` that no stage accounts for. This is mostly time spent waiting for a permit or a
+    /// thread.
+    pub fn queue(&self, total: Duration) -> Duration {
+        total.saturating_sub(
+            self.receive + self.log + self.sync + self.apply + self.quorum + self.read + self.send,
+        )
+    }
+}
+
+/// A clock that runs only while one thread is busy with an activity. Any thread may read it.
+#[derive(Debug)]
+pub struct BusyClock {
+    origin: Instant,
+    /// The clock's reading in nanoseconds, shifted left by one bit. The lowest bit is set while the clock runs; in that
+    /// case, add the time since `origin` to get the current reading.
+    state: AtomicI64,
+}
+
+impl Default for BusyClock {
+    fn default() -> Self {
+        Self { origin: Instant::now(), state: AtomicI64::new(0) }
+    }
+}
+
+impl BusyClock {
+    /// Starts the clock at `now`.
+    pub fn start(&self, now: Instant) {
+        self.state.store((self.nanos(now) - self.age(now)) << 1 | 1, Ordering::Relaxed);
+    }
+
+    /// Stops the clock at `now`.
+    pub fn stop(&self, now: Instant) {
+        self.state.store(self.nanos(now) << 1, Ordering::Relaxed);
+    }
+
+    /// Returns the reading at `now`.
+    pub fn nanos(&self, now: Instant) -> i64 {
+        let state = self.state.load(Ordering::Relaxed);
+        (state >> 1) + if state & 1 == 1 { self.age(now) } else { 0 }
+    }
+
+    fn age(&self, now: Instant) -> i64 {
+        now.duration_since(self.origin).as_nanos() as i64
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -232,5 +372,22 @@ mod tests {
         let mut total = one.read();
         other.add_to(&mut total);
         assert_eq!(total, Distribution { bounds: vec![1.0, 2.0], counts: vec![3, 0, 2], sum: 21.0 });
+    }
+
+    #[test]
+    fn there_is_a_histogram_for_every_operation() {
+        let durations = Durations::new(Duration::from_millis(1), 14);
+        let mut names = Vec::new();
+        for operation in Operation::all() {
+            names.push(operation.name());
+            assert!(durations.get(operation, true).is_none(), "{operation:?} shares a histogram");
+            durations
+                .of(operation, true)
+                .expect("the table is large enough")
+                .observe(Duration::from_millis(1));
+            assert_eq!(durations.get(operation, true).expect("was created").count(), 1);
+            assert!(durations.get(operation, false).is_none());
+        }
+        assert_eq!(names[..4], ["Range", "ReadonlyTxn", "Put", "DeleteRange"]);
     }
 }

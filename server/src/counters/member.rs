@@ -10,9 +10,7 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::{LogIndex, MemberId};
 
 use super::Metrics;
-use super::instruments::{Counter, Gauge, Histogram, InProgress};
-use super::operations::{Durations, Operation};
-use crate::observe::stages::BusyClock;
+use super::instruments::{BusyClock, Counter, Durations, Gauge, Histogram, InProgress, Operation};
 
 const MS: Duration = Duration::from_millis(1);
 /// A sync of the write-ahead log that takes at least this long is logged as slow.

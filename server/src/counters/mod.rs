@@ -1,30 +1,16 @@
-//! Metrics in Prometheus' text format, with etcd's names.
+//! The counters behind the metrics, and the exporter of traces.
 //!
-//! [`METRICS`] lists every metric. Values that the member already publishes, such as the leader, indexes and sizes, are
-//! read at scrape time and cost nothing otherwise. Only events and durations are recorded as they happen, each in a
-//! fixed atomic that one thread writes. [`RuntimeMetrics`] holds these for one tokio runtime, and [`Metrics`] for the
-//! other threads. Recording needs no lock, allocation or label lookup.
-//!
-//! The `text` module writes the format by hand. A metrics crate would add more code than it saves, because every
-//! existing value would have to be registered with it and copied into it.
-//!
-//! Label values never come from clients: a client could otherwise create an unbounded number of time series.
+//! Only events and durations are recorded as they happen, each in a fixed atomic that one thread writes.
+//! [`RuntimeMetrics`] holds these for one tokio runtime, and [`Metrics`] for the other threads. Recording needs no
+//! lock, allocation or label lookup.
 
-mod calls;
-#[cfg(test)]
-mod contract;
-mod endpoint;
 mod health;
 mod instruments;
-mod limits;
 mod member;
-mod methods;
-mod operations;
 mod peers;
+mod renderer;
 mod runtime;
-mod table;
-mod text;
-mod view;
+mod traces;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,22 +19,16 @@ use folkmoot_core::types::MemberId;
 use folkmoot_tls::Acceptor;
 use parking_lot::Mutex;
 
-pub use calls::{CountedCall, CountedRequest, CountedResponse, initial_code};
-pub use endpoint::respond;
-pub use limits::{Limit, limited, limited_for};
-pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
-pub use methods::{CODES, METHODS, find as find_method};
-pub use operations::Operation;
-pub use runtime::RuntimeMetrics;
-pub use table::{METRICS, Metric};
-pub use view::memory_parts;
-
-use endpoint::Renderer;
+pub use health::CHECKS;
 use health::HealthMetrics;
+pub use instruments::{BusyClock, Distribution, Histogram, Operation, Stages};
 use instruments::{Counter, InProgress};
+pub use member::{ApplyTimer, CoreMetrics, EngineMetrics, LogMetrics};
+pub use peers::PeerMetrics;
 use peers::PeerTable;
-
-use crate::watch::WakeQueue;
+use renderer::Renderer;
+pub use runtime::{MethodMetrics, RuntimeMetrics};
+pub use traces::{RequestSpan, Traces};
 
 /// Counters of one member.
 pub struct Metrics {
@@ -65,10 +45,13 @@ pub struct Metrics {
     /// TLS acceptors, each labelled with what its certificate is used for.
     pub acceptors: Vec<(&'static str, Acceptor)>,
     /// Scrapes in progress.
-    scrapes_running: InProgress,
+    pub scrapes_running: InProgress,
     /// Completed scrapes.
-    scrapes: Counter,
-    renderer: Arc<Renderer>,
+    pub scrapes: Counter,
+    /// Shares one rendering among concurrent scrapes.
+    pub renderer: Arc<Renderer>,
+    /// Exporter of traces, if it is enabled.
+    pub traces: Option<Traces>,
     extensive: bool,
     runtimes: Mutex<Vec<Arc<RuntimeMetrics>>>,
 }
@@ -86,19 +69,21 @@ impl Metrics {
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
+            traces: None,
             extensive,
             runtimes: Mutex::default(),
         }
     }
 
-    /// Creates and registers the counters for one runtime. `wake_queue` supplies its count of pending watch events.
-    pub fn add_runtime(&self, wake_queue: Arc<WakeQueue>) -> Arc<RuntimeMetrics> {
-        let runtime = Arc::new(RuntimeMetrics::new(self.extensive, wake_queue));
+    /// Creates and registers the counters for one runtime.
+    pub fn add_runtime(&self) -> Arc<RuntimeMetrics> {
+        let runtime = Arc::new(RuntimeMetrics::new(self.extensive));
         self.runtimes.lock().push(Arc::clone(&runtime));
         runtime
     }
 
-    fn runtimes(&self) -> Vec<Arc<RuntimeMetrics>> {
+    /// Returns the counters of all runtimes.
+    pub fn runtimes(&self) -> Vec<Arc<RuntimeMetrics>> {
         self.runtimes.lock().clone()
     }
 }

@@ -6,11 +6,8 @@ use std::time::{Duration, Instant};
 use folkmoot_core::command::Kind;
 use http::HeaderValue;
 
-use super::calls::CallMetrics;
-use super::instruments::{Counter, Histogram, InProgress};
-use super::methods::{CallType, METHODS, find};
-use super::operations::{Durations, Operation};
-use crate::watch::WakeQueue;
+use super::instruments::{Counter, Durations, Histogram, InProgress, Operation};
+use crate::wire::{CODES, Method};
 
 /// Number of client API versions, starting at 3.0, that are counted separately.
 const CLIENT_MINORS: usize = 16;
@@ -44,13 +41,11 @@ pub struct RuntimeMetrics {
     pub connections: InProgress,
     /// Call counts by call type (unary, stream) and client API version. The last slot counts all other versions.
     clients: [[Counter; CLIENT_MINORS + 1]; 2],
-    wake_queue: Arc<WakeQueue>,
 }
 
 impl RuntimeMetrics {
-    /// Creates the counters for one runtime. `wake_queue` supplies its count of pending watch events. `extensive`
-    /// enables call duration histograms.
-    pub fn new(extensive: bool, wake_queue: Arc<WakeQueue>) -> Self {
+    /// Creates the counters for one runtime. `extensive` enables call duration histograms.
+    pub fn new(extensive: bool) -> Self {
         let range = || Histogram::in_seconds(Duration::from_micros(100), 20);
         Self {
             calls: CallMetrics::new(extensive),
@@ -65,20 +60,12 @@ impl RuntimeMetrics {
             leases_renewed: Counter::default(),
             connections: InProgress::default(),
             clients: Default::default(),
-            wake_queue,
         }
     }
 
-    /// Returns the number of events that wait for a watch stream to send them.
-    pub fn pending_events(&self) -> u64 {
-        self.wake_queue.pending_events()
-    }
-
     /// Counts a call by the API version that its client sent.
-    pub fn client_request(&self, path: &str, version: Option<&HeaderValue>) {
-        let Some(method) = find(path) else { return };
-        let is_stream = METHODS[method].call_type != CallType::Unary;
-        self.clients[usize::from(is_stream)][client_minor(version)].increment();
+    pub fn client_request(&self, method: Method, version: Option<&HeaderValue>) {
+        self.clients[usize::from(method.server_streams())][client_minor(version)].increment();
     }
 
     /// Returns call counts by call type and client API version. Anything other than an etcd version is reported as
@@ -197,12 +184,65 @@ impl Drop for OpenConnection {
     }
 }
 
+/// Bounds of the buckets for the duration of calls, in nanoseconds, as in etcd.
+const HANDLING_BOUNDS: &[u64] = &[
+    5_000_000,
+    10_000_000,
+    25_000_000,
+    50_000_000,
+    100_000_000,
+    250_000_000,
+    500_000_000,
+    1_000_000_000,
+    2_500_000_000,
+    5_000_000_000,
+    10_000_000_000,
+];
+
+/// Counters of the calls of one runtime.
+pub struct CallMetrics {
+    /// Per-method counters, in the order of [`Method::ALL`].
+    pub methods: [MethodMetrics; Method::ALL.len()],
+    /// Bytes of received messages.
+    pub received_bytes: Counter,
+    /// Bytes of sent messages.
+    pub sent_bytes: Counter,
+    /// Per-method call durations, in the order of [`Method::ALL`]; only with `--metrics=extensive`.
+    pub handling: Option<Box<[Histogram]>>,
+}
+
+/// Counters for one gRPC method.
+#[derive(Default)]
+pub struct MethodMetrics {
+    /// Calls that began.
+    pub started: Counter,
+    /// Messages received.
+    pub received: Counter,
+    /// Messages sent.
+    pub sent: Counter,
+    /// Finished calls, indexed by status code.
+    pub handled: [Counter; CODES.len()],
+}
+
+impl CallMetrics {
+    /// Creates the counters, with durations if `extensive` is set.
+    pub fn new(extensive: bool) -> Self {
+        let histograms = || Method::ALL.iter().map(|_| Histogram::with_bounds(HANDLING_BOUNDS)).collect();
+        Self {
+            methods: std::array::from_fn(|_| MethodMetrics::default()),
+            received_bytes: Counter::default(),
+            sent_bytes: Counter::default(),
+            handling: extensive.then(histograms),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn metrics() -> RuntimeMetrics {
-        RuntimeMetrics::new(false, Arc::default())
+        RuntimeMetrics::new(false)
     }
 
     #[test]
@@ -210,10 +250,9 @@ mod tests {
         let metrics = metrics();
         for version in ["3.4", "3.15", "3.16", "3.007", "4.1", "3.", "\u{e9}vil"] {
             let version = HeaderValue::from_bytes(version.as_bytes()).expect("a header");
-            metrics.client_request("/etcdserverpb.KV/Put", Some(&version));
+            metrics.client_request(Method::Put, Some(&version));
         }
-        metrics.client_request("/etcdserverpb.Watch/Watch", None);
-        metrics.client_request("/x", None);
+        metrics.client_request(Method::Watch, None);
         let used: Vec<_> = metrics.client_requests().filter(|(.., count)| *count > 0).collect();
         let expected =
             [("unary", "3.4", 1), ("unary", "3.15", 1), ("unary", "unknown", 5), ("stream", "unknown", 1)];

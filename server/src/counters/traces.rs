@@ -17,7 +17,7 @@ use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 use tokio::runtime::Runtime;
 use tonic::Code;
 
-use super::stages::Stages;
+use super::instruments::Stages;
 use crate::config::Tracing;
 
 /// How long to wait for the remaining spans to be exported when the member stops.

@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 
 use super::routes::gateway_path;
 use crate::config::{Config, ServiceUrl};
-use crate::http::{ResponseBody, plain_text};
-use crate::observe::LogThrottle;
+use crate::log::LogThrottle;
+use crate::wire::{ResponseBody, plain_text};
 
 /// Value that allows every origin or host.
 const ANY: &str = "*";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 
-use crate::http::GRPC_TIMEOUT;
+use crate::wire::GRPC_TIMEOUT;
 
 /// HTTP headers with this prefix become gRPC metadata, with the prefix removed.
 const PREFIX: &str = "grpc-metadata-";

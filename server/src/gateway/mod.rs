@@ -2,49 +2,32 @@
 //!
 //! [`open`] converts an HTTP request to the equivalent gRPC request, which goes through the usual checks, limits and
 //! services. [`GatewayCall::close`] converts the gRPC response to JSON. Both conversions are streaming, so neither an
-//! endless body nor a slow reader uses much memory.
-//!
-//! | file | content |
-//! |---|---|
-//! | `access` | rules for browsers, which apply to all plain HTTP requests |
-//! | `routes`, `schema` | paths, and the methods and messages behind them |
-//! | `metadata` | headers that are passed on, and the timeout |
-//! | `request`, `scan`, `decode` | bodies of requests: split into values, converted to protobuf |
-//! | `response`, `encode` | bodies of responses: converted to JSON |
-//! | `base64` | keys and values in both directions |
-//! | `websocket` | streams for browsers |
+//! endless body nor a slow reader uses much memory. The crate `folkmoot-json` converts the messages.
 
 mod access;
-mod base64;
-mod decode;
-mod encode;
 mod metadata;
 mod request;
 mod response;
 mod routes;
-mod scan;
-mod schema;
 #[cfg(test)]
 mod tests;
 mod websocket;
 
-use std::time::Duration;
-
-use http::{Method, Request, Response};
+use http::{Request, Response, Uri};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::limits::RequestContext;
+use crate::wire::{Method, ResponseBody, initial_code};
+
 pub use access::{AccessRules, Security};
 pub use request::{JsonBody, JsonRequest};
-pub use response::JsonResponse;
 pub use websocket::{WebSocket, accept as accept_websocket, is_upgrade};
-
-use crate::http::{RequestBody, ResponseBody};
-use crate::observe::metrics;
 
 /// A gateway request that is being answered.
 pub struct GatewayCall {
-    method: &'static schema::Method,
+    /// The method that the request calls.
+    pub method: Method,
     /// Deadline of a streaming call. gRPC clients end streams themselves, but an HTTP client relies on the gateway.
     deadline: Option<Instant>,
 }
@@ -56,13 +39,12 @@ pub struct GatewayCall {
 pub fn open(
     request: Request<JsonBody>,
     limit: usize,
-    idle_timeout: Duration,
-) -> Result<(GatewayCall, Request<RequestBody>), Box<Response<ResponseBody>>> {
+) -> Result<(GatewayCall, Request<JsonRequest>), Box<Response<ResponseBody>>> {
     let (head, body) = request.into_parts();
     let path = routes::gateway_path(head.uri.path()).unwrap_or("");
     let refused = |status: Status| Box::new(response::error(&status));
-    let method = routes::method_at(path).ok_or_else(|| refused(Status::not_found("Not Found")))?;
-    if head.method != Method::POST {
+    let method = Method::at_route(path).ok_or_else(|| refused(Status::not_found("Not Found")))?;
+    if head.method != http::Method::POST {
         return Err(refused(Status::unimplemented("Method Not Allowed")));
     }
     let timeout = metadata::timeout(&head.headers).map_err(refused)?;
@@ -70,11 +52,11 @@ pub fn open(
     let mut deadline = None;
     if let Some(timeout) = timeout {
         metadata::set_timeout(&mut metadata, timeout);
-        deadline = Instant::now().checked_add(timeout).filter(|_| method.server_streams);
+        deadline = Instant::now().checked_add(timeout).filter(|_| method.server_streams());
     }
-    let mut request = Request::new(RequestBody::of_json(JsonRequest::new(body, method, limit), idle_timeout));
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = method.uri.clone();
+    let mut request = Request::new(JsonRequest::new(body, method, limit));
+    *request.method_mut() = http::Method::POST;
+    *request.uri_mut() = Uri::from_static(method.path());
     *request.headers_mut() = metadata;
     *request.extensions_mut() = head.extensions;
     Ok((GatewayCall { method, deadline }, request))
@@ -82,16 +64,12 @@ pub fn open(
 
 impl GatewayCall {
     /// Converts the gRPC response. Returns when its first message has arrived.
-    pub async fn close(
-        self,
-        response: Response<ResponseBody>,
-        mut counted: metrics::CountedCall,
-    ) -> Response<ResponseBody> {
-        let code = metrics::initial_code(&response);
-        let mut response = response::convert(response, self.method, self.deadline).await;
-        match response.body_mut() {
-            ResponseBody::Json(body) if self.method.client_streams => body.counted = Some(counted),
-            _ => counted.end(code),
+    pub async fn close(self, response: Response<ResponseBody>) -> Response<ResponseBody> {
+        let code = initial_code(&response);
+        let response = response::convert(response, self.method, self.deadline).await;
+        // A watch or keepalive stream counts as active until its body is dropped.
+        if !(self.method.client_streams() && matches!(response.body(), ResponseBody::Json(_))) {
+            RequestContext::with(|call| call.end(code));
         }
         response
     }

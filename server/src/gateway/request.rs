@@ -4,14 +4,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use folkmoot_json::{Scanner, decode};
 use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::decode::decode;
-use super::scan::Scanner;
-use super::schema::Method;
-use crate::http::{frame_message, too_large};
+use super::routes::signature;
+use crate::limits::too_large;
+use crate::wire::{Method, frame_message};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -29,7 +29,7 @@ pub enum JsonBody {
 /// Body of a gRPC request, converted from the JSON values in `body`.
 pub struct JsonRequest {
     body: JsonBody,
-    method: &'static Method,
+    method: Method,
     values: Values,
     /// For a call with a single request: the message or its error, kept until the body ends.
     only: Option<Result<Bytes, Status>>,
@@ -39,7 +39,7 @@ pub struct JsonRequest {
 
 impl JsonRequest {
     /// Wraps the body of a call whose gRPC messages may have up to `limit` bytes.
-    pub fn new(body: JsonBody, method: &'static Method, limit: usize) -> Self {
+    pub fn new(body: JsonBody, method: Method, limit: usize) -> Self {
         let values = Values { limit: limit.saturating_mul(TEXT_PER_BYTE), ..Values::default() };
         Self { body, method, values, only: None, ended: false, read_bytes: 0 }
     }
@@ -53,7 +53,7 @@ impl JsonRequest {
     /// Returns whether this is a client-streaming call or a WebSocket, where the client is allowed to idle
     /// indefinitely.
     pub fn is_stream(&self) -> bool {
-        self.method.client_streams || matches!(self.body, JsonBody::Messages(_))
+        self.method.client_streams() || matches!(self.body, JsonBody::Messages(_))
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BoxError>> {
@@ -108,7 +108,7 @@ impl JsonRequest {
         if text.is_empty() {
             return Ok(frame_message(&()));
         }
-        decode(self.method.request, text)
+        decode(signature(self.method).request, text)
     }
 }
 
@@ -150,7 +150,7 @@ impl Body for JsonRequest {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
-        let message = if this.method.client_streams { this.poll_next(cx) } else { this.poll_only(cx) };
+        let message = if this.method.client_streams() { this.poll_next(cx) } else { this.poll_only(cx) };
         message.map(|message| message.map(|message| message.map(Frame::data)))
     }
 }

@@ -2,20 +2,20 @@
 
 use std::future::Future as _;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
+use folkmoot_json::{Encoder, Step};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame};
 use tokio::time::{Instant, Sleep};
 use tonic::{Code, Status};
 
-use super::encode::{Encoder, Step};
-use super::schema::Method;
-use crate::http::{PREFIX_BYTES, ResponseBody};
-use crate::observe::metrics::CountedCall;
-use crate::work::{Charge, current_usage, held_until_sent};
+use super::routes::signature;
+use crate::limits::{Charge, current_usage, held_until_sent};
+use crate::wire::{Method, PREFIX_BYTES, ResponseBody};
 
 /// A unary response is converted on demand, in chunks of about this size. A single key or value is never split.
 const PART_BYTES: usize = 64 << 10;
@@ -33,7 +33,7 @@ const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-con
 /// Converts a gRPC response. Waits for its first message, because an error before that decides the HTTP status.
 pub async fn convert(
     response: Response<ResponseBody>,
-    method: &'static Method,
+    method: Method,
     deadline: Option<Instant>,
 ) -> Response<ResponseBody> {
     if let Some(status) = Status::from_header_map(response.headers()) {
@@ -51,7 +51,7 @@ pub async fn convert(
         true => ResponseBody::Plain(held_until_sent(first)),
         false => {
             body.first = Some(first);
-            ResponseBody::Json(Box::new(body))
+            ResponseBody::Json(Box::pin(body))
         }
     };
     head.headers.clear();
@@ -62,9 +62,9 @@ pub async fn convert(
 
 /// Returns the response for a call that failed before its first message. As in etcd, an error that the server sends on
 /// a stream is a line of that stream. Invalid JSON and an expired timeout are errors of the gateway itself.
-fn first_error(status: &Status, method: &Method) -> Response<ResponseBody> {
+fn first_error(status: &Status, method: Method) -> Response<ResponseBody> {
     let mut response = error(status);
-    if method.server_streams && status.message().starts_with("etcdserver: ") {
+    if method.server_streams() && status.message().starts_with("etcdserver: ") {
         response.headers_mut().remove(header::WWW_AUTHENTICATE);
         *response.body_mut() = ResponseBody::Plain(error_line(status));
     }
@@ -116,9 +116,9 @@ fn http_status(code: Code) -> StatusCode {
 }
 
 /// Body of a gRPC response as JSON. The messages of a stream are one line each.
-pub struct JsonResponse {
+struct JsonResponse {
     source: ResponseBody,
-    method: &'static Method,
+    method: Method,
     /// Timer that ends a streaming call at its deadline.
     deadline: Option<Pin<Box<Sleep>>>,
     /// The first chunk of JSON, if it was read ahead to determine the HTTP status.
@@ -130,12 +130,10 @@ pub struct JsonResponse {
     /// The message that is being converted.
     message: Option<Encoder>,
     ended: bool,
-    /// Metrics guard that counts a watch or keepalive stream as active until dropped.
-    pub counted: Option<CountedCall>,
 }
 
 impl JsonResponse {
-    fn new(source: ResponseBody, method: &'static Method, deadline: Option<Instant>) -> Self {
+    fn new(source: ResponseBody, method: Method, deadline: Option<Instant>) -> Self {
         let deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
         Self {
             source,
@@ -146,7 +144,6 @@ impl JsonResponse {
             charge: current_usage().charge(0),
             message: None,
             ended: false,
-            counted: None,
         }
     }
 
@@ -162,7 +159,7 @@ impl JsonResponse {
                 // Replace `wire`, because even an empty slice keeps its whole buffer alive.
                 (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
             }
-            if self.method.server_streams && part.len() > PART_BYTES {
+            if self.method.server_streams() && part.len() > PART_BYTES {
                 return Poll::Ready(Some(Ok(Bytes::from_owner(UnsentLine::new(part, &self.charge)))));
             }
             if !part.is_empty() {
@@ -196,7 +193,8 @@ impl JsonResponse {
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         let mut out = Vec::new();
-        let is_whole = self.method.server_streams && UNSENT_LINE_BYTES.load(Relaxed) < UNSENT_LINE_BYTES_MAX;
+        let is_whole =
+            self.method.server_streams() && UNSENT_LINE_BYTES.load(Relaxed) < UNSENT_LINE_BYTES_MAX;
         let limit = if is_whole { LINE_BYTES_MAX } else { PART_BYTES };
         while out.len() < limit {
             let Some(message) = &mut self.message else {
@@ -206,10 +204,10 @@ impl JsonResponse {
                 // Large messages consist mostly of keys and values, which base64 makes a third longer.
                 let estimate = PART_BYTES.min(128 + length * 2).max(length + length / 2);
                 out.reserve(limit.min(estimate));
-                if self.method.server_streams {
+                if self.method.server_streams() {
                     out.extend_from_slice(b"{\"result\":");
                 }
-                self.message = Some(Encoder::begin(self.method.response, length, &mut out));
+                self.message = Some(Encoder::begin(signature(self.method).response, length, &mut out));
                 continue;
             };
             match message.step(&mut self.wire, &mut out)? {
@@ -217,7 +215,7 @@ impl JsonResponse {
                 Step::Incomplete => break,
                 Step::Ended => {
                     self.message = None;
-                    if self.method.server_streams {
+                    if self.method.server_streams() {
                         out.extend_from_slice(b"}\n");
                     } else {
                         self.ended = true;
@@ -233,7 +231,7 @@ impl JsonResponse {
     /// connection is closed before the body is complete.
     fn fail(&mut self, status: Status) -> Result<Frame<Bytes>, Status> {
         self.ended = true;
-        match self.method.server_streams && self.message.is_none() {
+        match self.method.server_streams() && self.message.is_none() {
             true => Ok(Frame::data(error_line(&status))),
             false => Err(status),
         }

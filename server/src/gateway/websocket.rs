@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::request::JsonBody;
-use crate::http::{ResponseBody, plain_text};
+use crate::wire::{ResponseBody, plain_text};
 
 /// Appended to the client's key in the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

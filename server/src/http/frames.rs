@@ -17,8 +17,7 @@ use tokio::time::Sleep;
 use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
 use super::serve::CONNECTION_WINDOW_BYTES;
 use crate::config::ClientLimits;
-use crate::observe::metrics::{Limit, limited_for};
-use crate::work::Usage;
+use crate::limits::{Limit, Usage, limited_for};
 
 // Frame types and flags of RFC 9113, section 6.
 const DATA: u8 = 0;

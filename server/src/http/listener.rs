@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use folkmoot_tls::{AcceptError, Acceptor, Socket};
-use rustix::net::sockopt;
 
 use crate::config::{ServiceUrl, Settings};
-use crate::http::Serves;
-use crate::observe::LogThrottle;
-use crate::server::StartError;
+use crate::log::LogThrottle;
+use crate::member::StartError;
+use crate::os::enable_keepalive;
 
 /// Minimum interval between log lines about refused connections, per listener.
 const LOG_EVERY: Duration = Duration::from_secs(1);
@@ -75,19 +74,6 @@ pub fn by_address(urls: &[ServiceUrl]) -> Vec<Vec<&ServiceUrl>> {
         }
     }
     groups
-}
-
-/// Returns the acceptor for a listener with these URLs. TLS connections use the `tls` acceptor.
-///
-/// # Panics
-/// If a URL uses TLS and `tls` is `None`. Validated settings rule this out.
-pub fn acceptor_for<'a>(urls: impl IntoIterator<Item = &'a ServiceUrl>, tls: Option<&Acceptor>) -> Acceptor {
-    let (secure, plain): (Vec<_>, Vec<_>) = urls.into_iter().partition(|url| url.is_secure());
-    if secure.is_empty() {
-        return Acceptor::plain();
-    }
-    let tls = tls.expect("URLs with TLS have a certificate").clone();
-    if plain.is_empty() { tls } else { tls.or_plain() }
 }
 
 impl Listener {
@@ -154,16 +140,6 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
-}
-
-/// Enables TCP keepalive, so that connections of vanished clients end within minutes even while idle.
-/// Accepted connections inherit it.
-pub(crate) fn enable_keepalive(listener: &impl std::os::fd::AsFd) -> io::Result<()> {
-    const EVERY: Duration = Duration::from_secs(30);
-    sockopt::set_socket_keepalive(listener, true)?;
-    sockopt::set_tcp_keepidle(listener, EVERY)?;
-    sockopt::set_tcp_keepintvl(listener, EVERY)?;
-    Ok(())
 }
 
 /// A listener that is registered with a runtime.
@@ -240,16 +216,26 @@ impl Service {
     }
 }
 
-/// Warns about plaintext listeners that other machines can reach. `flags` names the TLS flags to recommend.
-pub fn warn_about_open_ports(purpose: &str, urls: &[ServiceUrl], flags: &str) {
-    let is_open = |url: &&ServiceUrl| {
-        !url.is_secure() && url.bind_ip().is_some_and(|ip| !ip.is_loopback() && !url.is_unix())
-    };
-    let open: Vec<String> = urls.iter().filter(is_open).map(ToString::to_string).collect();
-    if !open.is_empty() {
-        tracing::warn!(
-            urls = open.join(","),
-            "{purpose} on other machines can connect without encryption and certificates, use https URLs and set {flags}"
-        );
+/// Kinds of requests that a listener answers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Serves {
+    /// gRPC calls and plain HTTP requests.
+    Everything,
+    /// gRPC calls.
+    Grpc,
+    /// Plain HTTP requests.
+    Http,
+    /// Plain HTTP requests for metrics and health checks.
+    Metrics,
+}
+
+impl Serves {
+    /// Returns the label that etcd's logs use for this kind of traffic.
+    pub fn traffic(self) -> &'static str {
+        match self {
+            Self::Everything => "grpc+http",
+            Self::Grpc => "grpc",
+            Self::Http | Self::Metrics => "http",
+        }
     }
 }

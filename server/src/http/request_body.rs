@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use flate2::read::GzDecoder;
-use http::{Request, header::HeaderName};
+use http::{HeaderName, Request};
 use hyper::body::{Body, Frame, Incoming};
+use prost::Message;
 use tokio::time::Sleep;
 use tonic::Status;
 
-use super::unary::{PREFIX_BYTES, too_large};
+use crate::counters::RuntimeMetrics;
 use crate::gateway::JsonRequest;
-use crate::observe::metrics::{CountedRequest, Limit, RuntimeMetrics, limited_for};
-use crate::work::{Charge, charge_call, current_usage};
+use crate::limits::{Charge, Limit, RequestContext, StageTimer, current_usage, limited_for, too_large};
+use crate::wire::{Messages, Method, PREFIX_BYTES, Received, undecodable};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -51,13 +52,14 @@ impl RequestBody {
     /// and after decompression.
     pub fn of(
         request: Request<Incoming>,
+        method: Option<Method>,
         limit: usize,
         idle_timeout: Duration,
         metrics: &Arc<RuntimeMetrics>,
     ) -> Request<Self> {
         let (mut head, body) = request.into_parts();
-        let body = CountedRequest::new(body, metrics, head.uri.path());
-        let idle_timeout = (!body.is_stream()).then_some(idle_timeout);
+        let body = CountedRequest::new(body, metrics, method);
+        let idle_timeout = (!method.is_some_and(Method::client_streams)).then_some(idle_timeout);
         let source = match head.headers.get(&GRPC_ENCODING) {
             Some(encoding) if encoding == "gzip" => {
                 head.headers.remove(&GRPC_ENCODING);
@@ -110,7 +112,7 @@ impl Drop for RequestBody {
         // Move the memory charge to the call, because the decoded message outlives the body, for example while the call
         // waits for a lock.
         if self.charge.bytes() > 0 {
-            charge_call(self.charge.bytes());
+            RequestContext::with(|call| call.charge = Some(call.usage().charge(self.charge.bytes())));
         }
     }
 }
@@ -152,6 +154,50 @@ impl Body for RequestBody {
             Source::Gzip(body) => body.buffer.is_empty() && body.body.is_end_stream(),
             Source::Json(body) => body.is_end_stream(),
         }
+    }
+}
+
+/// A body that counts its messages, unless the method is unknown.
+struct CountedRequest<B> {
+    body: B,
+    metrics: Arc<RuntimeMetrics>,
+    method: Option<Method>,
+    messages: Messages,
+    read_bytes: usize,
+}
+
+impl<B> CountedRequest<B> {
+    fn new(body: B, metrics: &Arc<RuntimeMetrics>, method: Option<Method>) -> Self {
+        Self { body, metrics: Arc::clone(metrics), method, messages: Messages::default(), read_bytes: 0 }
+    }
+
+    fn progress(&self) -> (usize, usize) {
+        (self.read_bytes, self.messages.arrived_bytes())
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let (Some(Ok(frame)), Some(method)) = (&frame, self.method)
+            && let Some(data) = frame.data_ref()
+        {
+            let (count, bytes) = self.messages.read(data);
+            self.read_bytes += data.len();
+            self.metrics.calls.methods[method as usize].received.add(count);
+            self.metrics.calls.received_bytes.add(bytes);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
     }
 }
 
@@ -230,6 +276,95 @@ fn unpack(compressed: &[u8], limit: usize) -> Result<Bytes, Status> {
     Ok(message.into())
 }
 
+/// Decodes the message of the running call.
+pub fn decode<M: Message + Default>(encoded: Bytes) -> Result<Received<M>, Status> {
+    RequestContext::with(|call| call.request = encoded.clone());
+    let message = M::decode(encoded.clone()).map_err(|error| undecodable(&error.to_string()))?;
+    Ok(Received { message, encoded })
+}
+
+/// Initial buffer size for a message that spans several frames. The buffer grows as frames arrive.
+const FIRST_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Reads the message of a unary call. A message that fits into one HTTP/2 frame is not copied.
+///
+/// # Errors
+/// Returns the same statuses as grpc-go for a malformed or oversized request.
+pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes, Status> {
+    let Some(mut first) = next_data(body).await? else {
+        return Err(Status::internal("grpc: the request carries no message"));
+    };
+    // A frame may end anywhere, even inside the prefix.
+    if first.len() < PREFIX_BYTES {
+        let mut gathered = BytesMut::from(&first[..]);
+        while gathered.len() < PREFIX_BYTES {
+            gathered.extend_from_slice(&next_data(body).await?.ok_or_else(cut_short)?);
+        }
+        first = gathered.freeze();
+    }
+    let length = u32::from_be_bytes([first[1], first[2], first[3], first[4]]) as usize;
+    match first[0] {
+        0 => {}
+        1 => {
+            return Err(Status::unimplemented(
+                "grpc: Decompressor is not installed for the request's encoding",
+            ));
+        }
+        flag => return Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
+    }
+    if length > limit {
+        return Err(too_large(length, limit));
+    }
+    let mut message = first.split_off(PREFIX_BYTES);
+    if message.len() < length {
+        // Do not preallocate the announced length, or a client could tie up memory without sending any data.
+        let mut gathered = BytesMut::with_capacity(length.min(FIRST_BUFFER_BYTES));
+        gathered.extend_from_slice(&message);
+        while gathered.len() < length {
+            gathered.extend_from_slice(&next_data(body).await?.ok_or_else(cut_short)?);
+        }
+        message = gathered.freeze();
+    }
+    message.truncate(length);
+    Ok(message)
+}
+
+fn cut_short() -> Status {
+    Status::internal("unexpected EOF")
+}
+
+/// Returns the next bytes of a body; `None` at its end.
+async fn next_data(body: &mut RequestBody) -> Result<Option<Bytes>, Status> {
+    // Most messages arrive with their headers, and need no timer.
+    let mut timer = None;
+    loop {
+        let poll = |cx: &mut Context<'_>| {
+            let frame = Pin::new(&mut *body).poll_frame(cx);
+            if frame.is_pending() {
+                timer.get_or_insert_with(|| StageTimer::start(|stages| &mut stages.receive));
+            }
+            frame
+        };
+        let frame = std::future::poll_fn(poll).await;
+        match frame {
+            None => return Ok(None),
+            Some(Ok(frame)) => {
+                if let Ok(data) = frame.into_data()
+                    && !data.is_empty()
+                {
+                    return Ok(Some(data));
+                }
+            }
+            Some(Err(error)) => {
+                return Err(match error.downcast::<Status>() {
+                    Ok(status) => *status,
+                    Err(error) => Status::cancelled(error.to_string()),
+                });
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
@@ -298,5 +433,15 @@ mod tests {
         assert_eq!(refused, "grpc: received message after decompression larger than max 99999");
         let damaged = read(&framed(1, b"no gzip"), 100, 1000).await.unwrap_err();
         assert!(damaged.starts_with("grpc: failed to decompress"), "{damaged}");
+    }
+
+    #[tokio::test]
+    async fn messages_of_requests_are_counted() {
+        let metrics = Arc::new(RuntimeMetrics::new(false));
+        let frames = Frames([Bytes::from_static(&[0, 0, 0, 0, 1, 5, 0, 0, 0, 0, 0])].into());
+        let mut body = CountedRequest::new(frames, &metrics, Some(Method::Watch));
+        while std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.is_some() {}
+        let method = &metrics.calls.methods[Method::Watch as usize];
+        assert_eq!((method.received.get(), metrics.calls.received_bytes.get()), (2, 1));
     }
 }

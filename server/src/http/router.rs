@@ -6,17 +6,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server::AuthServer;
 use folkmoot_proto::etcdserverpb::cluster_server::ClusterServer;
-use folkmoot_proto::etcdserverpb::kv_server::KvServer;
 use folkmoot_proto::etcdserverpb::lease_server::LeaseServer;
 use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
+use futures_util::StreamExt as _;
+use futures_util::stream::unfold;
 use http::{Request, Response, Version, header};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -24,23 +26,23 @@ use prost::Message;
 use tonic::Status;
 use tower::Service as _;
 
-use super::body::{HttpResult, ResponseBody};
-use super::request_body::RequestBody;
+use super::listener::Serves;
+use super::request_body::{RequestBody, decode, receive_bytes};
 use super::sent_body::SentBody;
-use super::serves::Serves;
-use super::txn_size::has_too_many_ops;
-use super::unary::{self, Received, failed, receive};
-use super::{deadline, plain, reworded};
-use crate::api;
+use crate::api::{self, caller_of, in_etcds_words};
 use crate::gateway::{self, AccessRules, JsonBody, Security, WebSocket};
-use crate::node::{CallError, NodeHandle};
-use crate::observe::metrics::{CountedCall, CountedResponse, Limit, limited, limited_for};
-use crate::observe::request::ObservedRequest;
+use crate::limits::{
+    Client, Limit, OngoingCall, RequestContext, Usage, WorkLength, held_until_sent, in_background, limited,
+    limited_for, part_until_sent,
+};
+use crate::member::NodeHandle;
+use crate::monitor;
 use crate::read::RangeOutput;
-use crate::work::{self, Client, OngoingCall, Usage, WorkLength, in_background};
+use crate::wire::{
+    CallError, Method, Pieces, Received, ResponseBody, ResponseStream, ServiceName, failed, frame_message,
+    grpc_response, has_too_many_ops, split_path, status, time_left,
+};
 
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Responses of at least this size are encoded on a blocking thread.
 const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 
@@ -69,8 +71,7 @@ pub struct Router {
 
 struct Services {
     node: NodeHandle,
-    kv: Arc<api::Kv>,
-    kv_server: KvServer<api::Kv>,
+    kv: api::Kv,
     watch: api::Watch,
     lease: LeaseServer<api::Lease>,
     cluster: ClusterServer<api::Cluster>,
@@ -90,11 +91,9 @@ impl Router {
         let config = &node.settings().config;
         let limit = config.max_request_bytes + folkmoot_core::limits::REQUEST_OVERHEAD_BYTES;
         let slow = config.warning_unary_request_duration;
-        let kv = Arc::new(api::Kv::new(node.clone()));
         let of = NodeHandle::clone;
         let services = Services {
-            kv_server: KvServer::from_arc(Arc::clone(&kv)).max_decoding_message_size(limit),
-            kv,
+            kv: api::Kv::new(of(&node)),
             watch: api::Watch::new(of(&node)),
             lease: LeaseServer::new(api::Lease::new(of(&node))).max_decoding_message_size(limit),
             cluster: ClusterServer::new(api::Cluster::new(of(&node))).max_decoding_message_size(limit),
@@ -122,6 +121,11 @@ impl Router {
         Self { services: Arc::clone(&self.services), client, serves, websocket: Arc::default() }
     }
 
+    /// Returns the handle of the member.
+    pub fn node(&self) -> &NodeHandle {
+        &self.services.node
+    }
+
     /// Returns the counters of the connection.
     pub fn usage(&self) -> &Arc<Usage> {
         self.client.usage()
@@ -132,70 +136,76 @@ impl Router {
         let Some(websocket) = self.websocket.lock().take() else { return };
         // Charge for the largest possible message: the WebSocket library buffers a whole one without reporting its
         // size.
-        let _counted = (self.usage().begin_call(), self.usage().charge(self.services.receive_bytes_max));
+        let _charge = self.usage().charge(self.services.receive_bytes_max);
         let response = |request| self.services.handle_json(self.services.open_json(request));
         let serve = websocket.serve(self.services.receive_bytes_max, response);
-        work::call(Arc::clone(&self.client), serve).await;
+        RequestContext::open(Arc::clone(&self.client), self.services.node.metrics()).run(serve).await;
     }
 }
 
 impl hyper::service::Service<Request<Incoming>> for Router {
-    type Response = Response<CountedResponse<SentBody>>;
+    type Response = Response<SentBody>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = HttpResult> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let services = Arc::clone(&self.services);
-        let client = Arc::clone(&self.client);
-        let (serves, is_grpc) = (self.serves, is_grpc(&request));
-        let counted = CountedCall::begin(services.node.metrics(), request.uri().path());
-        let open = client.usage().begin_call();
-        if client.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
-            limited_for(Limit::Streams, client.peer());
+        let (serves, is_grpc, method) = (self.serves, is_grpc(&request), Method::at(request.uri().path()));
+        let mut call = RequestContext::open(Arc::clone(&self.client), services.node.metrics());
+        if let Some(method) = method {
+            call.begin(method);
+        }
+        if self.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
+            limited_for(Limit::Streams, self.client.peer());
         }
         let security = Security {
-            tls: client.is_encrypted(),
-            loopback: client.peer().is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
+            tls: self.client.is_encrypted(),
+            loopback: self.client.peer().is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
             metrics_only: serves == Serves::Metrics,
         };
         if let Some(refusal) =
-            serves.refuse(is_grpc).or_else(|| services.access.refuse(&request, is_grpc, security))
+            refusal(serves, is_grpc).or_else(|| services.access.refuse(&request, is_grpc, security))
         {
-            return Box::pin(std::future::ready(Ok(counted.respond(SentBody::wrap(refusal, open)))));
+            return Box::pin(std::future::ready(Ok(SentBody::wrap(refusal, call, method.is_some()))));
         }
         let request = Box::new(request);
         // One future for each protocol, because a future takes the memory of its largest branch.
         if is_grpc {
-            return boxed_call(client, move || async move {
+            return boxed_call(call, move || async move {
                 let (limit, idle_timeout) = (services.receive_bytes_max, services.node.limits().idle_timeout);
-                let request =
-                    Box::new(RequestBody::of(unbox(request), limit, idle_timeout, services.node.metrics()));
-                let response = services.handle(request).await;
-                Ok(counted.respond(SentBody::wrap(response, open)))
+                let request = Box::new(RequestBody::of(
+                    unbox(request),
+                    method,
+                    limit,
+                    idle_timeout,
+                    services.node.metrics(),
+                ));
+                let response = services.handle(method, request).await;
+                Ok(SentBody::wrap(response, RequestContext::take(), method.is_some()))
             });
         }
         let websocket = Arc::clone(&self.websocket);
-        boxed_call(client, move || async move {
+        boxed_call(call, move || async move {
             let response = if serves == Serves::Metrics {
-                Box::pin(plain::monitor(&services.node, request.method(), request.uri())).await
+                Box::pin(monitor::metrics_or_health(&services.node, request.method(), request.uri())).await
             } else {
                 services.handle_plain(request, &websocket).await
             };
-            Ok(counted.respond(SentBody::wrap(response, open)))
+            Ok(SentBody::wrap(response, RequestContext::take(), method.is_some()))
         })
     }
 }
 
-/// Runs the future that `work` returns as a call of `client`, on the heap.
+/// Runs the future that `work` returns in the context `call`, on the heap.
 ///
 /// The future takes several kilobytes, of which a call uses a small part. `Box::pin` would build it on the stack and
 /// copy all of it into cold memory. With the allocation first, the compiler writes only the captured values.
 fn boxed_call<F: Future>(
-    client: Arc<Client>,
+    call: RequestContext,
     work: impl FnOnce() -> F,
 ) -> Pin<Box<impl Future<Output = F::Output>>> {
     let memory = Box::new_uninit();
-    Box::into_pin(Box::write(memory, work::call(client, work())))
+    Box::into_pin(Box::write(memory, call.run(work())))
 }
 
 impl Services {
@@ -209,11 +219,12 @@ impl Services {
             Ok(origin) => origin,
             Err(response) => return *response,
         };
-        if let Some(redirect) = plain::redirect_to_clean_path(request.uri()) {
+        if let Some(redirect) = monitor::redirect_to_clean_path(request.uri()) {
             return origin.add_to(redirect);
         }
         if !self.access.is_gateway_call(request.uri().path()) {
-            return origin.add_to(Box::pin(plain::handle(&self.node, request.method(), request.uri())).await);
+            return origin
+                .add_to(Box::pin(monitor::handle(&self.node, request.method(), request.uri())).await);
         }
         origin.add_to(match gateway::is_upgrade(request.headers()) {
             true => match gateway::accept_websocket(*request) {
@@ -238,171 +249,153 @@ impl Services {
 
     /// Converts a gateway request to a gRPC request, or returns the response that refuses it.
     fn open_json(&self, request: Request<JsonBody>) -> OpenedJson {
-        let (call, request) =
-            gateway::open(request, self.receive_bytes_max, self.node.limits().idle_timeout)?;
-        Ok((call, Box::new(request)))
+        let (call, request) = gateway::open(request, self.receive_bytes_max)?;
+        Ok((call, Box::new(request.map(|body| RequestBody::of_json(body, self.node.limits().idle_timeout)))))
     }
 
     /// Handles a gateway request.
     async fn handle_json(&self, opened: OpenedJson) -> Response<ResponseBody> {
         match opened {
             Ok((call, request)) => {
-                let counted = CountedCall::begin(self.node.metrics(), request.uri().path());
-                let response = self.handle(request).await;
-                call.close(response, counted).await
+                RequestContext::with(|context| context.begin(call.method));
+                let response = self.handle(Some(call.method), request).await;
+                call.close(response).await
             }
             Err(response) => *response,
         }
     }
 
-    async fn handle(&self, request: Boxed<RequestBody>) -> Response<ResponseBody> {
-        let exceeded = || failed(Status::deadline_exceeded("context deadline exceeded"));
-        let uri = request.uri().clone();
-        let mut observed = ObservedRequest::begin(&self.node, uri.path(), request.headers(), self.slow);
-        let mut response = match deadline::time_left(request.headers()) {
-            Ok(None) => self.dispatch(request, &mut observed).await,
-            Ok(Some(Duration::ZERO)) => exceeded(),
-            Ok(Some(left)) => tokio::time::timeout(left, self.dispatch(request, &mut observed))
-                .await
-                .unwrap_or_else(|_| exceeded()),
-            Err(status) => failed(status),
+    /// Handles a gRPC request within its timeout. `method` is `None` for an unknown path.
+    async fn handle(&self, method: Option<Method>, request: Boxed<RequestBody>) -> Response<ResponseBody> {
+        let expired = || Err(status(CallError::DeadlineExceeded));
+        let traces = self.node.counters().traces.as_ref();
+        RequestContext::with(|call| call.handle(traces, request.headers(), self.slow));
+        let result = match time_left(request.headers()) {
+            Ok(None) => self.dispatch(method, request).await,
+            Ok(Some(Duration::ZERO)) => expired(),
+            Ok(Some(left)) => {
+                tokio::time::timeout(left, self.dispatch(method, request)).await.unwrap_or_else(|_| expired())
+            }
+            Err(status) => Err(status),
         };
-        observed.answered(&mut response);
+        let mut response = result.unwrap_or_else(failed);
+        RequestContext::with(|call| call.answered(&mut response));
         response
     }
 
     async fn dispatch(
         &self,
+        method: Option<Method>,
         mut request: Boxed<RequestBody>,
-        observed: &mut ObservedRequest<'_>,
-    ) -> Response<ResponseBody> {
-        if let Err(status) = api::check_call(&self.node, request.uri().path(), request.headers()) {
-            return failed(status);
-        }
-        let caller = match self.caller(&request).await {
-            Ok(caller) => caller,
-            // As in etcd, the stream opens, and each watch on it is refused.
-            Err(CallError::Request(error @ Error::InvalidAuthToken)) if request.uri().path() == WATCH => {
-                request.extensions_mut().insert(error);
-                Caller::Anonymous
-            }
-            Err(error) => return failed(api::status(error)),
+    ) -> Result<Response<ResponseBody>, Status> {
+        let service = method.map_or_else(|| ServiceName::at(request.uri().path()), Method::service);
+        api::check_call(&self.node, service, method, request.headers())?;
+        // A login must not fail because of an old token, and a health check needs no user.
+        let caller = match method == Some(Method::Authenticate) || service == ServiceName::Health {
+            true => Caller::Anonymous,
+            false => self.caller(method, &mut request).await?,
         };
-        if let Caller::User(identity) = &caller {
-            work::current_usage().user.get_or_init(|| Arc::clone(&identity.name));
-            observed.user = Some(Arc::clone(&identity.name));
-        }
-        match request.uri().path() {
-            "/etcdserverpb.KV/Put" => self.unary(request, |message| self.kv.put(&caller, message)).await,
-            "/etcdserverpb.KV/Range" => self.range(&caller, request).await,
-            "/etcdserverpb.KV/RangeStream" => Box::pin(self.range_stream(&caller, request)).await,
-            TXN => self.unary(request, |message| self.kv.txn(&caller, message)).await,
-            "/etcdserverpb.KV/DeleteRange" => {
-                self.unary(request, |message| self.kv.delete_range(&caller, message)).await
-            }
-            _ => {
-                request.extensions_mut().insert(caller);
-                // Box this rarely used path to keep the enclosing future small, because every call allocates and copies
-                // that future.
-                Box::pin(self.by_tonic(*request)).await
-            }
-        }
+        let Some(
+            method @ (Method::Put | Method::Range | Method::RangeStream | Method::Txn | Method::DeleteRange),
+        ) = method
+        else {
+            request.extensions_mut().insert(caller);
+            // Box this rarely used path to keep the enclosing future small, because every call allocates that future.
+            return Ok(Box::pin(self.by_tonic(service, method, *request)).await);
+        };
+        let mut body = unbox(request).into_body();
+        let encoded = receive_bytes(&mut body, self.receive_bytes_max).await?;
+        self.call_kv(method, &caller, encoded).await.map(grpc_response)
     }
 
     /// Returns the caller of a request, from its token or certificate.
-    async fn caller(&self, request: &Request<RequestBody>) -> Result<Caller, CallError> {
-        // A login must not fail because of an old token, and a health check needs no user.
-        let path = request.uri().path();
-        if path == "/etcdserverpb.Auth/Authenticate" || path.starts_with("/grpc.health.v1.Health/") {
-            return Ok(Caller::Anonymous);
-        }
-        let is_gateway = request.body().is_from_gateway();
-        let authenticator = self.node.authenticator();
-        let caller = authenticator.caller(&self.node, request.headers(), is_gateway).await;
-        if caller == Err(CallError::Request(Error::InvalidAuthToken)) {
-            authenticator.record_invalid_token(path.rsplit('/').next().unwrap_or(path));
+    async fn caller(
+        &self,
+        method: Option<Method>,
+        request: &mut Request<RequestBody>,
+    ) -> Result<Caller, CallError> {
+        let (authenticator, is_gateway) = (self.node.authenticator(), request.body().is_from_gateway());
+        let caller = authenticator.caller(|| self.node.read_index(), request.headers(), is_gateway).await;
+        if let Ok(Caller::User(identity)) = &caller {
+            RequestContext::with(|call| {
+                call.usage().user.get_or_init(|| Arc::clone(&identity.name));
+                call.user = Some(Arc::clone(&identity.name));
+            });
+        } else if caller == Err(CallError::Request(Error::InvalidAuthToken)) {
+            authenticator.record_invalid_token(request.uri().path().rsplit('/').next().unwrap_or(""));
+            // As in etcd, the stream opens, and each watch on it is refused.
+            if method == Some(Method::Watch) {
+                request.extensions_mut().insert(Error::InvalidAuthToken);
+                return Ok(Caller::Anonymous);
+            }
         }
         caller
     }
 
-    async fn unary<Q, A, F>(
-        &self,
-        request: Boxed<RequestBody>,
-        call: impl FnOnce(Received<Q>) -> F,
-    ) -> Response<ResponseBody>
-    where
-        Q: Message + Default,
-        A: Message + 'static,
-        F: Future<Output = Result<A, Status>>,
-    {
-        let (is_txn, mut body) = (request.uri().path() == TXN, unbox(request).into_body());
-        let received = unary::receive_bytes(&mut body, self.receive_bytes_max).await.and_then(|encoded| {
-            if is_txn && has_too_many_ops(&encoded, self.node.settings().config.max_txn_ops) {
+    /// Answers a call of the `KV` service without tonic, so that a command enters the log as it was received.
+    async fn call_kv(&self, method: Method, caller: &Caller, encoded: Bytes) -> Result<ResponseBody, Status> {
+        match method {
+            Method::Put => unary(encoded, |put| self.kv.put(caller, put)).await,
+            Method::DeleteRange => unary(encoded, |delete| self.kv.delete_range(caller, delete)).await,
+            Method::Txn if has_too_many_ops(&encoded, self.node.settings().config.max_txn_ops) => {
                 limited(Limit::TxnOps);
-                return Err(api::status(Error::TooManyOps));
+                Err(status(Error::TooManyOps))
             }
-            unary::decode(encoded)
-        });
-        let response = match received {
-            Ok(message) => call(message).await,
-            Err(status) => Err(status),
-        };
-        match response {
-            Ok(response) => unary::ok(work::held_until_sent(frame(response).await)),
-            Err(status) => failed(status),
+            Method::Txn => unary(encoded, |txn| self.kv.txn(caller, txn)).await,
+            Method::Range => {
+                let range = decode(encoded)?.message;
+                let output = self.kv.range_or_pieces(caller, range).await?;
+                Ok(match output {
+                    RangeOutput::Whole(response) => frame(response).await,
+                    RangeOutput::Pieces(pieces) => ResponseBody::Pieces(pieces),
+                })
+            }
+            Method::RangeStream => {
+                let (call, range) = (OngoingCall::current(), decode(encoded)?.message);
+                let messages = Box::pin(self.kv.range_stream(caller, range)).await?;
+                Ok(ResponseBody::Messages(frame_messages(call, messages)))
+            }
+            other => unreachable!("tonic answers {other:?}"),
         }
     }
 
-    /// Like [`Self::unary`], but encodes a long response incrementally as it is sent.
-    async fn range(&self, caller: &Caller, request: Boxed<RequestBody>) -> Response<ResponseBody> {
-        let mut body = unbox(request).into_body();
-        let response = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
-            Ok(range) => self.kv.range_or_pieces(caller, range.message).await,
-            Err(status) => Err(status),
+    async fn by_tonic(
+        &self,
+        service: ServiceName,
+        method: Option<Method>,
+        request: Request<RequestBody>,
+    ) -> Response<ResponseBody> {
+        let (needs_leader, uri) = (api::requires_leader(request.headers()), request.uri().clone());
+        let (service_name, method_name) = split_path(uri.path());
+        let Ok(response) = match service {
+            ServiceName::Kv if method == Some(Method::Compact) => Ok(self.compact(request).await),
+            ServiceName::Watch if method == Some(Method::Watch) => Ok(self.watch(request).await),
+            ServiceName::Kv | ServiceName::Watch => Ok(Status::unimplemented("").into_http()),
+            ServiceName::Lease => self.lease.clone().call(request).await,
+            ServiceName::Cluster => self.cluster.clone().call(request).await,
+            ServiceName::Maintenance => self.maintenance.clone().call(request).await,
+            ServiceName::Auth => self.auth.clone().call(request).await,
+            ServiceName::Lock => self.lock.clone().call(request).await,
+            ServiceName::Election => self.election.clone().call(request).await,
+            ServiceName::Health => self.health.clone().call(request).await,
+            ServiceName::Unknown => {
+                return failed(Status::unimplemented(format!("unknown service {service_name}")));
+            }
         };
-        match response {
-            Ok(RangeOutput::Whole(response)) => unary::ok(work::held_until_sent(frame(response).await)),
-            Ok(RangeOutput::Pieces(pieces)) => unary::with_body(ResponseBody::Pieces(pieces)),
-            Err(status) => failed(status),
-        }
-    }
-
-    async fn range_stream(&self, caller: &Caller, request: Boxed<RequestBody>) -> Response<ResponseBody> {
-        let mut body = unbox(request).into_body();
-        let call = OngoingCall::current();
-        let messages = match receive::<pb::RangeRequest>(&mut body, self.receive_bytes_max).await {
-            Ok(range) => self.kv.range_stream(caller, range.message).await,
-            Err(status) => Err(status),
-        };
-        match messages {
-            Ok(messages) => unary::with_body(ResponseBody::Messages(unary::frame_messages(call, messages))),
-            Err(status) => failed(status),
-        }
-    }
-
-    async fn by_tonic(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
-        let needs_leader = api::requires_leader(request.headers());
-        let path = request.uri().path();
-        let (service, method) = path.get(1..).and_then(|path| path.rsplit_once('/')).unwrap_or((path, ""));
-        let (service, method) = (service.to_owned(), method.to_owned());
-        let result = match service.as_str() {
-            "etcdserverpb.KV" => self.kv_server.clone().call(request).await,
-            "etcdserverpb.Watch" if method == "Watch" => Ok(self.watch(request).await),
-            "etcdserverpb.Lease" => self.lease.clone().call(request).await,
-            "etcdserverpb.Cluster" => self.cluster.clone().call(request).await,
-            "etcdserverpb.Maintenance" => self.maintenance.clone().call(request).await,
-            "etcdserverpb.Auth" => self.auth.clone().call(request).await,
-            "v3lockpb.Lock" => self.lock.clone().call(request).await,
-            "v3electionpb.Election" => self.election.clone().call(request).await,
-            "grpc.health.v1.Health" => self.health.clone().call(request).await,
-            "etcdserverpb.Watch" => Ok(Status::unimplemented("").into_http()),
-            _ => return failed(Status::unimplemented(format!("unknown service {service}"))),
-        };
-        let Ok(response) = result;
-        reworded(response, &service, &method).map(|body| match needs_leader {
+        reworded(response, service_name, method_name).map(|body| match needs_leader {
             true => ResponseBody::until(body, self.leader_lost()),
             false => ResponseBody::Tonic(body),
         })
+    }
+
+    async fn compact(&self, request: Request<RequestBody>) -> Response<tonic::body::Body> {
+        let mut grpc = tonic::server::Grpc::new(tonic_prost::ProstCodec::default())
+            .apply_max_message_size_config(Some(self.receive_bytes_max), None);
+        let compact = tower::service_fn(|request: tonic::Request<pb::CompactionRequest>| async move {
+            let response = self.kv.compact(&caller_of(&request), request.into_inner()).await;
+            response.map(tonic::Response::new).map_err(status)
+        });
+        grpc.unary(compact, request).await
     }
 
     /// Waits until this member has had no leader for a while, then returns a `NoLeader` status.
@@ -417,7 +410,7 @@ impl Services {
                 // The server is stopping and ends its streams itself.
                 std::future::pending::<()>().await;
             }
-            api::status(Error::NoLeader)
+            status(Error::NoLeader)
         }
     }
 
@@ -428,11 +421,20 @@ impl Services {
     }
 }
 
-async fn frame<A: Message + 'static>(response: A) -> bytes::Bytes {
-    if response.encoded_len() < LARGE_RESPONSE_BYTES {
-        return unary::frame_message(&response);
-    }
-    in_background(WorkLength::Short, move || unary::frame_message(&response)).await
+async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Result<A, Status>>>(
+    encoded: Bytes,
+    call: impl FnOnce(Received<Q>) -> F,
+) -> Result<ResponseBody, Status> {
+    let request = decode(encoded)?;
+    let response = call(request).await?;
+    Ok(frame(response).await)
+}
+
+async fn frame<A: Message + 'static>(response: A) -> ResponseBody {
+    ResponseBody::Message(held_until_sent(match response.encoded_len() < LARGE_RESPONSE_BYTES {
+        true => frame_message(&response),
+        false => in_background(WorkLength::Short, move || frame_message(&response)).await,
+    }))
 }
 
 fn is_grpc(request: &Request<Incoming>) -> bool {
@@ -443,4 +445,65 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
     // gRPC needs HTTP/2. Like etcd, ignore the content type of HTTP/1 requests.
     request.version() == Version::HTTP_2
         && kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+}
+
+/// Returns an error response if the listener does not serve this kind of request, or `None` if it does.
+fn refusal(serves: Serves, is_grpc: bool) -> Option<Response<ResponseBody>> {
+    match (serves, is_grpc) {
+        (Serves::Everything, _) | (Serves::Grpc, true) | (Serves::Http | Serves::Metrics, false) => None,
+        (Serves::Grpc, false) => Some(monitor::unknown_path()),
+        (Serves::Http | Serves::Metrics, true) => {
+            Some(failed(Status::unimplemented("this listener serves no gRPC calls")))
+        }
+    }
+}
+
+/// Encodes a stream of messages with their gRPC prefixes. Each message is produced on demand, and counts against the
+/// connection's limit on unread bytes until it is sent.
+fn frame_messages<M: Message + 'static>(call: OngoingCall, messages: ResponseStream<M>) -> Pieces {
+    Box::pin(unfold((call, messages), |(call, mut messages)| async move {
+        let next =
+            async { Some(messages.next().await?.map(|message| part_until_sent(frame_message(&message)))) };
+        let framed = call.run(next).await?;
+        Some((framed, (call, messages)))
+    }))
+}
+
+/// Rewrites errors generated by tonic to match etcd's wording.
+fn reworded(
+    response: Response<tonic::body::Body>,
+    service: &str,
+    method: &str,
+) -> Response<tonic::body::Body> {
+    // tonic sends its own errors without a body, with the status in the headers.
+    if !response.headers().contains_key("grpc-status") {
+        return response;
+    }
+    let Some(status) = Status::from_header_map(response.headers()) else { return response };
+    let better = match status.code() {
+        tonic::Code::Unimplemented if status.message().is_empty() => {
+            Some(Status::unimplemented(format!("unknown method {method} for service {service}")))
+        }
+        _ => in_etcds_words(&status),
+    };
+    better.map_or(response, Status::into_http)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_answers_only_its_own_requests() {
+        for serves in [Serves::Everything, Serves::Grpc] {
+            assert!(refusal(serves, true).is_none(), "{serves:?}");
+        }
+        for serves in [Serves::Everything, Serves::Http, Serves::Metrics] {
+            assert!(refusal(serves, false).is_none(), "{serves:?}");
+        }
+        assert_eq!(refusal(Serves::Grpc, false).expect("is refused").status(), 404);
+        for serves in [Serves::Http, Serves::Metrics] {
+            assert_eq!(refusal(serves, true).expect("is refused").headers()["grpc-status"], "12");
+        }
+    }
 }

@@ -11,17 +11,14 @@ use std::time::{Duration, Instant};
 
 use folkmoot_core::limits;
 use folkmoot_storage::lower_thread_priority;
-use folkmoot_tls::{AcceptError, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::http::{Connection, Router, ServeOptions, Serves, when_woken};
-use crate::listener::{Accepted, Listener, RegisteredListener, Service};
-use crate::node::{NodeHandle, ReplyQueue};
-use crate::observe::metrics::{Limit, limited_for};
-use crate::tasks::{FatalHandler, spawn_task, spawn_thread};
-use crate::watch::WakeQueue;
-use crate::work::{Admitted, Client, Usage};
+use super::listener::{Accepted, Listener, RegisteredListener, Serves, Service};
+use super::router::Router;
+use super::serve::spawn_connection;
+use crate::limits::{Admitted, Limit, limited_for};
+use crate::member::{NodeHandle, spawn_thread};
 
 /// How long in-flight calls may keep running after shutdown begins.
 const GRACE: Duration = Duration::from_millis(500);
@@ -35,19 +32,8 @@ const CLOSE_CHECKS_MAX: usize = 100;
 /// Metrics listeners accept this many connections beyond `--max-connections`, so that health checks still work.
 const METRICS_CONNECTIONS: usize = 16;
 
-/// Components of one runtime.
-#[derive(Clone)]
-pub struct RuntimeParts {
-    /// Pending requests to the core, and its replies.
-    pub reply_queue: Arc<ReplyQueue>,
-    /// Wakes watch streams that have new frames.
-    pub wake_queue: Arc<WakeQueue>,
-    /// Access to the member.
-    pub node: NodeHandle,
-}
-
 /// A running runtime.
-pub struct RuntimeThread {
+struct RuntimeThread {
     /// Receives the runtime's connections.
     lane: Lane,
     handle: Handle,
@@ -65,12 +51,7 @@ struct Lane {
 type Incoming = (Accepted, Admitted, Arc<Service>);
 
 /// Starts a runtime on a thread of its own.
-pub fn start(
-    number: usize,
-    parts: RuntimeParts,
-    fatal_handler: &FatalHandler,
-    stopping: watch::Receiver<bool>,
-) -> std::io::Result<RuntimeThread> {
+fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(limits::LONG_WORK_THREADS + limits::SHORT_WORK_THREADS)
@@ -82,37 +63,24 @@ pub fn start(
     let lane = Lane { connections: sender, open_count: Arc::default() };
     let open_count = Arc::clone(&lane.open_count);
     let handle = runtime.handle().clone();
-    let task_fatal_handler = fatal_handler.clone();
+    let fatal_handler = node.fatal_handler().clone();
     let work = move || {
-        runtime.block_on(serve(parts, receiver, open_count, stopping, &task_fatal_handler));
+        runtime.block_on(serve(node, receiver, open_count));
         // Do not wait for long reads whose clients are gone.
         runtime.shutdown_background();
     };
-    let thread = spawn_thread(&format!("serve-{number}"), fatal_handler, work, || {})?;
+    let thread = spawn_thread(&format!("serve-{number}"), &fatal_handler, work, || {})?;
     Ok(RuntimeThread { lane, handle, thread })
 }
 
 async fn serve(
-    parts: RuntimeParts,
+    node: NodeHandle,
     mut connections: mpsc::UnboundedReceiver<Incoming>,
     open_count: Arc<AtomicUsize>,
-    mut stopping: watch::Receiver<bool>,
-    fatal_handler: &FatalHandler,
 ) {
-    let RuntimeParts { reply_queue, wake_queue, node } = parts;
-    let config = &node.settings().config;
-    let options = ServeOptions {
-        max_concurrent_streams: config.max_concurrent_streams,
-        keepalive_interval: Some(config.keepalive_interval).filter(|interval| !interval.is_zero()),
-        keepalive_timeout: config.keepalive_timeout,
-        limits: *node.limits(),
-    };
-    spawn_task("replies", fatal_handler, Arc::clone(&reply_queue).deliver());
-    spawn_task("timeouts", fatal_handler, Arc::clone(&reply_queue).expire(node.settings().request_timeout));
-    spawn_task("reads", fatal_handler, node.carry_reads());
-    spawn_task("core-wakes", fatal_handler, node.wake_core());
-    spawn_task("watch-wakes", fatal_handler, wake_queue.deliver());
-    tokio::spawn(crate::upkeep::release_memory_from_time_to_time(config.release_memory));
+    node.spawn_tasks();
+    tokio::spawn(crate::upkeep::release_memory_from_time_to_time(node.settings().config.release_memory));
+    let mut stopping = node.stopping();
     let router = Router::new(node.clone());
     loop {
         let incoming = tokio::select! {
@@ -122,26 +90,7 @@ async fn serve(
         let Some((accepted, admitted, service)) = incoming else { break };
         let open = (OpenConnection(Arc::clone(&open_count)), node.metrics().connection());
         match accepted.register() {
-            Ok(socket) => {
-                let served = Box::pin(handshake_and_serve(
-                    socket,
-                    Arc::clone(&admitted.usage),
-                    service,
-                    router.clone(),
-                    options,
-                    stopping.clone(),
-                ));
-                tokio::spawn(async move {
-                    tokio::select! {
-                        // Check for a close request first: polling the connection once more could let it allocate more
-                        // memory.
-                        biased;
-                        () = when_woken(admitted.usage.must_close()) => {}
-                        () = served => {}
-                    }
-                    drop((open, admitted));
-                });
-            }
+            Ok(socket) => spawn_connection(socket, admitted, service, router.clone(), open),
             Err(error) => tracing::warn!(%error, "cannot serve an accepted connection"),
         }
     }
@@ -155,36 +104,6 @@ async fn serve(
             connections = open_count.load(Ordering::Relaxed),
             "closing connections with open calls"
         );
-    }
-}
-
-/// Performs the handshake of a connection, then answers its requests.
-async fn handshake_and_serve(
-    socket: Socket,
-    usage: Arc<Usage>,
-    service: Arc<Service>,
-    router: Router,
-    options: ServeOptions,
-    mut stopping: watch::Receiver<bool>,
-) {
-    let handshake = tokio::select! {
-        handshake = service.acceptor.accept(socket) => handshake,
-        _ = stopping.wait_for(|stopping| *stopping) => return,
-    };
-    match handshake {
-        Ok(stream) => {
-            let router = router.for_client(
-                Client::of_connection(usage, options.limits.unread_bytes, &stream),
-                service.serves,
-            );
-            Connection { stream, router, options, stopping }.run().await;
-        }
-        Err(error) => {
-            if matches!(error, AcceptError::TimedOut(_)) {
-                limited_for(Limit::Handshakes, usage.peer);
-            }
-            service.log_refused(usage.peer, &error);
-        }
     }
 }
 
@@ -203,10 +122,10 @@ pub struct Runtimes {
 }
 
 impl Runtimes {
-    /// Takes over the runtimes. The first one also accepts connections.
-    pub fn new(threads: Vec<RuntimeThread>) -> Self {
-        assert!(!threads.is_empty(), "at least one runtime");
-        Self { threads }
+    /// Starts one runtime for each handle. The first one also accepts connections.
+    pub fn start(nodes: Vec<NodeHandle>) -> std::io::Result<Self> {
+        let threads = nodes.into_iter().enumerate().map(|(number, node)| start(number, node));
+        Ok(Self { threads: threads.collect::<Result<_, _>>()? })
     }
 
     /// Accepts connections on a listener until the server stops.
@@ -280,7 +199,7 @@ async fn accept_all(
 /// Adds a connection to the table. If the table is full, idle connections are closed first: otherwise a client could
 /// lock all others out at no cost.
 async fn admit(node: &NodeHandle, serves: Serves, accepted: &Accepted) -> Option<Admitted> {
-    let (table, peer) = (&node.shared().connections, accepted.peer());
+    let (table, peer) = (&node.budgets().connections, accepted.peer());
     let extra = if serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
     match table.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
         Err(Limit::Connections) => {

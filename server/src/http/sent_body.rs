@@ -1,18 +1,17 @@
-//! Wraps a response body to charge its unsent bytes to the connection's memory usage.
+//! Wraps a response body to count its messages and its status, and to charge its unsent bytes to the connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::Response;
 use hyper::body::{Body, Frame, SizeHint};
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::body::ResponseBody;
-use crate::observe::request::RequestReport;
-use crate::work::{Charge, OpenCall};
+use crate::limits::{Charge, RequestContext, RequestReport};
+use crate::wire::{Messages, ResponseBody, final_code};
 
 /// Responses are not charged until they reach this size, because the fixed per-call estimate covers smaller ones.
 const FREE_BYTES: usize = 4 << 10;
@@ -20,7 +19,9 @@ const FREE_BYTES: usize = 4 << 10;
 /// A response body whose call counts as open until the body is dropped.
 pub struct SentBody {
     body: ResponseBody,
-    call: OpenCall,
+    call: RequestContext,
+    /// `None` unless the body consists of gRPC messages.
+    messages: Option<Messages>,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
     /// The request's log and trace record. It is emitted once this body and all its bytes have been dropped.
@@ -28,11 +29,18 @@ pub struct SentBody {
 }
 
 impl SentBody {
-    /// Wraps the body of the response to `call`.
-    pub fn wrap(mut response: Response<ResponseBody>, call: OpenCall) -> Response<Self> {
+    /// Wraps the body of the response to `call`. `has_grpc_path` is false for the gateway and for plain HTTP.
+    pub fn wrap(
+        mut response: Response<ResponseBody>,
+        mut call: RequestContext,
+        has_grpc_path: bool,
+    ) -> Response<Self> {
         call.usage().answered.fetch_add(1, Relaxed);
-        let report = response.extensions_mut().remove();
-        response.map(|body| Self { body, call, report, sent_bytes: 0 })
+        if has_grpc_path && response.body().is_end_stream() {
+            call.end(final_code(response.headers()));
+        }
+        let (report, messages) = (response.extensions_mut().remove(), has_grpc_path.then(Messages::default));
+        response.map(|body| Self { body, call, messages, report, sent_bytes: 0 })
     }
 
     fn track(&mut self, bytes: Bytes) -> Bytes {
@@ -72,7 +80,22 @@ impl Body for SentBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.body).poll_frame(cx).map_ok(|frame| frame.map_data(|bytes| self.track(bytes)))
+        let this = &mut *self;
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
+        match (&mut this.messages, &frame) {
+            (None, _) => {}
+            (Some(messages), Some(Ok(frame))) => {
+                if let Some(data) = frame.data_ref() {
+                    this.call.sent(messages.read(data));
+                } else if let Some(trailers) = frame.trailers_ref() {
+                    this.call.end(final_code(trailers));
+                }
+            }
+            // The stream is reset, which clients report as `UNAVAILABLE`.
+            (_, Some(Err(_))) => this.call.end(Code::Unavailable),
+            (_, None) => this.call.end(Code::Unknown),
+        }
+        Poll::Ready(frame).map_ok(|frame| frame.map_data(|bytes| this.track(bytes)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -81,5 +104,42 @@ impl Body for SentBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counters::RuntimeMetrics;
+    use crate::limits::Client;
+    use crate::wire::{CODES, Method, failed, grpc_response};
+
+    #[tokio::test]
+    async fn a_call_is_counted_once_with_its_status_or_as_cancelled() {
+        let (metrics, client) = (Arc::new(RuntimeMetrics::new(true)), Client::new(None));
+        let begin = || {
+            let mut call = RequestContext::open(Arc::clone(&client), &metrics);
+            call.begin(Method::Put);
+            call
+        };
+        let message = Bytes::from_static(&[0, 0, 0, 0, 2, 1, 1]);
+        let broken = tokio_stream::iter([Ok(message.clone()), Err(Status::unavailable(""))]);
+        for body in [ResponseBody::Message(message), ResponseBody::Messages(Box::pin(broken))] {
+            let call = begin().run(async { RequestContext::take() }).await;
+            let mut body = SentBody::wrap(grpc_response(body), call, true).into_body();
+            while std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.is_some() {}
+            assert_eq!(client.usage().open_calls(), 1);
+        }
+        drop(SentBody::wrap(failed(Status::resource_exhausted("")), begin(), true));
+        drop(SentBody::wrap(grpc_response(ResponseBody::OkTrailer), begin(), true));
+        drop(begin());
+        drop(RequestContext::open(Arc::clone(&client), &metrics));
+        let put = &metrics.calls.methods[Method::Put as usize];
+        let handled = CODES.into_iter().zip(put.handled.iter().map(|count| count.get()));
+        let handled: Vec<_> = handled.filter(|(_, count)| *count > 0).collect();
+        assert_eq!(handled, [("OK", 1), ("Canceled", 2), ("ResourceExhausted", 1), ("Unavailable", 1)]);
+        assert_eq!((put.started.get(), put.sent.get(), metrics.calls.sent_bytes.get()), (5, 2, 4));
+        assert_eq!(metrics.calls.handling.as_ref().expect("extensive")[Method::Put as usize].count(), 5);
+        assert_eq!(client.usage().open_calls(), 0);
     }
 }

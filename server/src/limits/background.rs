@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::client;
-use crate::observe::stages::StageTimer;
+use super::context::StageTimer;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,5 @@
 //! Per-connection accounting: permits for long-running calls, and bytes of unread responses.
 
-use std::cell::RefCell;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -13,10 +12,10 @@ use folkmoot_core::limits;
 use folkmoot_tls::{Certificate, Stream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::WorkLength;
+use super::background::WorkLength;
+use super::context::RequestContext;
+use super::limit::{Limit, limited};
 use super::usage::{Charge, Usage};
-use crate::observe::metrics::{Limit, limited};
-use crate::observe::stages::Stages;
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
@@ -27,10 +26,6 @@ const COUNTED_BYTES_MIN: usize = 4 << 10;
 
 /// Unread response bytes across all connections, excluding responses to long-running calls.
 static UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-tokio::task_local! {
-    static CALL: CallContext;
-}
 
 /// Resource accounting for one connection.
 pub struct Client {
@@ -54,27 +49,6 @@ pub struct Client {
 
 /// Permit for one long-running call of a connection.
 pub type CallPermit = Arc<(OwnedSemaphorePermit, Charge)>;
-
-struct CallContext {
-    client: Arc<Client>,
-    permit: RefCell<Option<CallPermit>>,
-    /// The encoded request, for log lines.
-    request: RefCell<Bytes>,
-    stages: RefCell<Stages>,
-    charge: RefCell<Option<Charge>>,
-}
-
-impl CallContext {
-    fn new(client: Arc<Client>, permit: Option<CallPermit>) -> Self {
-        Self {
-            client,
-            permit: RefCell::new(permit),
-            request: RefCell::default(),
-            stages: RefCell::default(),
-            charge: RefCell::default(),
-        }
-    }
-}
 
 impl Client {
     /// Creates the accounting state for a plaintext connection. `peer` is the address shown in log lines.
@@ -106,6 +80,11 @@ impl Client {
             first_in_queue: tokio::sync::Mutex::default(),
             yielding: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Returns the current call's `Client`; `None` outside a client call.
+    pub fn current() -> Option<Arc<Self>> {
+        RequestContext::with(|call| Arc::clone(&call.client))
     }
 
     /// Returns the address of the client.
@@ -198,18 +177,11 @@ impl Client {
     }
 }
 
-/// Runs `work` as a call on this connection. The first time that the call runs background work, it takes one of the
-/// connection's permits. It holds the permit until its response is sent.
-pub fn call<F: Future>(client: Arc<Client>, work: F) -> impl Future<Output = F::Output> {
-    // Deliberately not an `async fn`: the resulting future would store `work` twice.
-    CALL.scope(CallContext::new(client, None), work)
-}
-
 /// Runs the work for one part of a streamed response, with a permit of its own. `client` is the `Client` that was
 /// [current](Client::current) when the call began.
 pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> F::Output {
     match client {
-        Some(client) => call(client, work).await,
+        Some(client) => RequestContext::of_part(client, None).run(work).await,
         None => work.await,
     }
 }
@@ -242,7 +214,7 @@ pub fn despite_cancellation<T: Send + 'static>(
 /// Like [`call_of_stream`], for synchronous work.
 pub fn step_of_stream<T>(client: Option<&Arc<Client>>, work: impl FnOnce() -> T) -> T {
     match client {
-        Some(client) => CALL.sync_scope(CallContext::new(Arc::clone(client), None), work),
+        Some(client) => RequestContext::of_part(Arc::clone(client), None).step(work),
         None => work(),
     }
 }
@@ -254,13 +226,13 @@ pub struct OngoingCall(Option<(Arc<Client>, Option<CallPermit>)>);
 impl OngoingCall {
     /// Captures the current call. Outside a client call, the result is empty and does no accounting.
     pub fn current() -> Self {
-        Self(CALL.try_with(|call| (Arc::clone(&call.client), call.permit.borrow().clone())).ok())
+        Self(RequestContext::with(|call| (Arc::clone(&call.client), call.permit.clone())))
     }
 
     /// Runs `work` in the context of the captured call.
     pub async fn run<F: Future>(&self, work: F) -> F::Output {
         match self.0.clone() {
-            Some((client, permit)) => CALL.scope(CallContext::new(client, permit), work).await,
+            Some((client, permit)) => RequestContext::of_part(client, permit).run(work).await,
             None => work.await,
         }
     }
@@ -271,50 +243,14 @@ pub fn unread_bytes() -> usize {
     UNSENT_BYTES.load(Ordering::Relaxed)
 }
 
-/// Keeps the encoded request of the running call for [`current_request`].
-pub fn remember_request(encoded: &Bytes) {
-    // Does nothing outside a client call.
-    let _ = CALL.try_with(|call| call.request.replace(encoded.clone()));
-}
-
-/// Returns the counters of the current call's connection. Outside a client call, returns throwaway counters.
-pub fn current_usage() -> Arc<Usage> {
-    CALL.try_with(|call| Arc::clone(&call.client.usage)).unwrap_or_default()
-}
-
-/// Charges `bytes` of memory to the connection until the current call has produced its response.
-pub fn charge_call(bytes: usize) {
-    // Does nothing once the response has started, because the call's context is gone by then.
-    let _ = CALL.try_with(|call| call.charge.replace(Some(call.client.usage.charge(bytes))));
-}
-
-/// Returns the current call's encoded request and its stage timings so far. The request is empty unless
-/// [`remember_request`] was called.
-pub fn current_request() -> (Bytes, Stages) {
-    CALL.try_with(|call| (call.request.borrow().clone(), *call.stages.borrow())).unwrap_or_default()
-}
-
-/// Updates the current call's stage timings. Does nothing outside a client call.
-pub fn record_stages(record: impl FnOnce(&mut Stages)) {
-    let _ = CALL.try_with(|call| record(&mut call.stages.borrow_mut()));
-}
-
-impl Client {
-    /// Returns the current call's `Client`; `None` outside a client call.
-    pub fn current() -> Option<Arc<Self>> {
-        CALL.try_with(|call| Arc::clone(&call.client)).ok()
-    }
-}
-
 /// Returns the current call's permit, first waiting to acquire one if necessary; `None` outside a client call.
 pub(super) async fn permit(length: WorkLength) -> Option<CallPermit> {
-    let (client, permit) =
-        CALL.try_with(|call| (Arc::clone(&call.client), call.permit.borrow().clone())).ok()?;
+    let (client, permit) = RequestContext::with(|call| (Arc::clone(&call.client), call.permit.clone()))?;
     if permit.is_some() {
         return permit;
     }
     let permit = client.permit(length).await;
-    CALL.with(|call| call.permit.replace(Some(Arc::clone(&permit))));
+    RequestContext::with(|call| call.permit = Some(Arc::clone(&permit)));
     Some(permit)
 }
 
@@ -329,7 +265,7 @@ pub fn held_until_sent(bytes: Bytes) -> Bytes {
     if bytes.len() < COUNTED_BYTES_MIN {
         return bytes;
     }
-    let held = CALL.try_with(|call| match call.permit.borrow().clone() {
+    let held = RequestContext::with(|call| match call.permit.clone() {
         Some(permit) => ResponseGuard::CallPermit { _permit: permit },
         None => {
             call.client.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
@@ -338,8 +274,8 @@ pub fn held_until_sent(bytes: Bytes) -> Bytes {
         }
     });
     match held {
-        Ok(held) => Bytes::from_owner(ChargedBytes { bytes, _held: held }),
-        Err(_) => bytes,
+        Some(held) => Bytes::from_owner(ChargedBytes { bytes, _held: held }),
+        None => bytes,
     }
 }
 
@@ -390,7 +326,11 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::work::in_background;
+    use crate::limits::{current_usage, in_background};
+
+    fn call<F: Future>(client: Arc<Client>, work: F) -> impl Future<Output = F::Output> {
+        call_of_stream(Some(client), work)
+    }
 
     #[tokio::test]
     async fn a_long_call_holds_a_connection_permit_until_its_response_is_sent() {

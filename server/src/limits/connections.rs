@@ -14,9 +14,9 @@ use folkmoot_core::limits;
 use folkmoot_storage::{EngineOptions, machine};
 use parking_lot::Mutex;
 
+use super::limit::{Limit, limited_for};
 use super::usage::{Charge, Usage};
 use crate::config::ClientLimits;
-use crate::observe::metrics::{Limit, limited_for};
 
 /// File descriptors reserved for the log, store snapshots and other uses. The engine's SST files are not included.
 const RESERVED_FILES: usize = 150 + limits::SNAPSHOT_COPIES_MAX;
@@ -38,7 +38,8 @@ const PAST_CLIENTS_MAX: usize = 1024;
 
 /// The connections of all runtimes of a member.
 pub struct ConnectionTable {
-    limits: ClientLimits,
+    /// The effective limits. Defaults have been filled in, so the memory and connection limits are never 0.
+    pub limits: ClientLimits,
     state: Mutex<State>,
     watches: AtomicUsize,
 }
@@ -100,11 +101,6 @@ impl ConnectionTable {
         limits.connections =
             by_files.min(if limits.connections == 0 { by_memory } else { limits.connections });
         Arc::new(Self { limits, state: Mutex::default(), watches: AtomicUsize::new(0) })
-    }
-
-    /// Returns the effective limits. Defaults have been filled in, so the memory and connection limits are never 0.
-    pub fn limits(&self) -> &ClientLimits {
-        &self.limits
     }
 
     /// Registers a connection until the returned guard is dropped. Allows `extra` connections beyond
@@ -305,8 +301,9 @@ mod tests {
     fn unused_connections_are_closed_first_and_active_ones_only_if_unauthenticated() {
         let table = ConnectionTable::new(ClientLimits { connections: 64, ..ClientLimits::default() });
         let all = [1, 2, 3].map(|host| table.admit(from(host), 0).unwrap());
-        let _watching = all[0].usage.begin_call();
-        drop(all[1].usage.begin_call());
+        all[0].usage.begin_call();
+        all[1].usage.begin_call();
+        all[1].usage.end_call();
         let now = Instant::now();
         table.close_idle(now, false);
         assert_eq!(closing(&all), [false, false, true]);
@@ -336,9 +333,9 @@ mod tests {
     #[test]
     fn the_traffic_of_a_client_includes_its_closed_connections() {
         let table = ConnectionTable::new(ClientLimits::default());
-        drop(table.admit(from(2), 0).unwrap().usage.begin_call());
+        table.admit(from(2), 0).unwrap().usage.begin_call();
         let open = [1, 2].map(|host| table.admit(from(host), 0).unwrap());
-        open.iter().for_each(|connection| drop(connection.usage.begin_call()));
+        open.iter().for_each(|connection| connection.usage.begin_call());
         let busiest =
             ((Some([10, 0, 0, 2].into()), None), Traffic { calls: 2, connections: 1, ..Traffic::default() });
         assert_eq!(table.busiest(1), [busiest]);

@@ -13,7 +13,7 @@ use folkmoot_core::limits;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::observe::metrics::{Limit, limited};
+use super::limit::{Limit, limited};
 
 /// Interval at which a waiting call looks for an idle copy to close.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

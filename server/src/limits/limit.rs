@@ -5,8 +5,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::observe::LogThrottle;
-use crate::work::Client;
+use tonic::Status;
+
+use super::client::Client;
+use crate::log::LogThrottle;
+use crate::wire::CallError;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $variant:ident = $label:literal $flag:literal,)*) => {
@@ -116,6 +119,18 @@ pub fn limited_for(limit: Limit, peer: Option<SocketAddr>) {
 /// Returns how often a limit was reached.
 pub fn limited_count(limit: Limit) -> u64 {
     LIMITED[limit as usize].load(Ordering::Relaxed)
+}
+
+/// Records that the current call exceeded `limit`, whose configured value is `value`, and returns the error.
+pub fn exceeded(limit: Limit, value: usize) -> CallError {
+    limited(limit);
+    CallError::Limited(limit.flag(), value)
+}
+
+/// Returns the error for a message that exceeds the receive limit, worded as in grpc-go and therefore etcd.
+pub fn too_large(length: usize, limit: usize) -> Status {
+    limited(Limit::RequestBytes);
+    Status::resource_exhausted(format!("grpc: received message larger than max ({length} vs. {limit})"))
 }
 
 #[cfg(test)]

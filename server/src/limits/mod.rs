@@ -1,4 +1,4 @@
-//! Long-running work on behalf of clients, and its limits.
+//! The resources that clients use, and their limits.
 //!
 //! Each connection has a [`Client`]: a few permits for long-running calls, and a limit on the bytes of responses that
 //! the client has not read. A call takes a permit when it first runs background work, and releases the permit once its
@@ -10,19 +10,60 @@
 mod background;
 mod client;
 mod connections;
+mod context;
 mod copies;
 mod copy_writer;
+mod limit;
+mod report;
 mod usage;
 mod write_queue;
 
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::config::Config;
+
 pub use background::{DropInBackground, WorkLength, in_background, read_in_background};
 pub use client::{
-    CallPermit, Client, OngoingCall, acquire_permit, call, call_of_stream, charge_call, current_request,
-    current_usage, despite_cancellation, held_until_sent, part_until_sent, record_stages, remember_request,
-    step_of_stream, unread_bytes,
+    CallPermit, Client, OngoingCall, acquire_permit, call_of_stream, despite_cancellation, held_until_sent,
+    part_until_sent, step_of_stream, unread_bytes,
 };
 pub use connections::{Admitted, ConnectionTable, WatchPermit};
+pub use context::{CommitTimer, RequestContext, StageTimer, current_usage};
 pub use copies::{Copies, CopyPermit, StoreCopy};
 pub use copy_writer::CopyWriter;
-pub use usage::{Charge, OpenCall, Usage};
+pub use limit::{Limit, exceeded, limited, limited_count, limited_for, too_large};
+pub use report::RequestReport;
+pub use usage::{Charge, Usage};
 pub use write_queue::{WriteCounts, WritePermit, WriteQueue};
+
+/// The finite resources that the clients of one member share.
+pub struct Budgets {
+    /// Byte budget for large commands. A command holds one permit per byte until it is applied.
+    pub byte_budget: Arc<Semaphore>,
+    /// Limits the number of pending client commands. Each holds one permit until it is applied.
+    pub proposals: Arc<Semaphore>,
+    /// Fair queue in which client writes wait when too many bytes are already in flight.
+    pub writes: Arc<WriteQueue>,
+    /// Client connections.
+    pub connections: Arc<ConnectionTable>,
+    /// Copies of the store for `Maintenance.Snapshot`.
+    pub copies: Copies,
+    /// Held while a call reads or rewrites the whole store.
+    pub whole_store: Arc<Mutex<()>>,
+}
+
+impl Budgets {
+    /// Creates the budgets that `config` sets.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            byte_budget: Arc::new(Semaphore::new(config.limits.pending_bytes)),
+            proposals: Arc::new(Semaphore::new(config.limits.pending_proposals)),
+            writes: WriteQueue::new(config.limits.write_window_bytes, config.write_prefixes.clone()),
+            connections: ConnectionTable::new(config.limits),
+            copies: Copies::default(),
+            whole_store: Arc::default(),
+        }
+    }
+}

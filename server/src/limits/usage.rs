@@ -55,11 +55,17 @@ impl Usage {
         self.open_calls.load(Relaxed)
     }
 
-    /// Records a new call, which counts as open until the returned guard is dropped.
-    pub fn begin_call(self: &Arc<Self>) -> OpenCall {
+    /// Records a new call, which counts as open until [`Self::end_call`].
+    pub(crate) fn begin_call(&self) {
         self.calls.fetch_add(1, Relaxed);
         self.open_calls.fetch_add(1, Relaxed);
-        OpenCall(Arc::clone(self))
+    }
+
+    pub(crate) fn end_call(&self) {
+        if self.open_calls.fetch_sub(1, Relaxed) == 1 {
+            // No calls are left, so the HTTP/2 layer has discarded any unread request bodies.
+            self.queued_bytes.store(0, Relaxed);
+        }
     }
 
     /// Charges `bytes` of memory to the connection until the returned guard is dropped.
@@ -92,25 +98,6 @@ impl Usage {
     /// Waits until the connection must be closed. Only the task of the connection may call this.
     pub async fn must_close(&self) {
         self.closing.notified().await;
-    }
-}
-
-/// Guard that keeps a call counted as open on its connection.
-pub struct OpenCall(Arc<Usage>);
-
-impl OpenCall {
-    /// Returns the counters of the connection.
-    pub fn usage(&self) -> &Arc<Usage> {
-        &self.0
-    }
-}
-
-impl Drop for OpenCall {
-    fn drop(&mut self) {
-        if self.0.open_calls.fetch_sub(1, Relaxed) == 1 {
-            // No calls are left, so the HTTP/2 layer has discarded any unread request bodies.
-            self.0.queued_bytes.store(0, Relaxed);
-        }
     }
 }
 

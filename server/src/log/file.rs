@@ -15,7 +15,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
 
-use super::log::timestamp;
+use super::timestamp;
 use crate::config::LogRotation;
 
 const COMPRESSED: &str = ".gz";

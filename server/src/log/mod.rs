@@ -3,6 +3,9 @@
 //! Each event is one line with `level`, `ts`, `caller`, `msg` and the event's fields, formatted as a JSON object or as
 //! tab-separated text. Each line goes to each output in a single write.
 
+mod file;
+mod throttle;
+
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -16,8 +19,10 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::log_file::RotatedFile;
 use crate::config::{Config, LogFormat, LogLevel, STREAM_OUTPUTS};
+
+pub use file::RotatedFile;
+pub use throttle::LogThrottle;
 
 /// Installs the log output for this process, as set by `--log-level`, `--log-format`, `--log-outputs` and the rotation
 /// flags. Only the first call that succeeds has an effect.
@@ -241,7 +246,7 @@ mod tests {
         let value: Value = serde_json::from_str(line).expect("is JSON");
         assert_eq!(value["level"], "warn");
         assert_eq!(value["ts"], "2026-08-20T10:11:12.123456Z");
-        assert!(value["caller"].as_str().expect("a text").starts_with("observe/log.rs:"));
+        assert!(value["caller"].as_str().expect("a text").starts_with("log/mod.rs:"));
         assert_eq!(value["msg"], "could not do it");
         assert_eq!(value["error"], "a \"bad\"\nthing");
         assert_eq!(value["count"], 3);

@@ -6,9 +6,8 @@ use std::path::Path;
 use folkmoot_peer::PeerTls;
 use folkmoot_tls::{Acceptor, TlsError, TlsOptions};
 
-use super::StartError;
+use super::start_error::StartError;
 use crate::config::{ServiceUrl, Settings};
-use crate::listener::warn_about_open_ports;
 
 /// ALPN protocols offered to clients, in order of preference.
 const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -116,6 +115,33 @@ fn warn_about_urls(settings: &Settings) {
     );
     if config.peer_tls.auto_tls && !config.peer_tls.has_certificate() {
         tracing::warn!("connections between members are encrypted, but --peer-auto-tls verifies no member");
+    }
+}
+
+/// Returns the acceptor for a listener with these URLs. TLS connections use the `tls` acceptor.
+///
+/// # Panics
+/// If a URL uses TLS and `tls` is `None`. Validated settings rule this out.
+pub fn acceptor_for<'a>(urls: impl IntoIterator<Item = &'a ServiceUrl>, tls: Option<&Acceptor>) -> Acceptor {
+    let (secure, plain): (Vec<_>, Vec<_>) = urls.into_iter().partition(|url| url.is_secure());
+    if secure.is_empty() {
+        return Acceptor::plain();
+    }
+    let tls = tls.expect("URLs with TLS have a certificate").clone();
+    if plain.is_empty() { tls } else { tls.or_plain() }
+}
+
+/// Warns about plaintext listeners that other machines can reach. `flags` names the TLS flags to recommend.
+fn warn_about_open_ports(purpose: &str, urls: &[ServiceUrl], flags: &str) {
+    let is_open = |url: &&ServiceUrl| {
+        !url.is_secure() && url.bind_ip().is_some_and(|ip| !ip.is_loopback() && !url.is_unix())
+    };
+    let open: Vec<String> = urls.iter().filter(is_open).map(ToString::to_string).collect();
+    if !open.is_empty() {
+        tracing::warn!(
+            urls = open.join(","),
+            "{purpose} on other machines can connect without encryption and certificates, use https URLs and set {flags}"
+        );
     }
 }
 

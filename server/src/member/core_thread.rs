@@ -21,12 +21,12 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::reply_queue::{ReplyQueue, runtime_of};
 use super::storage_thread::StorageHandle;
+use super::tasks::FatalHandler;
 use super::wal_thread::WalJob;
 use crate::auth::Authenticator;
-use crate::observe::metrics::Metrics;
-use crate::peer::{Peers, SnapshotTable};
-use crate::tasks::FatalHandler;
-use crate::watch::HubHandle;
+use crate::counters::Metrics;
+use crate::member::peer::{Peers, SnapshotTable};
+use crate::member::watch::HubHandle;
 
 /// Maximum number of inputs per iteration of the loop. Keeps outputs from being delayed for long.
 const INPUTS_PER_ITERATION_MAX: usize = 4096;

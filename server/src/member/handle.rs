@@ -10,79 +10,52 @@ use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
-use folkmoot_storage::{DataDir, EngineSlot};
-use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, watch};
+use folkmoot_proto::etcdserverpb::ResponseHeader;
+use folkmoot_storage::{DataDir, DirIdentity, EngineSlot};
+use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, watch};
 
-use super::core_request::submit;
 use super::inbox::Inbox;
 use super::published::Published;
 use super::read_batcher::ReadBatcher;
-use super::reply_queue::{ReplyQueue, WaitEnd};
+use super::reply_queue::{ReplyQueue, WaitEnd, submit};
 use super::storage_thread::StorageHandle;
+use super::tasks::{FatalHandler, spawn_task};
 use super::timeout::TimedOutWrite;
 use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
-use crate::observe::metrics::{Limit, Metrics, RuntimeMetrics, limited};
-use crate::observe::stages::{CommitTimer, StageTimer};
-use crate::observe::traces::Traces;
-use crate::peer::Peers;
-use crate::tasks::FatalHandler;
-use crate::watch::{HubHandle, WakeQueue, WatchStream};
-use crate::work::{ConnectionTable, Copies, WritePermit, WriteQueue, current_usage, despite_cancellation};
+use crate::counters::{Metrics, RuntimeMetrics};
+use crate::limits::{
+    Budgets, CommitTimer, Limit, StageTimer, WritePermit, current_usage, despite_cancellation, exceeded,
+    limited,
+};
+use crate::member::peer::Peers;
+use crate::member::watch::{HubHandle, WakeQueue, WatchStream};
+use crate::wire::CallError;
 
-/// Commands up to this size bypass [`Shared::byte_budget`], unless the watch hub is falling behind.
+/// Commands up to this size bypass [`Budgets::byte_budget`], unless the watch hub is falling behind.
 const SMALL_COMMAND_BYTES: usize = 4096;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
 
-/// State shared by all handles of one member.
-pub struct Shared {
-    /// Id of the cluster.
-    pub cluster_id: ClusterId,
-    /// Id of this member.
-    pub member_id: MemberId,
-    /// Settings of the server.
-    pub settings: Settings,
-    /// Status published by the core thread.
-    pub published: Arc<Published>,
-    /// Reader of the key space.
-    pub reader: Reader,
-    /// Checks client credentials.
-    pub authenticator: Arc<Authenticator>,
-    /// The data directory, locked for as long as any handle exists.
-    pub dir: Arc<DataDir>,
-    /// The engine, for metrics and sizes.
-    pub engine: Arc<EngineSlot>,
-    /// Counters for metrics.
-    pub metrics: Arc<Metrics>,
-    /// Exporter of traces, if it is enabled.
-    pub traces: Option<Traces>,
-    /// Handle of the storage thread.
-    pub storage: StorageHandle,
-    /// Handle of the watch hub's thread.
-    pub hub: HubHandle,
-    /// Byte budget for large commands. A command holds one permit per byte until it is applied.
-    pub byte_budget: Arc<Semaphore>,
-    /// Limits the number of pending client commands. Each holds one permit until it is applied.
-    pub proposals: Arc<Semaphore>,
-    /// Fair queue in which client writes wait when too many bytes are already in flight.
-    pub writes: Arc<WriteQueue>,
-    /// Client connections.
-    pub connections: Arc<ConnectionTable>,
-    /// Copies of the store for `Maintenance.Snapshot`.
-    pub copies: Copies,
-    /// Held while a call reads or rewrites the whole store.
-    pub whole_store: Arc<tokio::sync::Mutex<()>>,
-    /// Inbox of the core thread.
-    pub inbox: Arc<Inbox>,
-    /// Transport to the other members.
-    pub peers: Peers,
-    /// Stops the server when the member fails.
-    pub fatal_handler: FatalHandler,
-    /// True once this member has had no leader for a while.
-    pub leaderless: watch::Receiver<bool>,
-    /// Turns true when the server stops serving.
-    pub stopping: watch::Receiver<bool>,
+/// State shared by all handles of one member. The accessors of [`NodeHandle`] describe its parts.
+pub(super) struct Shared {
+    pub(super) identity: DirIdentity,
+    pub(super) settings: Settings,
+    pub(super) published: Arc<Published>,
+    pub(super) reader: Reader,
+    pub(super) authenticator: Arc<Authenticator>,
+    pub(super) dir: Arc<DataDir>,
+    pub(super) engine: Arc<EngineSlot>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) storage: StorageHandle,
+    pub(super) hub: HubHandle,
+    pub(super) wake_queues: Vec<Arc<WakeQueue>>,
+    pub(super) budgets: Budgets,
+    pub(super) inbox: Arc<Inbox>,
+    pub(super) peers: Peers,
+    pub(super) fatal_handler: FatalHandler,
+    pub(super) leaderless: watch::Receiver<bool>,
+    pub(super) stopping: watch::Receiver<bool>,
 }
 
 /// A per-runtime handle to the member. Cheap to clone. Use it only on its own tokio runtime, because that runtime's
@@ -96,31 +69,6 @@ pub struct NodeHandle {
     /// Notified when this runtime has added a request to the core's inbox.
     requested: Arc<Notify>,
     metrics: Arc<RuntimeMetrics>,
-}
-
-/// Reason why a call to the member failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CallError {
-    /// An error for the client.
-    Request(Error),
-    /// The request timed out while there was no leader. etcd reports this as a plain `DeadlineExceeded`.
-    DeadlineExceeded,
-    /// The request was rejected for exceeding a Folkmoot-specific limit. Holds the limit and its configured value.
-    Limited(Limit, usize),
-}
-
-impl CallError {
-    /// Records that the current call exceeded `limit`, whose configured value is `value`, and returns the error.
-    pub fn exceeds(limit: Limit, value: usize) -> Self {
-        limited(limit);
-        Self::Limited(limit, value)
-    }
-}
-
-impl From<Error> for CallError {
-    fn from(error: Error) -> Self {
-        Self::Request(error)
-    }
 }
 
 /// State of a lease.
@@ -138,41 +86,39 @@ pub struct LeaseInfo {
 
 impl NodeHandle {
     /// Creates the handle of one runtime: `reply_queue` delivers its replies, `wake_queue` wakes its watch streams.
-    pub fn new(shared: Arc<Shared>, reply_queue: Arc<ReplyQueue>, wake_queue: Arc<WakeQueue>) -> Self {
-        let metrics = shared.metrics.add_runtime(Arc::clone(&wake_queue));
+    pub(super) fn new(shared: Arc<Shared>, reply_queue: Arc<ReplyQueue>, wake_queue: Arc<WakeQueue>) -> Self {
+        let metrics = shared.metrics.add_runtime();
         let (replies, inbox) = (Arc::clone(&reply_queue), Arc::clone(&shared.inbox));
         let reads = Arc::new(ReadBatcher::new(replies, inbox, Arc::clone(&metrics)));
         Self { shared, reply_queue, wake_queue, reads, requested: Arc::default(), metrics }
     }
 
-    /// Runs the read-index requests of this handle and never returns. Spawn it once, on the handle's runtime.
-    pub fn carry_reads(&self) -> impl Future<Output = ()> + Send + 'static {
-        Arc::clone(&self.reads).work()
-    }
-
-    /// Wakes the core thread for the requests of this handle, and never returns. Spawn it once, on the handle's
-    /// runtime.
-    ///
-    /// The task runs after the tasks that are already runnable, so their requests share one wake-up, one log entry and
-    /// one sync.
-    pub fn wake_core(&self) -> impl Future<Output = ()> + Send + 'static {
+    /// Spawns the tasks that serve this handle. Call it once, on the handle's runtime.
+    pub fn spawn_tasks(&self) {
+        let (fatal, timeout) = (self.fatal_handler(), self.settings().request_timeout);
+        spawn_task("replies", fatal, Arc::clone(&self.reply_queue).deliver());
+        spawn_task("timeouts", fatal, Arc::clone(&self.reply_queue).expire(timeout));
+        spawn_task("reads", fatal, Arc::clone(&self.reads).work());
+        // This task runs after the tasks that are already runnable, so their requests share one wake-up, one log entry
+        // and one sync.
         let (requested, inbox) = (Arc::clone(&self.requested), Arc::clone(&self.shared.inbox));
-        async move {
+        spawn_task("core-wakes", fatal, async move {
             loop {
                 requested.notified().await;
                 inbox.wake();
             }
-        }
+        });
+        spawn_task("watch-wakes", fatal, Arc::clone(&self.wake_queue).deliver());
     }
 
     /// Returns the cluster id.
     pub fn cluster_id(&self) -> ClusterId {
-        self.shared.cluster_id
+        self.shared.identity.cluster_id
     }
 
     /// Returns this member's id.
     pub fn member_id(&self) -> MemberId {
-        self.shared.member_id
+        self.shared.identity.member_id
     }
 
     /// Returns the settings of the server.
@@ -182,7 +128,7 @@ impl NodeHandle {
 
     /// Returns the limits for clients.
     pub fn limits(&self) -> &ClientLimits {
-        self.shared.connections.limits()
+        &self.shared.budgets.connections.limits
     }
 
     /// Returns the published status of the member.
@@ -200,9 +146,64 @@ impl NodeHandle {
         &self.metrics
     }
 
-    /// Returns the state shared by all handles of the member.
-    pub fn shared(&self) -> &Shared {
-        &self.shared
+    /// Returns the counters of the member.
+    pub fn counters(&self) -> &Metrics {
+        &self.shared.metrics
+    }
+
+    /// Returns the resources that clients share.
+    pub fn budgets(&self) -> &Budgets {
+        &self.shared.budgets
+    }
+
+    /// Returns the engine, for metrics and sizes.
+    pub fn engine(&self) -> &EngineSlot {
+        &self.shared.engine
+    }
+
+    /// Returns the handle of the watch hub's thread.
+    pub fn hub(&self) -> &HubHandle {
+        &self.shared.hub
+    }
+
+    /// Returns the transport to the other members.
+    pub fn peers(&self) -> &Peers {
+        &self.shared.peers
+    }
+
+    /// Returns the handler that stops the server when the member fails.
+    pub fn fatal_handler(&self) -> &FatalHandler {
+        &self.shared.fatal_handler
+    }
+
+    /// Returns the number of events that wait for a watch stream to send them.
+    pub fn pending_events(&self) -> u64 {
+        self.shared.wake_queues.iter().map(|queue| queue.pending_events()).sum()
+    }
+
+    /// Passes an input to the core that has no reply.
+    pub fn notify_core(&self, input: Input) {
+        self.shared.inbox.complete(input);
+    }
+
+    /// Returns a response header with the cluster id, member id and current term, but no revision.
+    pub fn bare_header(&self) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.cluster_id().0,
+            member_id: self.member_id().0,
+            revision: 0,
+            raft_term: self.status().term(),
+        }
+    }
+
+    /// Returns a response header with this revision.
+    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        Some(ResponseHeader { revision, ..self.bare_header() })
+    }
+
+    /// Returns a response header with the store's current revision.
+    pub fn header_now(&self) -> Option<ResponseHeader> {
+        self.header(self.reader().revision())
     }
 
     /// Returns the authenticator, which checks credentials and read permissions.
@@ -210,7 +211,7 @@ impl NodeHandle {
         &self.shared.authenticator
     }
 
-    /// Returns the data directory.
+    /// Returns the data directory, which is locked for as long as any handle exists.
     pub fn data_dir(&self) -> &DataDir {
         &self.shared.dir
     }
@@ -220,14 +221,9 @@ impl NodeHandle {
         &self.shared.storage
     }
 
-    /// Returns the copies of the store made for `Maintenance.Snapshot`.
-    pub fn copies(&self) -> &Copies {
-        &self.shared.copies
-    }
-
     /// Acquires the lock that serializes calls that read or rewrite the whole store.
     pub async fn lock_whole_store(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.shared.whole_store).lock_owned().await
+        Arc::clone(&self.shared.budgets.whole_store).lock_owned().await
     }
 
     /// Opens a watch stream.
@@ -313,7 +309,7 @@ impl NodeHandle {
                 Ok(reply) => {
                     decision.with_outcome(Ok(revision_of(reply).unwrap_or_else(|| self.reader().revision())))
                 }
-                Err(error) => decision.with_failure(&crate::api::status(*error)),
+                Err(error) => decision.with_failure(&crate::wire::status(*error)),
             };
             audit.record(caller, decision);
         }
@@ -341,12 +337,12 @@ impl NodeHandle {
             self.authenticator().check_user(caller)?;
         }
         self.check_count(command.kind)?;
-        let Ok(pending) = Arc::clone(&self.shared.proposals).try_acquire_owned() else {
+        let Ok(pending) = Arc::clone(&self.shared.budgets.proposals).try_acquire_owned() else {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests.into());
         };
         let connection = || Arc::as_ptr(&current_usage()).addr() as u64;
-        let mut share = key.map(|key| self.shared.writes.enter(connection, key, command.body.len()));
+        let mut share = key.map(|key| self.shared.budgets.writes.enter(connection, key, command.body.len()));
         if let Some(share) = &mut share
             && !share.start_within(self.settings().request_timeout).await
         {
@@ -387,7 +383,7 @@ impl NodeHandle {
             Kind::RoleAdd => (Limit::Roles, self.authenticator().load().roles().count(), self.limits().roles),
             _ => return Ok(()),
         };
-        if count < max { Ok(()) } else { Err(CallError::exceeds(limit, max)) }
+        if count < max { Ok(()) } else { Err(exceeded(limit, max)) }
     }
 
     /// Returns the timeout error for a write that has waited since `since`.
@@ -416,7 +412,7 @@ impl NodeHandle {
             while self.shared.hub.is_behind() {
                 tokio::time::sleep(HUB_PAUSE).await;
             }
-            Arc::clone(&self.shared.byte_budget).acquire_many_owned(units).await
+            Arc::clone(&self.shared.budgets.byte_budget).acquire_many_owned(units).await
         };
         match tokio::time::timeout(self.settings().request_timeout, byte_budget).await {
             Ok(Ok(permit)) => Ok(Some(permit)),

@@ -4,23 +4,32 @@
 //! engine. The core makes every decision. The threads only execute its outputs and feed the results back as inputs.
 
 mod backlog;
-pub(crate) mod clock;
-mod core_request;
+mod certificates;
+mod clock;
 mod core_thread;
 mod handle;
 mod inbox;
+pub mod peer;
 mod published;
 mod read_batcher;
 mod reply_queue;
 mod snapshot_maker;
+mod start_error;
 mod storage_thread;
+mod tasks;
+mod threads;
 mod timeout;
 mod wal_thread;
+pub mod watch;
 
+pub use certificates::{Certificates, acceptor_for};
 pub use core_thread::CoreThread;
-pub use handle::{CallError, LeaseInfo, NodeHandle, Shared};
+pub use handle::{LeaseInfo, NodeHandle};
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;
+pub use start_error::StartError;
 pub use storage_thread::{StorageContext, StorageHandle, StorageThread, storage_thread};
+pub use tasks::{FatalHandler, spawn_thread};
+pub use threads::{OpenedStore, StartedMember, Threads, start_member};
 pub use wal_thread::{WalJob, run as run_wal};

@@ -13,10 +13,9 @@ use folkmoot_core::node::{Input, Reply, Slot};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::core_request::submit;
 use super::inbox::Inbox;
-use super::reply_queue::{ReplyQueue, WaitEnd};
-use crate::observe::metrics::RuntimeMetrics;
+use super::reply_queue::{ReplyQueue, WaitEnd, submit};
+use crate::counters::RuntimeMetrics;
 
 /// Maximum time to wait for the pending request before sending the next one anyway. Overlapping requests are harmless:
 /// if the core falls behind, it batches them itself, and each request has its own timeout.
@@ -88,7 +87,7 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let (reply_queue, inbox) = (Arc::new(ReplyQueue::new(0)), Arc::new(Inbox::new()));
-            let metrics = Arc::new(RuntimeMetrics::new(false, Arc::default()));
+            let metrics = Arc::new(RuntimeMetrics::new(false));
             let batcher = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&inbox), metrics));
             tokio::spawn(Arc::clone(&reply_queue).deliver());
             tokio::spawn(Arc::clone(&batcher).work());

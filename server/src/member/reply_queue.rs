@@ -12,9 +12,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use folkmoot_core::error::Error;
-use folkmoot_core::node::{Reply, Slot};
+use folkmoot_core::node::{Input, Reply, Slot};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use super::inbox::{Inbox, Refused};
+use crate::limits::{Limit, limited};
 
 /// Interval between scans for timed-out requests.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(250);
@@ -232,6 +235,30 @@ impl Drop for Wait<'_> {
             let (_, index) = generation_and_index(self.slot);
             self.queue.waiters.lock().release(index);
         }
+    }
+}
+
+/// Sends a request to the core and waits for the reply. `wake` must cause a call of [`Inbox::wake`].
+///
+/// # Errors
+/// The core's own error; `TooManyRequests` if the inbox is full; `Stopped`; [`WaitEnd::Expired`].
+pub async fn submit(
+    reply_queue: &ReplyQueue,
+    inbox: &Inbox,
+    wake: impl FnOnce(),
+    input: impl FnOnce(Slot) -> Input,
+) -> Result<Reply, WaitEnd> {
+    let wait = reply_queue.wait();
+    match inbox.request(input(wait.slot())) {
+        Ok(()) => {
+            wake();
+            wait.await
+        }
+        Err(Refused::Full) => {
+            limited(Limit::PendingRequests);
+            Err(WaitEnd::Failed(Error::TooManyRequests))
+        }
+        Err(Refused::Closed) => Err(WaitEnd::Failed(Error::Stopped)),
     }
 }
 

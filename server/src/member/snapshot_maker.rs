@@ -11,9 +11,9 @@ use folkmoot_core::node::{Input, SnapshotId};
 use folkmoot_storage::{Database, StorageError, lower_thread_priority, snapshot};
 
 use super::storage_thread::StorageContext;
-use crate::peer::stop_if_damaged;
-use crate::tasks::spawn_thread;
-use crate::work::CopyWriter;
+use super::tasks::spawn_thread;
+use crate::limits::CopyWriter;
+use crate::member::peer::stop_if_damaged;
 
 /// Delay before retrying after an archive could not be written. Retries are expensive: each may write out the whole
 /// store.

@@ -26,11 +26,11 @@ use super::backlog::Backlog;
 use super::inbox::Inbox;
 use super::published::Published;
 use super::snapshot_maker::{ArchiveThread, make_snapshot};
+use super::tasks::FatalHandler;
 use crate::config::Config;
-use crate::observe::metrics::{EngineMetrics, Metrics};
-use crate::peer::SnapshotTable;
-use crate::tasks::FatalHandler;
-use crate::watch::HubHandle;
+use crate::counters::{EngineMetrics, Metrics};
+use crate::member::peer::SnapshotTable;
+use crate::member::watch::HubHandle;
 
 /// How long a small batch waits for more batches to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(8);

@@ -1,4 +1,4 @@
-//! Starts a member's threads and runtimes.
+//! Starts a member's threads.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -8,27 +8,31 @@ use folkmoot_core::env::Engine;
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Node, NodeConfig, moved_members};
+use folkmoot_core::types::MemberId;
+use folkmoot_core::wal::Recovered;
 use folkmoot_core::watch::{Hub, HubConfig};
-use folkmoot_storage::DiskSpace;
-use tokio::sync::watch;
+use folkmoot_peer::PeerMember;
+use folkmoot_storage::{DataDir, DirIdentity, DiskSpace, EngineSlot, Wal};
+use tokio::sync::{mpsc, watch};
 
 use super::certificates::Certificates;
-use super::store::OpenedStore;
-use super::{Server, StartError};
+use super::core_thread::CoreThread;
+use super::handle::{NodeHandle, Shared};
+use super::inbox::Inbox;
+use super::published::Published;
+use super::reply_queue::ReplyQueue;
+use super::run_wal;
+use super::start_error::StartError;
+use super::storage_thread::{StorageContext, StorageHandle, storage_thread};
+use super::tasks::{FatalHandler, spawn_thread};
 use crate::auth::Authenticator;
 use crate::config::{ClientLimits, Gate, Settings};
-use crate::node::{
-    CoreThread, Inbox, NodeHandle, Published, ReplyQueue, Shared, StorageContext, StorageHandle, run_wal,
-    storage_thread,
+use crate::counters::{ApplyTimer, Metrics, Traces};
+use crate::limits::Budgets;
+use crate::member::peer::{
+    self, HashMessage, KnownDisks, PeerSocket, PeersSetup, PeersThread, SnapshotTable,
 };
-use crate::observe::metrics::{ApplyTimer, Metrics};
-use crate::observe::traces::Traces;
-use crate::peer::{self, PeerSocket, PeersSetup, PeersThread, SnapshotTable};
-use crate::runtimes::{self, RuntimeParts, Runtimes};
-use crate::tasks::{FatalHandler, spawn_thread};
-use crate::upkeep;
-use crate::watch::{HubHandle, WakeQueue, hub_thread};
-use crate::work::{ConnectionTable, Copies};
+use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 
 /// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
 /// network capacity for its other work.
@@ -36,6 +40,40 @@ const SNAPSHOT_BYTES_PER_SECOND: u64 = 96 << 20;
 /// Capacity of the queue for corruption-check messages. When it is full, messages are dropped and their senders are
 /// left out of the check.
 const HASH_MESSAGES_MAX: usize = 16;
+
+/// The opened store of a member.
+pub struct OpenedStore {
+    /// The data directory, locked against other processes.
+    pub dir: Arc<DataDir>,
+    /// The engine.
+    pub engine: Arc<EngineSlot>,
+    /// The log, ready for appends.
+    pub wal: Wal,
+    /// Log entries and Raft state recovered from the log.
+    pub recovered: Recovered,
+    /// Ids of the cluster and the member.
+    pub identity: DirIdentity,
+    /// Boot number, which increases every time the member starts.
+    pub generation: u64,
+    /// When joining a cluster: its members and their URLs. Empty otherwise.
+    pub contacts: Vec<PeerMember>,
+    /// Disk ids of the members, including those that are only in the log.
+    pub disks: KnownDisks,
+}
+
+/// A member whose threads run.
+pub struct StartedMember {
+    /// The threads.
+    pub threads: Threads,
+    /// One handle for each runtime, at least one.
+    pub nodes: Vec<NodeHandle>,
+    /// Sets [`NodeHandle::stopping`].
+    pub stopping: watch::Sender<bool>,
+    /// Sets [`NodeHandle::leaderless`].
+    pub leaderless: watch::Sender<bool>,
+    /// Messages of the periodic corruption check.
+    pub hash_messages: mpsc::Receiver<(MemberId, HashMessage)>,
+}
 
 /// The member's threads, and the handles that stop them.
 pub struct Threads {
@@ -47,6 +85,8 @@ pub struct Threads {
     wal_thread: Option<JoinHandle<()>>,
     hub_thread: Option<JoinHandle<()>>,
     storage_thread: Option<JoinHandle<()>>,
+    /// Locks the directory until everything is written.
+    _dir: Arc<DataDir>,
 }
 
 impl Threads {
@@ -76,13 +116,13 @@ fn join(thread: &mut Option<JoinHandle<()>>) {
     }
 }
 
-/// Starts the member's threads and the runtimes. No clients are accepted yet.
-pub fn start(
+/// Starts the member's threads.
+pub fn start_member(
     settings: Settings,
     opened: OpenedStore,
     peer_sockets: Vec<PeerSocket>,
     certificates: Certificates,
-) -> Result<Server, StartError> {
+) -> Result<StartedMember, StartError> {
     let OpenedStore { dir, engine, wal, recovered, identity, generation, contacts, disks } = opened;
     let config = &settings.config;
     let traces = config
@@ -112,11 +152,12 @@ pub fn start(
     let heartbeat = Duration::from_millis(config.heartbeat_ms);
     let mut metrics = Metrics::new(identity.member_id, heartbeat, config.extensive_metrics);
     metrics.acceptors = certificates.acceptors();
+    metrics.traces = traces;
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
     let reader = node.reader();
-    let connections = ConnectionTable::new(config.limits);
-    let hub_state = new_hub(&settings, connections.limits(), &reader);
+    let budgets = Budgets::new(config);
+    let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
     let published = Arc::new(Published::new(node.status()));
     if node.status().removed.contains(&identity.member_id) {
         // The member table already records the removal.
@@ -131,7 +172,7 @@ pub fn start(
         (0..settings.runtime_threads).map(|index| Arc::new(ReplyQueue::new(index as u8))).collect();
     let fatal_handler = FatalHandler::default();
     let snapshots = Arc::new(SnapshotTable::default());
-    let (hash_messages, received_hash_messages) = tokio::sync::mpsc::channel(HASH_MESSAGES_MAX);
+    let (hash_messages, received_hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
     let setup = PeersSetup {
         hash_messages,
         identity: folkmoot_peer::Identity {
@@ -166,17 +207,9 @@ pub fn start(
     let (leaderless_sender, leaderless) = watch::channel(false);
 
     let shared = Arc::new(Shared {
-        cluster_id: identity.cluster_id,
-        member_id: identity.member_id,
-        connections,
-        writes: crate::work::WriteQueue::new(
-            settings.config.limits.write_window_bytes,
-            settings.config.write_prefixes.clone(),
-        ),
-        byte_budget: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_bytes)),
-        proposals: Arc::new(tokio::sync::Semaphore::new(settings.config.limits.pending_proposals)),
+        identity,
+        budgets,
         settings,
-        traces,
         published: Arc::clone(&published),
         reader,
         authenticator: Arc::clone(&authenticator),
@@ -186,12 +219,11 @@ pub fn start(
         storage: storage.clone(),
         hub: hub.clone(),
         peers: peers.clone(),
-        copies: Copies::default(),
-        whole_store: Arc::default(),
+        wake_queues: reply_queues.iter().map(|_| Arc::new(WakeQueue::new())).collect(),
         inbox: Arc::clone(&inbox),
         fatal_handler: fatal_handler.clone(),
         leaderless,
-        stopping: stopped.clone(),
+        stopping: stopped,
     });
     let core = CoreThread {
         node,
@@ -255,44 +287,20 @@ pub fn start(
         hub,
         storage,
         peers: peers_thread,
+        _dir: dir,
     };
 
-    let (table, release_memory) =
-        (Arc::downgrade(&shared.connections), shared.settings.config.release_memory);
-    started(spawn_thread(
-        "memory",
-        &fatal_handler,
-        move || upkeep::watch_the_memory(&table, release_memory),
-        || {},
-    ))?;
-
-    let mut runtimes = Vec::new();
-    let mut first = None;
-    for (number, reply_queue) in reply_queues.into_iter().enumerate() {
-        let wake_queue = Arc::new(WakeQueue::new());
-        let node = NodeHandle::new(Arc::clone(&shared), Arc::clone(&reply_queue), Arc::clone(&wake_queue));
-        first.get_or_insert_with(|| node.clone());
-        let parts = RuntimeParts { reply_queue, wake_queue, node };
-        runtimes.push(
-            runtimes::start(number, parts, &fatal_handler, stopped.clone()).map_err(StartError::Thread)?,
-        );
-    }
-    let runtimes = Runtimes::new(runtimes);
-    let node = first.expect("settings name at least one runtime");
-    runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless_sender));
-    runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
-    runtimes.spawn(upkeep::watch_the_quota(node.clone()));
-    runtimes.spawn(upkeep::watch_the_disk(node.clone()));
-    runtimes.spawn(upkeep::check_for_corruption(node.clone(), received_hash_messages));
-    Ok(Server {
-        addresses: Vec::new(),
-        metrics_addresses: Vec::new(),
-        node,
-        fatal_handler,
-        stopping,
-        runtimes: Some(runtimes),
+    let nodes = reply_queues
+        .into_iter()
+        .zip(&shared.wake_queues)
+        .map(|(replies, wakes)| NodeHandle::new(Arc::clone(&shared), replies, Arc::clone(wakes)))
+        .collect();
+    Ok(StartedMember {
         threads,
-        _dir: dir,
+        nodes,
+        stopping,
+        leaderless: leaderless_sender,
+        hash_messages: received_hash_messages,
     })
 }
 

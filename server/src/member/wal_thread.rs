@@ -10,8 +10,8 @@ use folkmoot_core::wal::WalBatch;
 use folkmoot_storage::{StorageError, Wal, boost_current_thread};
 
 use super::inbox::Inbox;
-use crate::observe::metrics::LogMetrics;
-use crate::tasks::FatalHandler;
+use super::tasks::FatalHandler;
+use crate::counters::LogMetrics;
 
 /// A job for the log thread.
 pub enum WalJob {

@@ -1,17 +1,26 @@
 //! Plain HTTP endpoints for metrics, health checks and the version, used by etcd tools, Prometheus and orchestrators.
+//!
+//! `table` lists every metric. Values that the member already publishes are read at scrape time and cost nothing
+//! otherwise. `text` writes Prometheus' format by hand: a metrics crate would need every value registered with it and
+//! copied into it.
 
-use bytes::Bytes;
+#[cfg(test)]
+mod contract;
+mod profiles;
+mod table;
+mod text;
+mod view;
+
+pub use table::{METRICS, Metric};
+
 use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::error::Error;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use serde_json::json;
 
-use super::body::ResponseBody;
-use crate::node::NodeHandle;
-use crate::observe::{metrics, profiles};
+use crate::member::NodeHandle;
 use crate::version::{ETCD_VERSION, storage_version};
-
-const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+use crate::wire::{NOSNIFF, ResponseBody, plain_text};
 
 /// Handles a non-gRPC request on a client listener.
 pub async fn handle(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
@@ -23,18 +32,18 @@ pub async fn handle(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<R
     match uri.path() {
         "/version" if *method == Method::GET => version(node),
         "/version" => not_allowed(),
-        _ => monitor(node, method, uri).await,
+        _ => metrics_or_health(node, method, uri).await,
     }
 }
 
 /// Handles a metrics or health check request, and returns 404 for any other path. This is all that a metrics listener
 /// serves.
-pub async fn monitor(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
+pub async fn metrics_or_health(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
     let path = uri.path();
     let slash = path.char_indices().skip(1).find(|(_, c)| *c == '/').map_or(path.len(), |(at, _)| at);
     let (group, check) = match path.split_at(slash) {
         // As in etcd, any method returns the metrics.
-        ("/metrics", "") => return metrics::respond(node).await,
+        ("/metrics", "") => return view::respond(node).await,
         ("/health", "") => (path, ""),
         (group @ ("/livez" | "/readyz"), check) if check != "/" => (group, check.trim_start_matches('/')),
         _ => return unknown_path(),
@@ -73,11 +82,11 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<ResponseBody>> {
 
 /// Returns the response to a path that does not exist.
 pub fn unknown_path() -> Response<ResponseBody> {
-    text(StatusCode::NOT_FOUND, "404 page not found\n".into())
+    plain_text(StatusCode::NOT_FOUND, "404 page not found\n".into())
 }
 
 fn not_allowed() -> Response<ResponseBody> {
-    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".into());
+    let mut response = plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".into());
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
     response
 }
@@ -92,19 +101,19 @@ fn version(node: &NodeHandle) -> Response<ResponseBody> {
         json!(cluster),
         json!(storage_version()),
     );
-    let mut response = text(StatusCode::OK, body);
+    let mut response = plain_text(StatusCode::OK, body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
 async fn health(node: &NodeHandle, query: &Query) -> Response<ResponseBody> {
     let reason = unhealthy_reason(node, query).await;
-    node.shared().metrics.health.answered(reason.is_none());
+    node.counters().health.answered(reason.is_none());
     match reason {
-        None => text(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}".into()),
+        None => plain_text(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}".into()),
         Some(reason) => {
             let body = json!({ "health": "false", "reason": reason });
-            text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"))
+            plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"))
         }
     }
 }
@@ -133,10 +142,9 @@ async fn unhealthy_reason(node: &NodeHandle, query: &Query) -> Option<String> {
 
 /// Returns the reason why the client listeners do not serve. Metrics listeners open before them.
 fn closed_to_clients(node: &NodeHandle) -> Option<&'static str> {
-    let shared = node.shared();
     if node.status().is_removed() {
         Some("member was removed")
-    } else if *shared.stopping.borrow() || shared.fatal_handler.failure().is_some() {
+    } else if *node.stopping().borrow() || node.fatal_handler().failure().is_some() {
         Some("member is stopping")
     } else {
         (!node.status().accepts_clients()).then_some("member is starting")
@@ -146,7 +154,7 @@ fn closed_to_clients(node: &NodeHandle) -> Option<&'static str> {
 /// Checks that reads work, without reading a key.
 async fn read(node: &NodeHandle, linearizable: bool) -> Result<(), String> {
     if linearizable {
-        node.read_index().await.map_err(|error| crate::api::status(error).message().to_owned())?;
+        node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
     }
     if node.status().corrupt() {
         return Err(Error::Corrupt.to_string());
@@ -164,7 +172,7 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
         return unknown_path();
     }
     if let Some(reason) = closed_to_clients(node).filter(|_| group == "/readyz") {
-        return text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]client_port failed: {reason}\n\n"));
+        return plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]client_port failed: {reason}\n\n"));
     }
     let mut lines = String::new();
     let mut all_good = true;
@@ -173,7 +181,7 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
             continue;
         }
         let result = run_check(node, name).await;
-        node.shared().metrics.health.checked(&group[1..], name, result.is_ok());
+        node.counters().health.checked(&group[1..], name, result.is_ok());
         match result {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(error) => {
@@ -183,9 +191,9 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
         }
     }
     let mut response = match (all_good, query.verbose) {
-        (true, true) => text(StatusCode::OK, format!("{lines}ok\n")),
-        (true, false) => text(StatusCode::OK, "ok\n".into()),
-        (false, _) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n")),
+        (true, true) => plain_text(StatusCode::OK, format!("{lines}ok\n")),
+        (true, false) => plain_text(StatusCode::OK, "ok\n".into()),
+        (false, _) => plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n")),
     };
     // etcd sets this header even on success.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
@@ -205,18 +213,6 @@ async fn run_check(node: &NodeHandle, name: &str) -> Result<(), String> {
         "serializable_read" => read(node, false).await,
         _ => Ok(()),
     }
-}
-
-/// Returns a response of plain text.
-pub fn text(status: StatusCode, body: String) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::Plain(Bytes::from(body)));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    if !status.is_success() {
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
-    }
-    response
 }
 
 /// Query parameters of the endpoints.

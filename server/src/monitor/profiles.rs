@@ -10,11 +10,11 @@ use flate2::write::GzEncoder;
 use http::{HeaderValue, Response, StatusCode, header};
 use prost::encoding::{bytes, string, uint64};
 
-use super::metrics::memory_parts;
-use crate::http::{ResponseBody, plain_text};
-use crate::node::NodeHandle;
+use super::view::memory_parts;
+use crate::limits::{WorkLength, in_background};
+use crate::member::NodeHandle;
 use crate::os::resident_bytes;
-use crate::work::{WorkLength, in_background};
+use crate::wire::{ResponseBody, plain_text};
 
 /// Samples per second of CPU time.
 const FREQUENCY: u16 = 100;

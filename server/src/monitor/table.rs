@@ -7,16 +7,13 @@ use std::collections::BTreeMap;
 
 use folkmoot_core::command::Kind;
 
-use super::calls::MethodMetrics;
-use super::health::CHECKS;
-use super::limits::{Limit, limited_count};
-use super::methods::{CODES, METHODS, find};
-use super::operations::Operation;
-use super::runtime::RuntimeMetrics;
 use super::text::{Samples, Type};
 use super::view::View;
 use crate::config::QUOTA_BYTES_DEFAULT;
+use crate::counters::{CHECKS, MethodMetrics, Operation, RuntimeMetrics};
+use crate::limits::{Limit, limited_count};
 use crate::version::{ETCD_VERSION, major_minor};
+use crate::wire::{CODES, Method};
 
 /// A metric.
 pub struct Metric {
@@ -77,7 +74,7 @@ metrics! {
     "etcd_debugging_mvcc_keys_total" Gauge [] "Live keys." =>
         |view, out| out.value(view.store.keys);
     "etcd_debugging_mvcc_pending_events_total" Gauge [] "Events that wait for a watch stream to send them." =>
-        |view, out| out.value(view.sum(RuntimeMetrics::pending_events));
+        |view, out| out.value(view.node.pending_events());
     "etcd_debugging_mvcc_slow_watcher_total" Gauge [] "Watchers that still read older revisions." =>
         |view, out| out.value(view.watches.cursor_count);
     "etcd_debugging_mvcc_total_put_size_in_bytes" Gauge [] "Bytes of keys and values in all puts since the start." =>
@@ -135,7 +132,7 @@ metrics! {
         |view, out| out.value(view.store.txns);
     "etcd_network_active_peers" Gauge ["Local" "Remote"] "Whether another member is connected." =>
         |view, out| for member in view.others() {
-            let is_connected = view.node.shared().peers.connected(member).is_some();
+            let is_connected = view.node.peers().connected(member).is_some();
             out.labelled(&[&view.id, &member.to_string()], is_connected);
         };
     "etcd_network_client_grpc_received_bytes_total" Counter [] "Bytes of gRPC messages received from clients." =>
@@ -220,10 +217,7 @@ metrics! {
     "etcd_server_leader_changes_seen_total" Counter [] "Changes of the leader." =>
         |view, out| out.value(view.status.leader_changes());
     "etcd_server_learner_promote_successes" Counter [] "Learners promoted through this member." =>
-        |view, out| {
-            let promote = find("/etcdserverpb.Cluster/MemberPromote").expect("is in the table of calls");
-            out.value(view.sum(|runtime| runtime.calls.methods[promote].handled[0].get()));
-        };
+        |view, out| out.value(view.sum(|runtime| runtime.calls.methods[Method::MemberPromote as usize].handled[0].get()));
     "etcd_server_proposals_applied_total" Gauge [] "Index of the last applied log entry." =>
         |view, out| out.value(view.status.applied());
     "etcd_server_proposals_committed_total" Gauge [] "Index of the last committed log entry." =>
@@ -284,34 +278,34 @@ metrics! {
             out.labelled(&[part], bytes);
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
-        |view, out| out.value(view.node.shared().connections.limits().memory_bytes);
+        |view, out| out.value(view.node.limits().memory_bytes);
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
-        |view, out| out.labelled(&[view.node.shared().engine.current().kind().name()], true);
+        |view, out| out.labelled(&[view.node.engine().current().kind().name()], true);
     "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>
-        |view, out| out.value(view.node.shared().writes.queued_connections());
+        |view, out| out.value(view.node.budgets().writes.queued_connections());
     "folkmoot_write_queue_length" Gauge ["prefix"] "Writes that wait for their fair share." =>
-        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.queued));
+        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.queued));
     "folkmoot_write_queue_seconds_total" Counter ["prefix"] "Time that writes have waited for their fair share." =>
-        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.waited.as_secs_f64()));
+        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.waited.as_secs_f64()));
     "folkmoot_writes_total" Counter ["prefix"] "Writes of this member's clients by --write-prefixes; the label is empty for all others." =>
-        |view, out| view.node.shared().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.writes));
+        |view, out| view.node.budgets().writes.counts().for_each(|(prefix, counts)| out.labelled(&[prefix], counts.writes));
     "grpc_server_handled_total" Counter ["grpc_code" "grpc_method" "grpc_service" "grpc_type"] "Calls that ended, by status." =>
-        |view, out| for (number, method) in METHODS.iter().enumerate() {
+        |view, out| for (number, method) in Method::ALL.iter().enumerate() {
             let (service, name) = method.names();
             for (code, code_name) in CODES.iter().enumerate() {
                 let count = view.sum(|runtime| runtime.calls.methods[number].handled[code].get());
                 if count > 0 || method.is_always_listed() {
-                    out.labelled(&[code_name, name, service, method.call_type.name()], count);
+                    out.labelled(&[code_name, name, service, method.call_type().name()], count);
                 }
             }
         };
     "grpc_server_handling_seconds" Histogram ["grpc_method" "grpc_service" "grpc_type"] "Durations of calls; only with --metrics=extensive." =>
-        |view, out| for (number, method) in METHODS.iter().enumerate() {
+        |view, out| for (number, method) in Method::ALL.iter().enumerate() {
             let (service, name) = method.names();
             let handling = view.runtimes.iter().filter_map(|runtime| Some(&runtime.calls.handling.as_ref()?[number]));
-            out.histograms(&[name, service, method.call_type.name()], handling);
+            out.histograms(&[name, service, method.call_type().name()], handling);
         };
     "grpc_server_msg_received_total" Counter ["grpc_method" "grpc_service" "grpc_type"] "Messages received from clients." =>
         |view, out| write_calls(view, out, |method| method.received.get());
@@ -356,11 +350,11 @@ fn results() -> impl Iterator<Item = (Operation, bool)> {
 }
 
 fn write_calls(view: &View<'_>, out: &mut Samples<'_>, read: fn(&MethodMetrics) -> u64) {
-    for (number, method) in METHODS.iter().enumerate() {
+    for (number, method) in Method::ALL.iter().enumerate() {
         let count = view.sum(|runtime| read(&runtime.calls.methods[number]));
         if count > 0 || method.is_always_listed() {
             let (service, name) = method.names();
-            out.labelled(&[name, service, method.call_type.name()], count);
+            out.labelled(&[name, service, method.call_type().name()], count);
         }
     }
 }

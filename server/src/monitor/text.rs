@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::instruments::{Distribution, Histogram};
+use crate::counters::{Distribution, Histogram};
 
 /// Type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

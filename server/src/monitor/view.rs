@@ -9,15 +9,15 @@ use folkmoot_core::node::StatusCounts;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::watch::HubStats;
 use folkmoot_storage::DiskSpace;
+use http::{HeaderValue, Response, StatusCode, header};
 
-use super::Metrics;
-use super::peers::PeerMetrics;
-use super::runtime::RuntimeMetrics;
 use super::table::METRICS;
 use super::text::write_metric;
-use crate::node::{NodeHandle, Published};
+use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics};
+use crate::limits::{Client, acquire_permit, held_until_sent, unread_bytes};
+use crate::member::{NodeHandle, Published};
 use crate::os::ProcessUsage;
-use crate::work::unread_bytes;
+use crate::wire::ResponseBody;
 
 /// Initial capacity of the output buffer, in bytes.
 const TEXT_BYTES: usize = 192 << 10;
@@ -63,9 +63,8 @@ pub struct EngineState {
 impl<'a> View<'a> {
     /// Reads the current state. Blocks for a few milliseconds at most.
     pub fn of(node: &'a NodeHandle) -> Self {
-        let shared = node.shared();
-        let metrics = shared.metrics.as_ref();
-        let engine = shared.engine.current();
+        let metrics = node.counters();
+        let engine = node.engine().current();
         let view = Self {
             node,
             status: node.status(),
@@ -75,15 +74,15 @@ impl<'a> View<'a> {
             peers: Vec::new(),
             counts: node.status().counts(),
             store: node.reader().counts(),
-            watches: shared.hub.stats(),
-            watch_backlog_bytes: shared.hub.backlog_bytes(),
+            watches: node.hub().stats(),
+            watch_backlog_bytes: node.hub().backlog_bytes(),
             engine: EngineState { memory_bytes: engine.memory_bytes(), views: engine.view_count() },
             disk: DiskSpace::of(node.data_dir().path()).ok(),
             process: ProcessUsage::read(),
         };
         for member in view.others() {
             let peer = metrics.peers.of(member);
-            shared.peers.take_round_trips(member).into_iter().for_each(|time| peer.round_trips.observe(time));
+            node.peers().take_round_trips(member).into_iter().for_each(|time| peer.round_trips.observe(time));
         }
         let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
         Self { peers, ..view }
@@ -123,7 +122,7 @@ impl<'a> View<'a> {
                 (self.watches.ring_bytes + self.watches.outbox_bytes + self.watch_backlog_bytes) as u64,
             ),
             ("answers", unread_bytes() as u64),
-            ("calls", self.node.shared().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
+            ("calls", self.node.budgets().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
         ]
     }
 
@@ -147,4 +146,27 @@ pub fn render(node: &NodeHandle) -> String {
 /// Returns the memory of each part of a member, in bytes. Blocks for a few milliseconds.
 pub fn memory_parts(node: &NodeHandle) -> [(&'static str, u64); 7] {
     View::of(node).memory_parts()
+}
+
+const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+
+/// Returns all of a member's metrics. The response holds one of the connection's permits until it is sent, so a client
+/// that stops reading delays only its own requests.
+pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
+    let metrics = node.counters();
+    let _running = metrics.scrapes_running.enter();
+    if let Some(client) = Client::current() {
+        client.wait_for_response_capacity().await;
+    }
+    acquire_permit().await;
+    let handle = node.clone();
+    let Ok(text) = metrics.renderer.next(move || render(&handle)).await else {
+        let mut response = Response::new(ResponseBody::End);
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        return response;
+    };
+    metrics.scrapes.increment();
+    let mut response = Response::new(ResponseBody::Plain(held_until_sent(text)));
+    response.headers_mut().insert(header::CONTENT_TYPE, TEXT_FORMAT);
+    response
 }

@@ -1,5 +1,8 @@
 //! Offline maintenance of a stopped member's data directory.
 
+pub mod backup;
+pub mod restore;
+
 use std::path::Path;
 
 use folkmoot_storage::{

@@ -20,8 +20,7 @@ use folkmoot_storage::StorageError;
 use folkmoot_storage::archive::{self, RestoreOptions, RestoreRow};
 use sha2::{Digest as _, Sha256};
 
-use crate::config::{Config, ConfigError};
-use crate::identity;
+use crate::config::{Config, ConfigError, identity};
 use crate::version::CLUSTER_VERSION;
 
 /// Reason why a backup could not be restored. No data directory is created in that case.

@@ -14,11 +14,10 @@ use folkmoot_core::mvcc::request::sort_target;
 use folkmoot_core::mvcc::{Compare, RangeRequest, RangeResponse, Reader, RequestOp, TxnRequest, TxnResponse};
 use tonic::Status;
 
-use crate::api::status;
-use crate::node::{CallError, NodeHandle};
-use crate::work::{Client, WorkLength, read_in_background};
+use crate::limits::{Client, WorkLength, read_in_background};
+use crate::member::NodeHandle;
+use crate::wire::{CallError, Pieces, status};
 
-pub use pieces::Pieces;
 use pieces::SizedListing;
 pub use stream::range_stream;
 

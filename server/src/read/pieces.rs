@@ -1,30 +1,23 @@
 //! Encodes a large range response incrementally while sending it. The response is still a single gRPC message: the
 //! length prefix goes first, and each piece is read and encoded when the client is ready for it.
 
-use std::pin::Pin;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use folkmoot_core::codec;
 use folkmoot_core::error::Failure;
 use folkmoot_core::mvcc::{Listing, RangeResponse, Reader};
 use folkmoot_proto::etcdserverpb as pb;
-use futures_util::Stream;
 use futures_util::stream::unfold;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::api::{header, status};
-use crate::http::PREFIX_BYTES;
-use crate::node::NodeHandle;
-use crate::work::{DropInBackground, OngoingCall, WorkLength, held_until_sent, read_in_background};
+use crate::limits::{DropInBackground, OngoingCall, WorkLength, held_until_sent, read_in_background};
+use crate::member::NodeHandle;
+use crate::wire::{PREFIX_BYTES, Pieces, status};
 
 /// Bytes of keys and values in one piece. A larger key-value pair is a piece of its own.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
 /// Responses below this size are encoded in one piece.
 const RESPONSE_BYTES_MIN: usize = 4 << 20;
-
-/// Bytes of length-prefixed gRPC messages. An error ends the stream.
-pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// A listing (the records that a range matched, with values still to be read) and the records' encoded size in bytes.
 pub struct SizedListing {
@@ -60,7 +53,7 @@ impl SizedListing {
     pub fn into_pieces(self, node: &NodeHandle) -> Result<Pieces, Status> {
         let (listing, records_bytes) = (DropInBackground::new(self.listing), self.records_bytes);
         let head = pb::RangeResponse {
-            header: header(node, listing.revision),
+            header: node.header(listing.revision),
             more: listing.more,
             count: listing.count,
             kvs: Vec::new(),

@@ -11,9 +11,9 @@ use tonic::Status;
 
 use super::length;
 use super::pieces::PIECE_BYTES;
-use crate::api::{ResponseStream, bare_header, header, status};
-use crate::node::NodeHandle;
-use crate::work::{CallPermit, Client, DropInBackground, WorkLength, call_of_stream, read_in_background};
+use crate::limits::{CallPermit, Client, DropInBackground, WorkLength, call_of_stream, read_in_background};
+use crate::member::NodeHandle;
+use crate::wire::{ResponseStream, status};
 
 /// Returns a range as a stream of messages. The last one carries header, count and `more`.
 ///
@@ -106,12 +106,13 @@ fn split(
 }
 
 fn part(node: &NodeHandle, kvs: Vec<KeyValue>) -> pb::RangeStreamResponse {
-    let part = codec::kv::range_to_wire(RangeResponse { kvs, ..RangeResponse::default() }, bare_header(node));
+    let part =
+        codec::kv::range_to_wire(RangeResponse { kvs, ..RangeResponse::default() }, node.bare_header());
     pb::RangeStreamResponse { range_response: Some(pb::RangeResponse { header: None, ..part }) }
 }
 
 fn last_part(node: &NodeHandle, part: RangeResponse) -> pb::RangeStreamResponse {
-    let header = header(node, part.revision);
-    let part = codec::kv::range_to_wire(part, bare_header(node));
+    let header = node.header(part.revision);
+    let part = codec::kv::range_to_wire(part, node.bare_header());
     pb::RangeStreamResponse { range_response: Some(pb::RangeResponse { header, ..part }) }
 }

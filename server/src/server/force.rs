@@ -12,9 +12,8 @@ use folkmoot_core::node::force_new_cluster;
 use folkmoot_peer::{DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity};
 
-use super::StartError;
 use crate::config::Config;
-use crate::peer;
+use crate::member::{StartError, peer};
 
 /// Pause between two queries of the other members.
 const PAUSE: Duration = Duration::from_millis(200);

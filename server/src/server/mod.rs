@@ -7,13 +7,10 @@
 //! Stop: hand leadership over, end watch streams and calls, then stop the core, the transport and the log. The engine
 //! is last: it is flushed, so that the next start replays less of the log.
 
-mod certificates;
 mod force;
 mod signals;
 mod store;
-mod threads;
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,88 +19,22 @@ use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
-use folkmoot_core::error::{Error, Fatal};
+use folkmoot_core::error::Error;
 use folkmoot_core::node::Input;
-use folkmoot_storage::{DataDir, StorageError};
 use folkmoot_tls::Acceptor;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
-use crate::config::{Config, ConfigError, ServiceUrl, Settings};
-use crate::http::Serves;
-use crate::listener::{self, Listener, Service, acceptor_for, by_address};
-use crate::node::NodeHandle;
-use crate::peer::PeerSocket;
-use crate::runtimes::Runtimes;
-use crate::tasks::FatalHandler;
+use crate::config::{Config, ServiceUrl, Settings};
+use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
+use crate::member::peer::PeerSocket;
+use crate::member::{
+    Certificates, FatalHandler, NodeHandle, StartError, StartedMember, Threads, acceptor_for, spawn_thread,
+    start_member,
+};
+use crate::os::raise_file_limit;
+use crate::upkeep;
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
-use certificates::Certificates;
-use threads::Threads;
-
-/// Reason why a server could not be started.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Invalid settings.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The address of a listener cannot be used.
-    #[error("cannot listen for {purpose}: {source}; url={url}")]
-    Listen {
-        /// `clients`, `metrics` or `peers`.
-        purpose: &'static str,
-        /// URL of the listener.
-        url: String,
-        /// Error of the operating system.
-        source: io::Error,
-    },
-    /// A certificate, another TLS file or a TLS setting is unusable.
-    #[error("cannot use TLS for {purpose}: {source}")]
-    Tls {
-        /// `clients` or `peers`.
-        purpose: &'static str,
-        /// The reason, with the name of the file.
-        source: folkmoot_tls::TlsError,
-    },
-    /// The cache would not fit into the memory.
-    #[error(
-        "--block-cache-bytes exceeds the memory of the machine or cgroup: lower it, or set it to 0 for the default; \
-         bytes={bytes} memory={memory}"
-    )]
-    CacheTooLarge {
-        /// The configured size in bytes.
-        bytes: usize,
-        /// The available memory in bytes.
-        memory: u64,
-    },
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The stored data is damaged, or the engine failed.
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
-    /// This member is not allowed to join or bootstrap the cluster.
-    #[error(transparent)]
-    Join(#[from] crate::peer::JoinError),
-    /// `--force-new-cluster` would do harm.
-    #[error("refused --force-new-cluster: {0}")]
-    Force(String),
-    /// The authentication settings are unusable.
-    #[error(transparent)]
-    Auth(#[from] crate::auth::AuthTokenError),
-    /// The transport to the other members could not be started.
-    #[error(transparent)]
-    Peers(#[from] crate::peer::PeersError),
-    /// A thread could not be spawned.
-    #[error("cannot start a thread: {0}")]
-    Thread(io::Error),
-    /// The trace exporter could not be started.
-    #[error("cannot export traces: {0}")]
-    Traces(Box<dyn std::error::Error + Send + Sync>),
-    /// The member failed before it could serve.
-    #[error("member failed while it started: {0}")]
-    Failed(String),
-}
 
 /// Reason why a server exited without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -125,8 +56,6 @@ pub struct Server {
     stopping: watch::Sender<bool>,
     runtimes: Option<Runtimes>,
     threads: Threads,
-    /// Locks the directory until everything is written.
-    _dir: Arc<DataDir>,
 }
 
 impl Server {
@@ -146,7 +75,7 @@ impl Server {
         let opened = store::open(&settings, &certificates.peers)?;
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
-        let mut server = threads::start(settings, opened, peer_sockets, certificates)?;
+        let mut server = Self::around(start_member(settings, opened, peer_sockets, certificates)?)?;
         let (for_metrics, for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
@@ -158,6 +87,25 @@ impl Server {
             server.accept(for_clients, client_acceptor.as_ref())?;
         }
         Ok(server)
+    }
+
+    /// Starts the runtimes and the periodic tasks of a member. No clients are accepted yet.
+    fn around(member: StartedMember) -> Result<Self, StartError> {
+        let StartedMember { threads, nodes, stopping, leaderless, hash_messages } = member;
+        let node = nodes[0].clone();
+        let fatal_handler = node.fatal_handler().clone();
+        let (table, release) =
+            (Arc::downgrade(&node.budgets().connections), node.settings().config.release_memory);
+        spawn_thread("memory", &fatal_handler, move || upkeep::watch_the_memory(&table, release), || {})
+            .map_err(StartError::Thread)?;
+        let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
+        runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
+        runtimes.spawn(upkeep::compact_from_time_to_time(node.clone()));
+        runtimes.spawn(upkeep::watch_the_quota(node.clone()));
+        runtimes.spawn(upkeep::watch_the_disk(node.clone()));
+        runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
+        let (addresses, metrics_addresses, runtimes) = (Vec::new(), Vec::new(), Some(runtimes));
+        Ok(Self { addresses, metrics_addresses, node, fatal_handler, stopping, runtimes, threads })
     }
 
     /// Returns the first address on which clients are served.
@@ -287,7 +235,7 @@ impl Server {
         self.threads.stop_watching();
         runtimes.join();
         self.threads.stop();
-        if let Some(traces) = &self.node.shared().traces {
+        if let Some(traces) = &self.node.counters().traces {
             traces.stop();
         }
     }
@@ -368,16 +316,6 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
             }
             Ok(())
         }
-    }
-}
-
-/// Raises the limit of open files to the maximum. Every connection takes a file descriptor, and the usual limit of
-/// 1024 is meant for programs that use `select`.
-pub(crate) fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: crate::os::open_files_ceiling(limit), ..limit };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit of open files, which also limits connections");
     }
 }
 
@@ -506,7 +444,7 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
     }
     let decided = async {
         while !status.confirmed() && !status.corrupt() {
-            node.shared().inbox.complete(Input::CompareStates);
+            node.notify_core(Input::CompareStates);
             tokio::time::sleep(PAUSE).await;
         }
     };

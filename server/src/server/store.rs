@@ -8,37 +8,15 @@ use folkmoot_core::env::WriteBatch;
 use folkmoot_core::error::Fatal;
 use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap};
-use folkmoot_core::wal::Recovered;
 use folkmoot_peer::{PeerMember, PeerTls};
 use folkmoot_storage::{
     CheckedStore, CreateOptions, DataDir, Database, DirIdentity, EngineOptions, EngineSlot, Origin,
-    StorageError, Store, StoreOptions, Wal, machine, store,
+    StorageError, Store, StoreOptions, machine, store,
 };
 
-use super::StartError;
-use crate::config::{ClusterState, Config, DEFAULT_CLUSTER_TOKEN, Settings};
-use crate::identity;
-use crate::peer::{self, KnownDisks};
-
-/// The opened store of a member.
-pub struct OpenedStore {
-    /// The data directory, locked against other processes.
-    pub dir: Arc<DataDir>,
-    /// The engine.
-    pub engine: Arc<EngineSlot>,
-    /// The log, ready for appends.
-    pub wal: Wal,
-    /// Log entries and Raft state recovered from the log.
-    pub recovered: Recovered,
-    /// Ids of the cluster and the member.
-    pub identity: DirIdentity,
-    /// Boot number, which increases every time the member starts.
-    pub generation: u64,
-    /// When joining a cluster: its members and their URLs. Empty otherwise.
-    pub contacts: Vec<PeerMember>,
-    /// Disk ids of the members, including those that are only in the log.
-    pub disks: KnownDisks,
-}
+use crate::config::{ClusterState, Config, DEFAULT_CLUSTER_TOKEN, Settings, identity};
+use crate::member::peer::{self, KnownDisks};
+use crate::member::{OpenedStore, StartError};
 
 /// The identity and initial database rows for a member that has no data yet.
 struct NewMember {

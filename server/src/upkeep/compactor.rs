@@ -13,7 +13,8 @@ use folkmoot_core::error::Error;
 use folkmoot_proto::etcdserverpb::CompactionRequest;
 
 use crate::config::AutoCompaction;
-use crate::node::{CallError, NodeHandle};
+use crate::member::NodeHandle;
+use crate::wire::CallError;
 
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const NOTES_PER_INTERVAL: u32 = 10;

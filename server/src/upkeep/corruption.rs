@@ -7,71 +7,23 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf as _, BufMut as _};
 use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind, Member};
 use folkmoot_core::codec;
-use folkmoot_core::mvcc::HashKv;
+use folkmoot_core::mvcc::{HashKv, Reader};
 use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::api::hash_kv;
 use crate::config::Gate;
-use crate::node::NodeHandle;
+use crate::limits::{WorkLength, acquire_permit, read_in_background};
+use crate::member::NodeHandle;
+use crate::member::peer::{HashMessage, Step};
+use crate::wire::CallError;
 
-/// First byte of a [`HashMessage`]. The core's own peer messages all start with a smaller byte.
-const KIND: u8 = 128;
 /// Member id used in the alarm when the corrupt member cannot be identified, as in etcd.
 const UNKNOWN: MemberId = MemberId(0);
-
-/// A corruption-check message; `check` is a random id for one run of the check. Wire format:
-/// `128 | check u64 | step u8 | revision i64 | hash u32`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HashMessage {
-    check: u64,
-    step: Step,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
-    /// The leader requests the hash at a revision.
-    Request { revision: i64 },
-    /// A member returns its hash, and the compacted revision that the hash depends on.
-    Reply { compact_revision: i64, hash: u32 },
-    /// The leader reports that the receiver's hash differs from the quorum's.
-    Corrupt,
-}
-
-impl HashMessage {
-    /// Decodes a message from another member; `None` if it is of another kind.
-    pub fn decode(message: &[u8]) -> Option<Self> {
-        let mut rest = message.strip_prefix(&[KIND]).filter(|rest| rest.len() >= 8 + 1 + 8 + 4)?;
-        let check = rest.get_u64_le();
-        let step = match (rest.get_u8(), rest.get_i64_le(), rest.get_u32_le()) {
-            (1, revision, _) => Step::Request { revision },
-            (2, compact_revision, hash) => Step::Reply { compact_revision, hash },
-            (3, ..) => Step::Corrupt,
-            _ => return None,
-        };
-        Some(Self { check, step })
-    }
-
-    fn send(self, node: &NodeHandle, to: MemberId) {
-        let (step, revision, hash) = match self.step {
-            Step::Request { revision } => (1, revision, 0),
-            Step::Reply { compact_revision, hash } => (2, compact_revision, hash),
-            Step::Corrupt => (3, 0, 0),
-        };
-        let mut message = vec![KIND];
-        message.put_u64_le(self.check);
-        message.put_u8(step);
-        message.put_i64_le(revision);
-        message.put_u32_le(hash);
-        node.shared().peers.send(to, message.into());
-    }
-}
 
 /// Runs the checks while this member is the leader, and answers the leader's checks otherwise. Never returns.
 pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(MemberId, HashMessage)>) {
@@ -109,10 +61,11 @@ async fn respond(node: &NodeHandle, leader: MemberId, HashMessage { check, step 
             if node.read_index().await.is_ok()
                 && let Ok(HashKv { compact_revision, hash, .. }) = hash_kv(node, revision).await
             {
-                HashMessage { check, step: Step::Reply { compact_revision, hash } }.send(node, leader);
+                HashMessage { check, step: Step::Reply { compact_revision, hash } }
+                    .send(node.peers(), leader);
             }
         }
-        Step::Corrupt => node.shared().inbox.complete(Input::StoredKeysDiffer),
+        Step::Corrupt => node.notify_core(Input::StoredKeysDiffer),
         Step::Reply { .. } => {}
     }
 }
@@ -133,9 +86,9 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
         tracing::error!(%member, ?hashes, "stored keys differ between members");
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         if member == me {
-            node.shared().inbox.complete(Input::StoredKeysDiffer);
+            node.notify_core(Input::StoredKeysDiffer);
         } else if member != UNKNOWN {
-            HashMessage { check, step: Step::Corrupt }.send(node, member);
+            HashMessage { check, step: Step::Corrupt }.send(node.peers(), member);
         } else if !node.status().alarms().contains(&alarm) {
             // If this fails, the next check raises the alarm.
             let _ = node.propose(&Caller::Member, codec::cluster::activate(alarm)).await;
@@ -155,7 +108,7 @@ async fn collect(
     let is_compacted = || node.reader().compact_revision() >= revision;
     let was_compacted = is_compacted();
     for member in members.iter().filter(|member| member.id != node.member_id()) {
-        HashMessage { check, step: Step::Request { revision } }.send(node, member.id);
+        HashMessage { check, step: Step::Request { revision } }.send(node.peers(), member.id);
     }
     let own = hash_kv(node, revision).await.ok()?;
     let (mut hashes, mut missing) = (BTreeMap::from([(node.member_id(), own.hash)]), members.len() - 1);
@@ -189,6 +142,41 @@ fn corrupt(hashes: &BTreeMap<MemberId, u32>, voters: &[MemberId]) -> Vec<MemberI
         }
         None => vec![UNKNOWN],
     }
+}
+
+/// Returns a checksum of the whole engine, and the revision.
+pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
+    // Waits until all applied rows are written.
+    node.storage().run(|_| ()).await?;
+    let revision = node.reader().revision();
+    let start = Instant::now();
+    let hash = read_whole_store(node, Reader::hash_all).await;
+    node.counters().engine.hashes.observe(start.elapsed());
+    Ok((hash.map_err(|failure| node.failed(failure))?, revision))
+}
+
+/// Returns the checksum of the history up to a revision. It covers this member's local state, which may lag behind the
+/// leader's.
+pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallError> {
+    let start = Instant::now();
+    let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
+    node.counters().engine.revision_hashes.observe(start.elapsed());
+    hash.map_err(|failure| node.failed(failure))
+}
+
+/// Reads the whole store. Only one such call runs at a time: on a large store it takes minutes, and several would
+/// block other long-running work.
+async fn read_whole_store<T: Send + 'static>(
+    node: &NodeHandle,
+    read: impl FnOnce(&Reader) -> T + Send + 'static,
+) -> T {
+    acquire_permit().await;
+    let permit = node.lock_whole_store().await;
+    let read = move |reader: &Reader| {
+        let _permit = permit;
+        read(reader)
+    };
+    read_in_background(WorkLength::Long, node.reader(), read).await
 }
 
 #[cfg(test)]

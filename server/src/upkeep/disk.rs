@@ -9,7 +9,7 @@ use folkmoot_core::codec;
 use folkmoot_storage::{BallastFile, DiskSpace};
 
 use super::quota::raise_space_alarm;
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
 
 /// Longest interval between checks. Writes cause further checks, so that no burst uses up the reserve in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
             () = backlog.grown() => {}
         }
         let backlog_bytes = backlog.size_bytes();
-        let rewrite_bytes = || node.shared().engine.current().rewrite_bytes();
+        let rewrite_bytes = || node.engine().current().rewrite_bytes();
         let before = rewrite_bytes();
         // Skip the check if the free space cannot be read. Writes will still fail once the disk is full.
         let Ok(space) = DiskSpace::of(node.data_dir().path()) else { continue };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::node::NodeHandle;
+use crate::member::NodeHandle;
 
 const CHECKS: u32 = 3;
 

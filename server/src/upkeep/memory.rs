@@ -3,9 +3,8 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use crate::observe::metrics::{Limit, limited};
+use crate::limits::{ConnectionTable, Limit, limited};
 use crate::os::{resident_bytes, trim_c_library};
-use crate::work::ConnectionTable;
 
 /// Assumed worst-case memory growth caused by clients, in bytes per millisecond. The next check is scheduled before
 /// growth at this rate could reach the limit.
@@ -21,7 +20,7 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
     let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let (mut previous, mut trimmed) = (0, Instant::now());
     while let Some(table) = table.upgrade() {
-        let (limit, mut resident) = (table.limits().memory_bytes, resident_bytes());
+        let (limit, mut resident) = (table.limits.memory_bytes, resident_bytes());
         if resident > limit {
             // Release freed memory to the OS first, so that no connection is closed needlessly.
             release_memory();

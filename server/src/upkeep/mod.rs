@@ -8,7 +8,7 @@ mod memory;
 mod quota;
 
 pub use compactor::compact_from_time_to_time;
-pub use corruption::{HashMessage, check_for_corruption};
+pub use corruption::{check_for_corruption, hash_all, hash_kv};
 pub use disk::{settle_disk, watch_the_disk};
 pub use leader_monitor::watch_for_a_leader;
 pub use memory::{release_memory_from_time_to_time, watch_the_memory};

@@ -11,7 +11,8 @@ use folkmoot_core::cluster::{Alarm, AlarmKind};
 use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 
-use crate::node::{CallError, NodeHandle};
+use crate::member::NodeHandle;
+use crate::wire::CallError;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 

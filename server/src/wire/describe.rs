@@ -7,6 +7,8 @@ use pb::request_op::Request as Op;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
+use super::method::Method;
+
 /// Length in bytes at which a request description is truncated.
 const CONTENT_BYTES_MAX: usize = 1024;
 /// Bytes of a key that are logged.
@@ -15,19 +17,19 @@ const KEY_BYTES_MAX: usize = 128;
 pub const UNKNOWN: i64 = -1;
 
 /// Returns the number of keys that a request writes.
-pub fn request_count(path: &str) -> i64 {
-    match path {
-        "/etcdserverpb.KV/Put" => 1,
-        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/DeleteRange" => 0,
+pub fn request_count(method: Method) -> i64 {
+    match method {
+        Method::Put => 1,
+        Method::Range | Method::DeleteRange => 0,
         _ => UNKNOWN,
     }
 }
 
 /// Returns the number of keys that a range matched or a delete removed.
-pub fn response_count(path: &str, response: &[u8]) -> i64 {
-    match path {
-        "/etcdserverpb.KV/Range" => number_field(response, 4),
-        "/etcdserverpb.KV/DeleteRange" => number_field(response, 2),
+pub fn response_count(method: Method, response: &[u8]) -> i64 {
+    match method {
+        Method::Range => number_field(response, 4),
+        Method::DeleteRange => number_field(response, 2),
         _ => UNKNOWN,
     }
 }
@@ -48,31 +50,19 @@ fn number_field(mut message: &[u8], number: u32) -> i64 {
 }
 
 /// Describes a request in etcd's notation. Returns an empty string for unsupported request types.
-pub fn content(path: &str, encoded: &[u8]) -> String {
+pub fn content(method: Method, encoded: &[u8]) -> String {
     let mut text = String::new();
-    match path {
-        "/etcdserverpb.KV/Put" => {
-            if let Ok(put) = pb::PutRequest::decode(encoded) {
-                push_put(&mut text, &put);
-            }
+    // An undecodable request has no description.
+    let _ = match method {
+        Method::Put => pb::PutRequest::decode(encoded).map(|put| push_put(&mut text, &put)),
+        Method::Range | Method::RangeStream => {
+            pb::RangeRequest::decode(encoded).map(|range| push_range(&mut text, &range))
         }
-        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => {
-            if let Ok(range) = pb::RangeRequest::decode(encoded) {
-                push_range(&mut text, &range);
-            }
-        }
-        "/etcdserverpb.KV/DeleteRange" => {
-            if let Ok(delete) = pb::DeleteRangeRequest::decode(encoded) {
-                push_keys(&mut text, &delete.key, &delete.range_end);
-            }
-        }
-        "/etcdserverpb.KV/Txn" => {
-            if let Ok(txn) = pb::TxnRequest::decode(encoded) {
-                push_txn(&mut text, &txn);
-            }
-        }
-        _ => {}
-    }
+        Method::DeleteRange => pb::DeleteRangeRequest::decode(encoded)
+            .map(|delete| push_keys(&mut text, &delete.key, &delete.range_end)),
+        Method::Txn => pb::TxnRequest::decode(encoded).map(|txn| push_txn(&mut text, &txn)),
+        _ => Ok(()),
+    };
     text.trim_end().to_owned()
 }
 
@@ -144,14 +134,11 @@ mod tests {
 
     #[test]
     fn a_request_is_described_without_its_values() {
-        let text = content("/etcdserverpb.KV/Put", &put("a\u{0}\"", "secret").encode_to_vec());
+        let text = content(Method::Put, &put("a\u{0}\"", "secret").encode_to_vec());
         assert_eq!(text, r#"key:"a\x00\"" value_size:6"#);
         let range =
             pb::RangeRequest { key: "a".into(), range_end: "b".into(), limit: 3, ..Default::default() };
-        assert_eq!(
-            content("/etcdserverpb.KV/Range", &range.encode_to_vec()),
-            r#"key:"a" range_end:"b" limit:3"#
-        );
+        assert_eq!(content(Method::Range, &range.encode_to_vec()), r#"key:"a" range_end:"b" limit:3"#);
         let compare = pb::Compare {
             key: "c".into(),
             target_union: Some(pb::compare::TargetUnion::Value("secret".into())),
@@ -162,7 +149,7 @@ mod tests {
             success: vec![pb::RequestOp { request: Some(Op::RequestPut(put("d", "secret"))) }],
             failure: vec![],
         };
-        let text = content("/etcdserverpb.KV/Txn", &txn.encode_to_vec());
+        let text = content(Method::Txn, &txn.encode_to_vec());
         assert_eq!(text, r#"compare:<key:"c" > success:<put key:"d" value_size:6 > failure:<>"#);
     }
 
@@ -172,17 +159,17 @@ mod tests {
         let inner = pb::TxnRequest { success: ops.clone(), failure: ops, ..Default::default() };
         let nested = pb::RequestOp { request: Some(Op::RequestTxn(inner)) };
         let txn = pb::TxnRequest { success: vec![nested; 100], ..Default::default() };
-        assert!(content("/etcdserverpb.KV/Txn", &txn.encode_to_vec()).len() < 2 * CONTENT_BYTES_MAX);
+        assert!(content(Method::Txn, &txn.encode_to_vec()).len() < 2 * CONTENT_BYTES_MAX);
         let long = pb::DeleteRangeRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
-        assert!(content("/etcdserverpb.KV/DeleteRange", &long.encode_to_vec()).len() < 2 * KEY_BYTES_MAX);
+        assert!(content(Method::DeleteRange, &long.encode_to_vec()).len() < 2 * KEY_BYTES_MAX);
     }
 
     #[test]
     fn the_count_of_a_response_is_found_after_its_keys() {
         let kv = folkmoot_proto::mvccpb::KeyValue { key: "k".into(), ..Default::default() };
         let response = pb::RangeResponse { kvs: vec![kv; 3], count: 70_000, more: true, header: None };
-        assert_eq!(response_count("/etcdserverpb.KV/Range", &response.encode_to_vec()), 70_000);
-        assert_eq!(response_count("/etcdserverpb.KV/DeleteRange", &[]), 0);
-        assert_eq!(response_count("/etcdserverpb.KV/Range", b"\xff\xff"), UNKNOWN);
+        assert_eq!(response_count(Method::Range, &response.encode_to_vec()), 70_000);
+        assert_eq!(response_count(Method::DeleteRange, &[]), 0);
+        assert_eq!(response_count(Method::Range, b"\xff\xff"), UNKNOWN);
     }
 }

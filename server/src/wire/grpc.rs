@@ -1,23 +1,29 @@
-//! Response bodies.
+//! gRPC over HTTP/2: the framing of messages, responses, and the timeout of a call.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::Stream;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame, SizeHint};
-use tonic::Status;
-
-use super::sent_body::SentBody;
-use crate::gateway::JsonResponse;
-use crate::observe::metrics::CountedResponse;
-use crate::read::Pieces;
+use prost::Message;
+use tonic::{Code, Status};
 
 /// Trailer that ends every gRPC call.
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// Bytes of the prefix of a gRPC message: compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
+pub const PREFIX_BYTES: usize = 5;
+
+/// Responses of a streaming call.
+pub type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// Bytes of length-prefixed gRPC messages. An error ends the stream.
+pub type Pieces = ResponseStream<Bytes>;
 
 /// Body of a response.
 pub enum ResponseBody {
@@ -35,7 +41,7 @@ pub enum ResponseBody {
     /// A plain HTTP body.
     Plain(Bytes),
     /// A gRPC response converted to JSON.
-    Json(Box<JsonResponse>),
+    Json(Pin<Box<dyn Body<Data = Bytes, Error = Status> + Send>>),
     /// A response produced by tonic.
     Tonic(tonic::body::Body),
     /// A response produced by tonic, for a client that requires a leader.
@@ -65,7 +71,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
             Self::Tonic(body) => return Pin::new(body).poll_frame(cx),
-            Self::Json(body) => return Pin::new(&mut **body).poll_frame(cx),
+            Self::Json(body) => return body.as_mut().poll_frame(cx),
             Self::NeedsLeader(guarded) => {
                 let Poll::Ready(status) = guarded.lost.as_mut().poll(cx) else {
                     return Pin::new(&mut guarded.body).poll_frame(cx);
@@ -139,8 +145,150 @@ fn trailers_of(status: &Status) -> Result<Frame<Bytes>, Status> {
     status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
 }
 
-/// Result of a service that never fails at the HTTP level.
-pub type HttpResult = Result<http::Response<CountedResponse<SentBody>>, Infallible>;
+/// A request message in both its decoded and its encoded form.
+pub struct Received<M> {
+    /// The decoded message.
+    pub message: M,
+    /// The message as received.
+    pub encoded: Bytes,
+}
+
+impl<M: Message> Received<M> {
+    /// Encodes a message that tonic has decoded.
+    pub fn from_message(message: M) -> Self {
+        Self { encoded: message.encode_to_vec().into(), message }
+    }
+}
+
+/// Encodes a message with its gRPC prefix.
+pub fn frame_message(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut buf = BytesMut::with_capacity(PREFIX_BYTES + length);
+    buf.put_u8(0);
+    buf.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    // A `BytesMut` grows as needed.
+    message.encode(&mut buf).expect("the buffer has room");
+    buf.freeze()
+}
+
+/// Returns the response of a call with this body.
+pub fn grpc_response(body: ResponseBody) -> Response<ResponseBody> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+/// Returns the response of a failed call: headers only, as gRPC allows.
+pub fn failed(status: Status) -> Response<ResponseBody> {
+    status.into_http::<tonic::body::Body>().map(|_| ResponseBody::End)
+}
+
+/// Keeps browsers from guessing the content type.
+pub const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+
+/// Returns a response of plain text.
+pub fn plain_text(status: StatusCode, body: String) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Plain(Bytes::from(body)));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    if !status.is_success() {
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+    }
+    response
+}
+
+/// Returns the gRPC status of a call that failed before its first message, and otherwise `Ok`.
+pub fn initial_code<B>(response: &Response<B>) -> Code {
+    response.headers().get(GRPC_STATUS).map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()))
+}
+
+/// Returns the gRPC status in trailers, or in the headers of a response without a body.
+pub fn final_code(headers: &HeaderMap) -> Code {
+    let status = match headers.len() {
+        // Nearly all calls have the status as their only trailer. Take it directly, because a lookup by name would cost
+        // more than all the other metrics work for the call.
+        1 => headers.values().next(),
+        _ => headers.get(GRPC_STATUS),
+    };
+    status.map_or(Code::Unknown, |status| Code::from_bytes(status.as_bytes()))
+}
+
+/// Tracks gRPC message boundaries in a body. A frame can end anywhere in a message or in its length prefix.
+#[derive(Default)]
+pub struct Messages {
+    /// The part of a length prefix received so far, if the prefix spans frames.
+    prefix: [u8; PREFIX_BYTES],
+    prefix_bytes: usize,
+    /// Bytes of the current message that have yet to arrive.
+    missing: usize,
+    /// Size of the current message.
+    length: usize,
+}
+
+impl Messages {
+    /// Returns how many bytes of the latest message have arrived.
+    pub fn arrived_bytes(&self) -> usize {
+        self.length - self.missing
+    }
+
+    /// Returns the number of messages that start in this frame, and the frame's size excluding length prefixes.
+    pub fn read(&mut self, mut data: &[u8]) -> (u64, u64) {
+        let (mut count, mut bytes) = (0, 0);
+        while !data.is_empty() {
+            if self.missing > 0 {
+                let content = self.missing.min(data.len());
+                self.missing -= content;
+                bytes += content as u64;
+                data = &data[content..];
+                continue;
+            }
+            let part = (PREFIX_BYTES - self.prefix_bytes).min(data.len());
+            self.prefix[self.prefix_bytes..self.prefix_bytes + part].copy_from_slice(&data[..part]);
+            self.prefix_bytes += part;
+            data = &data[part..];
+            if self.prefix_bytes == PREFIX_BYTES {
+                let [_, length @ ..] = self.prefix;
+                self.length = u32::from_be_bytes(length) as usize;
+                self.missing = self.length;
+                self.prefix_bytes = 0;
+                count += 1;
+            }
+        }
+        (count, bytes)
+    }
+}
+
+/// Says how long the client will wait. When the timeout expires, the call is cancelled along with anything that it is
+/// waiting for. For a stream, the timeout applies only to opening it.
+pub const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// Returns the timeout of a call; `None` if the client set none.
+///
+/// # Errors
+/// Fails unless the header consists of one to eight digits followed by a unit.
+pub fn time_left(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+    let Some(value) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
+    let parsed = value.to_str().ok().and_then(parse_timeout);
+    parsed.map(Some).ok_or_else(|| Status::internal(format!("malformed grpc-timeout: {value:?}")))
+}
+
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    if !(1..=8).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let amount: u64 = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(amount * 3600),
+        "M" => Duration::from_secs(amount * 60),
+        "S" => Duration::from_secs(amount),
+        "m" => Duration::from_millis(amount),
+        "u" => Duration::from_micros(amount),
+        "n" => Duration::from_nanos(amount),
+        _ => return None,
+    })
+}
 
 #[cfg(test)]
 mod tests {
@@ -191,6 +339,30 @@ mod tests {
             _: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
             Poll::Pending
+        }
+    }
+
+    #[test]
+    fn messages_are_found_wherever_frames_end() {
+        let mut body = Vec::new();
+        for length in [3_u8, 0, 7] {
+            body.extend([0, 0, 0, 0, length]);
+            body.extend(vec![9; length.into()]);
+        }
+        for frame_bytes in 1..=body.len() {
+            let mut messages = Messages::default();
+            let read = body.chunks(frame_bytes).map(|frame| messages.read(frame));
+            assert_eq!(read.fold((0, 0), |sum, (count, bytes)| (sum.0 + count, sum.1 + bytes)), (3, 10));
+        }
+    }
+
+    #[test]
+    fn a_timeout_is_digits_and_a_unit() {
+        assert_eq!(parse_timeout("500m"), Some(Duration::from_millis(500)));
+        assert_eq!(parse_timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        assert_eq!(parse_timeout("0n"), Some(Duration::ZERO));
+        for bad in ["", "S", "-1S", "1", "123456789S", "1s", "1.5S", "x5S", "5\u{b5}"] {
+            assert_eq!(parse_timeout(bad), None, "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tables of the gRPC methods and status codes.
+//! The table of methods. The path of a request is resolved once, and all later steps use the [`Method`].
 
 /// Whether a gRPC method is unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,167 +22,191 @@ impl CallType {
     }
 }
 
-/// A gRPC method of the API.
-pub struct Method {
-    /// Path of its requests.
-    pub path: &'static str,
-    /// Type of the call.
-    pub call_type: CallType,
+/// A gRPC service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "named as in the `.proto` files")]
+pub enum ServiceName {
+    Kv,
+    Lease,
+    Watch,
+    Cluster,
+    Maintenance,
+    Auth,
+    Health,
+    Lock,
+    Election,
+    Unknown,
+}
+
+impl ServiceName {
+    /// Returns the service in a path, even if it has no such method.
+    pub fn at(path: &str) -> Self {
+        let (name, _) = split_path(path);
+        let method = Method::ALL.iter().find(|method| method.names().0 == name);
+        method.map_or(Self::Unknown, |method| method.service())
+    }
+
+    /// Returns whether a corrupt member still offers the service, so that an operator can diagnose and repair it.
+    pub fn is_served_when_corrupt(self) -> bool {
+        matches!(self, Self::Maintenance | Self::Cluster | Self::Health)
+    }
+}
+
+/// Returns the names of the service and of the method in a path.
+pub fn split_path(path: &str) -> (&str, &str) {
+    path.get(1..).and_then(|path| path.rsplit_once('/')).unwrap_or((path, ""))
+}
+
+macro_rules! methods {
+    ($($name:ident $service:ident $call_type:ident $path:literal $($route:literal)*;)*) => {
+        /// A gRPC method of the API. Its number is its index in [`Self::ALL`].
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Method { $(#[doc = $path] $name,)* }
+
+        impl Method {
+            /// All methods.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// Returns the method at the path of a gRPC request.
+            pub fn at(path: &str) -> Option<Self> {
+                match path { $($path => Some(Self::$name),)* _ => None }
+            }
+
+            /// Returns the method at a path of the gateway, given without `/v3/`.
+            pub fn at_route(route: &str) -> Option<Self> {
+                match route { $($($route => Some(Self::$name),)*)* _ => None }
+            }
+
+            /// Returns the path of its gRPC requests.
+            pub fn path(self) -> &'static str {
+                match self { $(Self::$name => $path,)* }
+            }
+
+            /// Returns its service.
+            pub fn service(self) -> ServiceName {
+                match self { $(Self::$name => ServiceName::$service,)* }
+            }
+
+            /// Returns the type of its calls.
+            pub fn call_type(self) -> CallType {
+                match self { $(Self::$name => CallType::$call_type,)* }
+            }
+        }
+
+        #[cfg(test)]
+        const ROUTES: &[&str] = &[$($($route,)*)*];
+    };
+}
+
+// Name, service, type, gRPC path, and paths of the gateway. The most frequent methods come first.
+methods! {
+    Put Kv Unary "/etcdserverpb.KV/Put" "kv/put";
+    Range Kv Unary "/etcdserverpb.KV/Range" "kv/range";
+    Txn Kv Unary "/etcdserverpb.KV/Txn" "kv/txn";
+    DeleteRange Kv Unary "/etcdserverpb.KV/DeleteRange" "kv/deleterange";
+    LeaseKeepAlive Lease BidiStream "/etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive";
+    Watch Watch BidiStream "/etcdserverpb.Watch/Watch" "watch";
+    RangeStream Kv ServerStream "/etcdserverpb.KV/RangeStream";
+    Compact Kv Unary "/etcdserverpb.KV/Compact" "kv/compaction";
+    LeaseGrant Lease Unary "/etcdserverpb.Lease/LeaseGrant" "lease/grant";
+    LeaseRevoke Lease Unary "/etcdserverpb.Lease/LeaseRevoke" "lease/revoke" "kv/lease/revoke";
+    LeaseTimeToLive Lease Unary "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" "kv/lease/timetolive";
+    LeaseLeases Lease Unary "/etcdserverpb.Lease/LeaseLeases" "lease/leases" "kv/lease/leases";
+    MemberAdd Cluster Unary "/etcdserverpb.Cluster/MemberAdd" "cluster/member/add";
+    MemberRemove Cluster Unary "/etcdserverpb.Cluster/MemberRemove" "cluster/member/remove";
+    MemberUpdate Cluster Unary "/etcdserverpb.Cluster/MemberUpdate" "cluster/member/update";
+    MemberList Cluster Unary "/etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    MemberPromote Cluster Unary "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote";
+    Alarm Maintenance Unary "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
+    Status Maintenance Unary "/etcdserverpb.Maintenance/Status" "maintenance/status";
+    Defragment Maintenance Unary "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
+    Hash Maintenance Unary "/etcdserverpb.Maintenance/Hash" "maintenance/hash";
+    HashKv Maintenance Unary "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv";
+    Snapshot Maintenance ServerStream "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot";
+    MoveLeader Maintenance Unary "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
+    Downgrade Maintenance Unary "/etcdserverpb.Maintenance/Downgrade" "maintenance/downgrade";
+    AuthEnable Auth Unary "/etcdserverpb.Auth/AuthEnable" "auth/enable";
+    AuthDisable Auth Unary "/etcdserverpb.Auth/AuthDisable" "auth/disable";
+    AuthStatus Auth Unary "/etcdserverpb.Auth/AuthStatus" "auth/status";
+    Authenticate Auth Unary "/etcdserverpb.Auth/Authenticate" "auth/authenticate";
+    UserAdd Auth Unary "/etcdserverpb.Auth/UserAdd" "auth/user/add";
+    UserGet Auth Unary "/etcdserverpb.Auth/UserGet" "auth/user/get";
+    UserList Auth Unary "/etcdserverpb.Auth/UserList" "auth/user/list";
+    UserDelete Auth Unary "/etcdserverpb.Auth/UserDelete" "auth/user/delete";
+    UserChangePassword Auth Unary "/etcdserverpb.Auth/UserChangePassword" "auth/user/changepw";
+    UserGrantRole Auth Unary "/etcdserverpb.Auth/UserGrantRole" "auth/user/grant";
+    UserRevokeRole Auth Unary "/etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke";
+    RoleAdd Auth Unary "/etcdserverpb.Auth/RoleAdd" "auth/role/add";
+    RoleGet Auth Unary "/etcdserverpb.Auth/RoleGet" "auth/role/get";
+    RoleList Auth Unary "/etcdserverpb.Auth/RoleList" "auth/role/list";
+    RoleDelete Auth Unary "/etcdserverpb.Auth/RoleDelete" "auth/role/delete";
+    RoleGrantPermission Auth Unary "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant";
+    RoleRevokePermission Auth Unary "/etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke";
+    HealthCheck Health Unary "/grpc.health.v1.Health/Check";
+    HealthWatch Health ServerStream "/grpc.health.v1.Health/Watch";
+    Lock Lock Unary "/v3lockpb.Lock/Lock" "lock/lock";
+    Unlock Lock Unary "/v3lockpb.Lock/Unlock" "lock/unlock";
+    Campaign Election Unary "/v3electionpb.Election/Campaign" "election/campaign";
+    Proclaim Election Unary "/v3electionpb.Election/Proclaim" "election/proclaim";
+    Leader Election Unary "/v3electionpb.Election/Leader" "election/leader";
+    Observe Election ServerStream "/v3electionpb.Election/Observe" "election/observe";
+    Resign Election Unary "/v3electionpb.Election/Resign" "election/resign";
 }
 
 impl Method {
     /// Returns the values of the labels `grpc_service` and `grpc_method`.
-    pub fn names(&self) -> (&'static str, &'static str) {
-        self.path[1..].split_once('/').expect("the table has paths of two parts")
+    pub fn names(self) -> (&'static str, &'static str) {
+        split_path(self.path())
     }
 
-    /// Returns whether the method's metrics are exported before its first call. As in etcd, this is false for the lock
-    /// and election methods.
-    pub fn is_always_listed(&self) -> bool {
-        !self.path.starts_with("/v3")
+    /// Returns whether the client sends a stream, on which it may idle indefinitely.
+    pub fn client_streams(self) -> bool {
+        self.call_type() == CallType::BidiStream
+    }
+
+    /// Returns whether the server sends a stream.
+    pub fn server_streams(self) -> bool {
+        self.call_type() != CallType::Unary
+    }
+
+    /// Returns whether a learner accepts the method. The `KV` service further restricts ranges to serializable ones.
+    pub fn is_served_by_learners(self) -> bool {
+        matches!(self, Self::Status | Self::Snapshot | Self::Range)
+    }
+
+    /// Returns whether the method's metrics are exported before its first call, as in etcd.
+    pub fn is_always_listed(self) -> bool {
+        !matches!(self.service(), ServiceName::Lock | ServiceName::Election)
     }
 }
-
-const fn unary(path: &'static str) -> Method {
-    Method { path, call_type: CallType::Unary }
-}
-
-const fn server_stream(path: &'static str) -> Method {
-    Method { path, call_type: CallType::ServerStream }
-}
-
-const fn bidi_stream(path: &'static str) -> Method {
-    Method { path, call_type: CallType::BidiStream }
-}
-
-/// Number of gRPC methods.
-pub const METHOD_COUNT: usize = 51;
-/// Number of statuses.
-pub const CODE_COUNT: usize = 17;
-
-/// All methods, the most frequent first, because [`find`] searches linearly.
-pub static METHODS: [Method; METHOD_COUNT] = [
-    unary("/etcdserverpb.KV/Put"),
-    unary("/etcdserverpb.KV/Range"),
-    unary("/etcdserverpb.KV/Txn"),
-    unary("/etcdserverpb.KV/DeleteRange"),
-    bidi_stream("/etcdserverpb.Lease/LeaseKeepAlive"),
-    bidi_stream("/etcdserverpb.Watch/Watch"),
-    server_stream("/etcdserverpb.KV/RangeStream"),
-    unary("/etcdserverpb.KV/Compact"),
-    unary("/etcdserverpb.Lease/LeaseGrant"),
-    unary("/etcdserverpb.Lease/LeaseRevoke"),
-    unary("/etcdserverpb.Lease/LeaseTimeToLive"),
-    unary("/etcdserverpb.Lease/LeaseLeases"),
-    unary("/etcdserverpb.Cluster/MemberAdd"),
-    unary("/etcdserverpb.Cluster/MemberRemove"),
-    unary("/etcdserverpb.Cluster/MemberUpdate"),
-    unary("/etcdserverpb.Cluster/MemberList"),
-    unary("/etcdserverpb.Cluster/MemberPromote"),
-    unary("/etcdserverpb.Maintenance/Alarm"),
-    unary("/etcdserverpb.Maintenance/Status"),
-    unary("/etcdserverpb.Maintenance/Defragment"),
-    unary("/etcdserverpb.Maintenance/Hash"),
-    unary("/etcdserverpb.Maintenance/HashKV"),
-    server_stream("/etcdserverpb.Maintenance/Snapshot"),
-    unary("/etcdserverpb.Maintenance/MoveLeader"),
-    unary("/etcdserverpb.Maintenance/Downgrade"),
-    unary("/etcdserverpb.Auth/AuthEnable"),
-    unary("/etcdserverpb.Auth/AuthDisable"),
-    unary("/etcdserverpb.Auth/AuthStatus"),
-    unary("/etcdserverpb.Auth/Authenticate"),
-    unary("/etcdserverpb.Auth/UserAdd"),
-    unary("/etcdserverpb.Auth/UserGet"),
-    unary("/etcdserverpb.Auth/UserList"),
-    unary("/etcdserverpb.Auth/UserDelete"),
-    unary("/etcdserverpb.Auth/UserChangePassword"),
-    unary("/etcdserverpb.Auth/UserGrantRole"),
-    unary("/etcdserverpb.Auth/UserRevokeRole"),
-    unary("/etcdserverpb.Auth/RoleAdd"),
-    unary("/etcdserverpb.Auth/RoleGet"),
-    unary("/etcdserverpb.Auth/RoleList"),
-    unary("/etcdserverpb.Auth/RoleDelete"),
-    unary("/etcdserverpb.Auth/RoleGrantPermission"),
-    unary("/etcdserverpb.Auth/RoleRevokePermission"),
-    unary("/grpc.health.v1.Health/Check"),
-    server_stream("/grpc.health.v1.Health/Watch"),
-    unary("/v3lockpb.Lock/Lock"),
-    unary("/v3lockpb.Lock/Unlock"),
-    unary("/v3electionpb.Election/Campaign"),
-    unary("/v3electionpb.Election/Proclaim"),
-    unary("/v3electionpb.Election/Leader"),
-    server_stream("/v3electionpb.Election/Observe"),
-    unary("/v3electionpb.Election/Resign"),
-];
-
-/// Returns the index of a method in [`METHODS`]; `None` for any other path.
-pub fn find(path: &str) -> Option<usize> {
-    METHODS.iter().position(|method| method.path == path)
-}
-
-/// Names of the gRPC statuses by number, as in the label `grpc_code`.
-pub static CODES: [&str; CODE_COUNT] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-    use std::path::Path;
+    use prost_reflect::DescriptorPool;
 
     use super::*;
 
-    /// Returns the calls in a `.proto` file, each with its type.
-    fn calls_in(proto: &str) -> Vec<(String, CallType)> {
-        let (mut package, mut service) = ("", "");
-        let mut calls = Vec::new();
-        for line in proto.lines().map(str::trim) {
-            if let Some(name) = line.strip_prefix("package ") {
-                package = name.trim_end_matches(';');
-            } else if let Some(name) = line.strip_prefix("service ") {
-                service = name.trim_end_matches([' ', '{']);
-            } else if let Some(call) = line.strip_prefix("rpc ") {
-                let call_type = match call.matches("(stream ").count() {
-                    0 => CallType::Unary,
-                    1 => CallType::ServerStream,
-                    _ => CallType::BidiStream,
-                };
-                let name = call.split('(').next().expect("a call has a name");
-                calls.push((format!("/{package}.{service}/{name}"), call_type));
+    #[test]
+    fn the_table_has_every_method_of_the_api_with_its_type_service_and_route() {
+        let mut count = 0;
+        for service in DescriptorPool::decode(folkmoot_proto::DESCRIPTOR_SET).unwrap().services() {
+            for declared in service.methods() {
+                let path = format!("/{}/{}", service.full_name(), declared.name());
+                let method = Method::at(&path).expect(&path);
+                assert_eq!(method.client_streams(), declared.is_client_streaming(), "{path}");
+                assert_eq!(method.server_streams(), declared.is_server_streaming(), "{path}");
+                assert!(format!("{:?}", method.service()).eq_ignore_ascii_case(service.name()), "{path}");
+                assert_eq!(ServiceName::at(&format!("{path}Unknown")), method.service());
+                // These have no route in etcd either.
+                let wanted = method != Method::RangeStream && method.service() != ServiceName::Health;
+                assert_eq!(
+                    ROUTES.iter().any(|route| Method::at_route(route) == Some(method)),
+                    wanted,
+                    "{path}"
+                );
+                count += 1;
             }
         }
-        calls
-    }
-
-    #[test]
-    fn every_call_of_the_api_is_counted_under_its_type() {
-        let protos = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto");
-        let mut expected = Vec::new();
-        for file in ["etcdserverpb/rpc", "v3lockpb/v3lock", "v3electionpb/v3election", "health/health"] {
-            let text = std::fs::read_to_string(protos.join(file).with_extension("proto")).expect(file);
-            expected.extend(calls_in(&text));
-        }
-        for (path, call_type) in &expected {
-            let number = find(path).unwrap_or_else(|| panic!("{path} is missing"));
-            assert_eq!(METHODS[number].call_type, *call_type, "{path}");
-        }
-        let paths: BTreeSet<&str> = METHODS.iter().map(|method| method.path).collect();
-        assert_eq!((paths.len(), METHODS.len()), (expected.len(), expected.len()));
+        assert_eq!(Method::ALL.len(), count);
     }
 }

@@ -1,15 +1,15 @@
-//! Observability: logging, slow-request reports and metrics.
+//! The protocol that clients speak: the table of methods, statuses, and gRPC framing. It has no state.
 
-mod describe;
-pub mod log;
-mod log_file;
-pub mod metrics;
-pub mod profiles;
-pub mod request;
-pub mod stages;
-pub mod traces;
+pub mod describe;
+mod grpc;
+mod method;
+mod status;
+mod txn_size;
 
-pub use log_file::RotatedFile;
-mod throttle;
-
-pub use throttle::LogThrottle;
+pub use grpc::{
+    GRPC_TIMEOUT, Messages, NOSNIFF, PREFIX_BYTES, Pieces, Received, ResponseBody, ResponseStream, failed,
+    final_code, frame_message, grpc_response, initial_code, plain_text, time_left,
+};
+pub use method::{Method, ServiceName, split_path};
+pub use status::{CODES, CallError, UNDECODABLE, cancel_reason, status, undecodable, without_code};
+pub use txn_size::has_too_many_ops;

@@ -1,18 +1,32 @@
 //! Conversion of errors to gRPC statuses.
 
-use folkmoot_core::error::Code;
+use folkmoot_core::error::{Code, Error};
 use tonic::Status;
 
-use crate::node::CallError;
+/// Reason why a call to the member failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CallError {
+    /// An error for the client.
+    Request(Error),
+    /// The request timed out while there was no leader. etcd reports this as a plain `DeadlineExceeded`.
+    DeadlineExceeded,
+    /// The request was rejected for exceeding a Folkmoot-specific limit. Holds its flag and its configured value.
+    Limited(&'static str, usize),
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        Self::Request(error)
+    }
+}
 
 /// Converts an error to a status with etcd's code and etcd's exact error message.
 pub fn status(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Request(error) => Status::new(wire_code(error.code()), error.to_string()),
         CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
-        CallError::Limited(limit, value) => Status::resource_exhausted(format!(
-            "folkmoot: request exceeds a limit of the member, use less or raise it: {}={value}",
-            limit.flag()
+        CallError::Limited(flag, value) => Status::resource_exhausted(format!(
+            "folkmoot: request exceeds a limit of the member, use less or raise it: {flag}={value}"
         )),
     }
 }
@@ -26,11 +40,6 @@ impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
         status(error)
     }
-}
-
-/// Rewrites an error from reading a request stream to match etcd's wording.
-pub fn stream_status(failure: Status) -> Status {
-    crate::http::in_etcds_words(&failure).unwrap_or(failure)
 }
 
 /// Converts an error to a status with the code `UNKNOWN`, as the `Lock` and `Election` services return it.
@@ -59,10 +68,46 @@ fn wire_code(code: Code) -> tonic::Code {
     }
 }
 
+/// Names of the gRPC statuses by number, as in the label `grpc_code`.
+pub const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Start of prost's error texts.
+pub const UNDECODABLE: &str = "failed to decode Protobuf message: ";
+
+/// End of prost's error text for a message nested too deeply.
+const TOO_DEEP: &str = "recursion limit reached";
+
+/// Returns the status for a message that cannot be decoded, given the decoder's error text.
+pub fn undecodable(error: &str) -> Status {
+    if error.ends_with(TOO_DEEP) {
+        // Only transactions can be nested, and one this deep has too many operations.
+        return status(Error::TooManyOps);
+    }
+    // Keep only the reason, and drop the path to the invalid field, which can be long.
+    let reason = error.rsplit(": ").next().unwrap_or(error);
+    Status::internal(format!("grpc: error unmarshalling request: {reason}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use folkmoot_core::error::Error;
-
     use super::*;
 
     #[test]

@@ -39,7 +39,7 @@ fn serve_as_a_child() {
         let limit = Some(files.parse().unwrap());
         setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
     }
-    folkmoot_server::observe::log::init(&Config::default()).unwrap();
+    folkmoot_server::log::init(&Config::default()).unwrap();
     let mut config = Config::alone_in(dir);
     config.enable_pprof = true;
     config.limits.memory_bytes = std::env::var(MEMORY_BYTES_MAX).map_or(0, |bytes| bytes.parse().unwrap());

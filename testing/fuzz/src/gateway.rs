@@ -3,11 +3,10 @@
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_server::gateway::{JsonBody, open};
-use folkmoot_server::http::PREFIX_BYTES;
+use folkmoot_server::wire::PREFIX_BYTES;
 use hyper::body::Body as _;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage};
@@ -74,7 +73,7 @@ fn convert(path: &str, text: &[u8], piece_bytes: usize) -> Vec<Result<Bytes, Str
     text.chunks(piece_bytes).for_each(|piece| sender.try_send(Bytes::copy_from_slice(piece)).unwrap());
     drop(sender);
     let request = http::Request::post(format!("/v3/{path}")).body(JsonBody::Messages(receiver)).unwrap();
-    let Ok((_, mut request)) = open(request, 1 << 20, Duration::MAX) else { panic!("unknown path: {path}") };
+    let Ok((_, mut request)) = open(request, 1 << 20) else { panic!("unknown path: {path}") };
     let mut context = Context::from_waker(Waker::noop());
     let frames = std::iter::from_fn(|| match Pin::new(request.body_mut()).poll_frame(&mut context) {
         Poll::Ready(frame) => frame,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use folkmoot_server::Server;
 use folkmoot_server::config::{Config, LogFormat};
-use folkmoot_server::observe::log;
+use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
 
 use crate::failure::{Failure, Result};

@@ -4,6 +4,7 @@
 //! thread, and the core's outputs into transport calls. All decisions are made by the core.
 
 mod disks;
+mod hash_message;
 mod join;
 mod member_lookup;
 mod snapshots;
@@ -26,14 +27,13 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-use super::node::{Inbox, Published};
 use crate::config::ServiceUrl;
-use crate::listener::acceptor_for;
-use crate::observe::metrics::Metrics;
-use crate::tasks::{FatalHandler, spawn_thread};
-use crate::upkeep::HashMessage;
+use crate::counters::Metrics;
+use crate::member::{FatalHandler, Inbox, Published, acceptor_for, spawn_thread};
 
 pub use disks::KnownDisks;
+pub use hash_message::HashMessage;
+pub(crate) use hash_message::Step;
 pub(crate) use join::fetch_all;
 pub use join::{JoinError, check_not_bootstrapped, find_cluster};
 pub use member_lookup::peer_members;

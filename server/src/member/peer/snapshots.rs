@@ -15,8 +15,7 @@ use folkmoot_peer::SnapshotToSend;
 use folkmoot_storage::{EngineKind, StorageError, snapshot};
 use parking_lot::Mutex;
 
-use crate::node::Inbox;
-use crate::tasks::FatalHandler;
+use crate::member::{FatalHandler, Inbox};
 
 struct StoredSnapshot {
     dir: PathBuf,
@@ -163,7 +162,7 @@ impl SnapshotTable {
             }
         };
         if let Err(error) =
-            crate::tasks::spawn_thread("snapshot", fatal_handler, work, move || table.sent(id))
+            crate::member::spawn_thread("snapshot", fatal_handler, work, move || table.sent(id))
         {
             tracing::error!(%error, "cannot start a thread to verify a rejected snapshot");
             self.sent(id);

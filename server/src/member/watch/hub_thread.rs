@@ -15,8 +15,7 @@ use folkmoot_core::watch::{CreateRequest, Hub, HubStats, StreamId};
 use parking_lot::{Condvar, Mutex};
 
 use super::frame_queue::FrameQueue;
-use crate::node::clock;
-use crate::tasks::FatalHandler;
+use crate::member::{FatalHandler, clock};
 
 /// With no watchers, the thread is woken once this many inputs are queued.
 const UNWATCHED_BATCHES_MAX: usize = 1024;

@@ -1,0 +1,72 @@
+//! Errors at the start of a server.
+
+use std::io;
+
+use folkmoot_core::error::Fatal;
+use folkmoot_storage::StorageError;
+
+use crate::config::ConfigError;
+
+/// Reason why a server could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Invalid settings.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The address of a listener cannot be used.
+    #[error("cannot listen for {purpose}: {source}; url={url}")]
+    Listen {
+        /// `clients`, `metrics` or `peers`.
+        purpose: &'static str,
+        /// URL of the listener.
+        url: String,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// A certificate, another TLS file or a TLS setting is unusable.
+    #[error("cannot use TLS for {purpose}: {source}")]
+    Tls {
+        /// `clients` or `peers`.
+        purpose: &'static str,
+        /// The reason, with the name of the file.
+        source: folkmoot_tls::TlsError,
+    },
+    /// The cache would not fit into the memory.
+    #[error(
+        "--block-cache-bytes exceeds the memory of the machine or cgroup: lower it, or set it to 0 for the default; \
+         bytes={bytes} memory={memory}"
+    )]
+    CacheTooLarge {
+        /// The configured size in bytes.
+        bytes: usize,
+        /// The available memory in bytes.
+        memory: u64,
+    },
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The stored data is damaged, or the engine failed.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+    /// This member is not allowed to join or bootstrap the cluster.
+    #[error(transparent)]
+    Join(#[from] crate::member::peer::JoinError),
+    /// `--force-new-cluster` would do harm.
+    #[error("refused --force-new-cluster: {0}")]
+    Force(String),
+    /// The authentication settings are unusable.
+    #[error(transparent)]
+    Auth(#[from] crate::auth::AuthTokenError),
+    /// The transport to the other members could not be started.
+    #[error(transparent)]
+    Peers(#[from] crate::member::peer::PeersError),
+    /// A thread could not be spawned.
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+    /// The trace exporter could not be started.
+    #[error("cannot export traces: {0}")]
+    Traces(Box<dyn std::error::Error + Send + Sync>),
+    /// The member failed before it could serve.
+    #[error("member failed while it started: {0}")]
+    Failed(String),
+}
