@@ -17,6 +17,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use super::checks::caller_of;
 use crate::auth::{Decision, NewToken, Secret};
 use crate::limits::Client;
@@ -102,16 +103,13 @@ macro_rules! service {
     ($($method:ident($request:ident) -> $response:ident = $kind:ident;)*) => {
         #[tonic::async_trait]
         impl auth_server::Auth for Auth {
-            $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
+            $(async fn $method(&self, request: Request<pb::$request>) -> Answer<pb::$response> {
                 let caller = caller_of(&request);
                 let command = codec::auth::encode(Kind::$kind, &request.into_inner());
                 Ok(Response::new(pb::$response { header: self.change(&caller, command).await? }))
             })*
 
-            async fn auth_status(
-                &self,
-                _: Request<pb::AuthStatusRequest>,
-            ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+            async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
                 self.node.read_index().await.map_err(status)?;
                 let state = self.node.authenticator().load();
                 Ok(Response::new(pb::AuthStatusResponse {
@@ -124,7 +122,7 @@ macro_rules! service {
             async fn authenticate(
                 &self,
                 request: Request<pb::AuthenticateRequest>,
-            ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+            ) -> Answer<pb::AuthenticateResponse> {
                 let pb::AuthenticateRequest { name, password } = request.into_inner();
                 let result = self.log_in(name.clone(), password).await.map_err(status);
                 if let Some(audit) = self.node.authenticator().audit() {
@@ -137,10 +135,7 @@ macro_rules! service {
                 Ok(Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token }))
             }
 
-            async fn user_add(
-                &self,
-                request: Request<pb::AuthUserAddRequest>,
-            ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+            async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
                 let caller = caller_of(&request);
                 let mut request = request.into_inner();
                 let has_password = !request.options.as_ref().is_some_and(|options| options.no_password);
@@ -155,7 +150,7 @@ macro_rules! service {
             async fn user_change_password(
                 &self,
                 request: Request<pb::AuthUserChangePasswordRequest>,
-            ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+            ) -> Answer<pb::AuthUserChangePasswordResponse> {
                 let caller = caller_of(&request);
                 let mut request = request.into_inner();
                 let password = std::mem::take(&mut request.password);
@@ -167,10 +162,7 @@ macro_rules! service {
                 Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
             }
 
-            async fn user_get(
-                &self,
-                request: Request<pb::AuthUserGetRequest>,
-            ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+            async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
                 let caller = caller_of(&request);
                 let name = request.into_inner().name;
                 let state = self.state("UserGet", &caller, &Call::UserGet(&name)).await?;
@@ -179,19 +171,13 @@ macro_rules! service {
                 Ok(Response::new(pb::AuthUserGetResponse { header: self.node.header_now(), roles }))
             }
 
-            async fn user_list(
-                &self,
-                request: Request<pb::AuthUserListRequest>,
-            ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+            async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
                 let state = self.state("UserList", &caller_of(&request), &Call::Administer).await?;
                 let users = state.users().map(|(name, _)| name.to_string()).collect();
                 Ok(Response::new(pb::AuthUserListResponse { header: self.node.header_now(), users }))
             }
 
-            async fn role_get(
-                &self,
-                request: Request<pb::AuthRoleGetRequest>,
-            ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+            async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
                 let caller = caller_of(&request);
                 let role = request.into_inner().role;
                 let state = self.state("RoleGet", &caller, &Call::RoleGet(&role)).await?;
@@ -200,10 +186,7 @@ macro_rules! service {
                 Ok(Response::new(pb::AuthRoleGetResponse { header: self.node.header_now(), perm }))
             }
 
-            async fn role_list(
-                &self,
-                request: Request<pb::AuthRoleListRequest>,
-            ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+            async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
                 let state = self.state("RoleList", &caller_of(&request), &Call::Administer).await?;
                 let roles = state.roles().map(|(name, _)| name.to_string()).collect();
                 Ok(Response::new(pb::AuthRoleListResponse { header: self.node.header_now(), roles }))

@@ -14,6 +14,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::cluster_server;
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use super::checks::caller_of;
 use crate::config::{ServiceUrl, identity};
 use crate::member::NodeHandle;
@@ -84,10 +85,7 @@ fn to_wire(members: &[Member]) -> Vec<pb::Member> {
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for Cluster {
-    async fn member_add(
-        &self,
-        request: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
@@ -113,7 +111,7 @@ impl cluster_server::Cluster for Cluster {
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+    ) -> Answer<pb::MemberRemoveResponse> {
         let caller = caller_of(&request);
         let id = MemberId(request.into_inner().id);
         let members = self.change(&caller, codec::cluster::member_remove(id)).await?;
@@ -123,7 +121,7 @@ impl cluster_server::Cluster for Cluster {
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+    ) -> Answer<pb::MemberUpdateResponse> {
         let caller = caller_of(&request);
         // Unlike etcd, Folkmoot validates the URLs here: a URL that cannot be dialed would cut the member off.
         let request = request.into_inner();
@@ -132,10 +130,7 @@ impl cluster_server::Cluster for Cluster {
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: to_wire(&members) }))
     }
 
-    async fn member_list(
-        &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
         let caller = caller_of(&request);
         if request.into_inner().linearizable {
             self.node.read_index().await.map_err(status)?;
@@ -148,7 +143,7 @@ impl cluster_server::Cluster for Cluster {
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+    ) -> Answer<pb::MemberPromoteResponse> {
         let caller = caller_of(&request);
         let id = MemberId(request.into_inner().id);
         let members = self.change(&caller, codec::cluster::member_promote(id)).await?;

@@ -16,6 +16,7 @@ use futures_util::stream::unfold;
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use super::checks::caller_of;
 use super::recipe::{
     QueueEntry, Recipe, first_of, first_under, prefix_end, queue_key, queue_prefix, revision_of,
@@ -87,18 +88,12 @@ fn no_leader_key() -> Status {
 
 #[tonic::async_trait]
 impl election_server::Election for Election {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
         let service = Self { recipe: self.recipe.of(&request) };
         Election::campaign(&service, request.into_inner()).await.map(Response::new)
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answer<ProclaimResponse> {
         let service = Self { recipe: self.recipe.of(&request) };
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
@@ -106,7 +101,7 @@ impl election_server::Election for Election {
         Ok(Response::new(ProclaimResponse { header: response.header }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
         let recipe = self.recipe.of(&request);
         let response = recipe.range(first_under(&queue_prefix(&request.into_inner().name))).await?;
         match response.kvs.into_iter().next() {
@@ -117,10 +112,7 @@ impl election_server::Election for Election {
 
     type ObserveStream = ResponseStream<LeaderResponse>;
 
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Self::ObserveStream> {
         let caller = caller_of(&request);
         let observer = Observer {
             recipe: self.recipe.of(&request),
@@ -142,7 +134,7 @@ impl election_server::Election for Election {
         Ok(Response::new(while_permitted(node, &caller, leaders, check)))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
         let recipe = self.recipe.of(&request);
         let LeaderKey { key, rev, .. } = request.into_inner().leader.ok_or_else(no_leader_key)?;
         let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };

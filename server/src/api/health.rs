@@ -6,6 +6,7 @@ use folkmoot_proto::health::{HealthCheckRequest, HealthCheckResponse, health_ser
 use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use crate::member::NodeHandle;
 use crate::wire::{ResponseStream, status};
 
@@ -23,10 +24,7 @@ impl Health {
 
 #[tonic::async_trait]
 impl health_server::Health for Health {
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Answer<HealthCheckResponse> {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
@@ -35,10 +33,7 @@ impl health_server::Health for Health {
 
     type WatchStream = ResponseStream<HealthCheckResponse>;
 
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Answer<Self::WatchStream> {
         let known = request.into_inner().service.is_empty();
         let serving = if known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
         let now = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });

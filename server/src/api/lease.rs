@@ -10,6 +10,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::Answer;
 use super::checks::{LEASE_COST_BYTES, caller_of, check_quota};
 use super::response_stream::respond_in_order;
 use crate::limits::{WorkLength, in_background};
@@ -72,10 +73,7 @@ async fn keep_alive(
 
 #[tonic::async_trait]
 impl lease_server::Lease for Lease {
-    async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
         let caller = caller_of(&request);
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
         let (id, ttl, revision) = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
@@ -90,7 +88,7 @@ impl lease_server::Lease for Lease {
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+    ) -> Answer<pb::LeaseRevokeResponse> {
         let caller = caller_of(&request);
         let command = codec::lease::revoke(request.into_inner().id);
         match self.node.propose(&caller, command).await.map_err(status)? {
@@ -106,7 +104,7 @@ impl lease_server::Lease for Lease {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Answer<Self::LeaseKeepAliveStream> {
         let (node, caller) = (self.node.clone(), caller_of(&request));
         Ok(Response::new(respond_in_order(&self.node, request.into_inner(), move |request| {
             let (node, caller) = (node.clone(), caller.clone());
@@ -117,32 +115,21 @@ impl lease_server::Lease for Lease {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+    ) -> Answer<pb::LeaseTimeToLiveResponse> {
         let caller = caller_of(&request);
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let (ttl, granted_ttl, keys, revision) = match LeaseId::from_wire(id) {
-            Some(lease) => {
-                let info = self.node.lease_time_to_live(&caller, lease, keys).await.map_err(status)?;
-                (info.ttl, info.granted_ttl, info.keys, info.revision)
-            }
-            None => {
-                self.node.authenticator().check_user(&caller).map_err(status)?;
-                (-1, 0, Vec::new(), self.node.reader().revision())
-            }
-        };
-        Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: self.node.header(revision),
-            id,
-            ttl,
-            granted_ttl,
-            keys,
-        }))
+        if let Some(lease) = LeaseId::from_wire(id) {
+            return Ok(Response::new(self.node.lease_time_to_live(&caller, lease, keys).await?));
+        }
+        self.node.authenticator().check_user(&caller).map_err(status)?;
+        let header = self.node.header_now();
+        Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }))
     }
 
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+    ) -> Answer<pb::LeaseLeasesResponse> {
         let (leases, revision) = self.node.lease_list(&caller_of(&request)).await.map_err(status)?;
         // There may be a million leases to sort.
         let leases =

@@ -6,6 +6,7 @@ use folkmoot_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockR
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use super::recipe::{QueueEntry, Recipe, first_of, first_under, queue_key, queue_prefix, revision_of};
 use crate::member::NodeHandle;
 
@@ -59,12 +60,12 @@ impl Lock {
 
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
         let service = Self { recipe: self.recipe.of(&request) };
         Lock::lock(&service, request.into_inner()).await.map(Response::new)
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
         let recipe = self.recipe.of(&request);
         let key: Bytes = request.into_inner().key;
         let response = recipe.delete(key).await?;

@@ -11,6 +11,7 @@ use folkmoot_proto::etcdserverpb::maintenance_server;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
+use super::Answer;
 use super::checks::caller_of;
 use super::response_stream::while_permitted;
 use super::snapshot;
@@ -135,7 +136,7 @@ impl Maintenance {
 
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Maintenance {
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         if pb::alarm_request::AlarmAction::try_from(request.action).is_err() {
@@ -148,10 +149,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Maintenance::alarm(self, &caller, request).await.map(Response::new).map_err(status)
     }
 
-    async fn status(
-        &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
         let mut response = Response::new(self.status_now());
         if request.metadata().contains_key(CLIENTS)
@@ -164,10 +162,7 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(response)
     }
 
-    async fn defragment(
-        &self,
-        request: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
+    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
         self.check_root("Defragment", &request)?;
         tracing::info!("starting defragment");
         snapshot::defragment(&self.node).await?;
@@ -175,16 +170,13 @@ impl maintenance_server::Maintenance for Maintenance {
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(&self, request: Request<pb::HashRequest>) -> Answer<pb::HashResponse> {
         self.check_root("Hash", &request)?;
         let (hash, revision) = hash_all(&self.node).await.map_err(status)?;
         Ok(Response::new(pb::HashResponse { header: self.node.header(revision), hash }))
     }
 
-    async fn hash_kv(
-        &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<Response<pb::HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Answer<pb::HashKvResponse> {
         self.check_root("HashKV", &request)?;
         let hash = hash_kv(&self.node, request.into_inner().revision).await.map_err(status)?;
         Ok(Response::new(pb::HashKvResponse {
@@ -197,30 +189,21 @@ impl maintenance_server::Maintenance for Maintenance {
 
     type SnapshotStream = ResponseStream<pb::SnapshotResponse>;
 
-    async fn snapshot(
-        &self,
-        request: Request<pb::SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
         self.check_root("Snapshot", &request)?;
         let stream = snapshot::stream(&self.node).await?;
         let check = |state: &Auth, caller: &Caller| state.check(caller, &Call::Maintain);
         Ok(Response::new(while_permitted(&self.node, &caller_of(&request), stream, check)))
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {
         self.check_root("MoveLeader", &request)?;
         let target = MemberId(request.into_inner().target_id);
         self.node.transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<pb::DowngradeRequest>,
-    ) -> Result<Response<pb::DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Answer<pb::DowngradeResponse> {
         self.check_root("Downgrade", &request)?;
         Maintenance::downgrade(self, request.into_inner()).await.map(Response::new)
     }

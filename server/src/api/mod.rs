@@ -30,3 +30,6 @@ pub use lock::Lock;
 pub use maintenance::Maintenance;
 pub use response_stream::in_etcds_words;
 pub use watch::{Watch, WatchCodec};
+
+/// Result of a call.
+type Answer<T> = Result<tonic::Response<T>, tonic::Status>;

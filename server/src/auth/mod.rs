@@ -36,9 +36,9 @@ use crate::wire::CallError;
 pub use audit::{Audit, Decision, revision_of};
 #[doc(hidden)]
 pub use jwt::{Algorithm, Jwt};
+pub use options::AuthTokenError;
 #[doc(hidden)]
 pub use options::JwtOptions;
-pub use options::{AuthTokenError, check_auth_token};
 use options::{TokenOptions, parse};
 pub use passwords::{Passwords, Secret};
 use tokens::Tokens;

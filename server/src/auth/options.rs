@@ -65,14 +65,6 @@ pub struct JwtOptions {
     pub ttl: Duration,
 }
 
-/// Checks a value of `--auth-token` without reading any file.
-///
-/// # Errors
-/// [`AuthTokenError::Options`] if the value is invalid.
-pub fn check_auth_token(value: &str) -> Result<(), AuthTokenError> {
-    parse(value).map(drop)
-}
-
 pub(super) fn parse(value: &str) -> Result<TokenOptions, AuthTokenError> {
     let invalid = |reason: String| AuthTokenError::Options { value: value.to_owned(), reason };
     let (kind, rest) = value.split_once(',').unwrap_or((value, ""));
@@ -151,7 +143,7 @@ mod tests {
             ("jwt,sign-method", "is not NAME=VALUE"),
             ("jwt,sign-method=RS256,priv-key=a,ttl=soon", "ttl must be a duration"),
         ] {
-            let error = check_auth_token(value).expect_err(value).to_string();
+            let error = parse(value).map(drop).expect_err(value).to_string();
             assert!(error.starts_with("auth: invalid auth options") && error.contains(reason), "{error}");
         }
     }

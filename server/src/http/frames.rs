@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
+use super::fair::PollBudget;
 use super::serve::CONNECTION_WINDOW_BYTES;
 use crate::config::ClientLimits;
 use crate::limits::{Limit, Usage, limited_for};
@@ -36,10 +37,11 @@ const EARLY_PINGS_MAX: u64 = 100;
 /// Period in which the resets of a connection are counted.
 const RESETS_WITHIN: Duration = Duration::from_secs(10);
 
-/// A connection whose frames are counted.
+/// A connection whose frames are counted, and whose reads are limited by a [`PollBudget`].
 pub struct FrameLimits<S> {
     stream: S,
     frames: Frames,
+    budget: PollBudget,
 }
 
 struct Frames {
@@ -70,7 +72,7 @@ struct Streak {
 
 impl<S> FrameLimits<S> {
     /// Wraps a connection from which nothing has been read yet.
-    pub fn new(stream: S, limits: ClientLimits, usage: Arc<Usage>) -> Self {
+    pub fn new(stream: S, limits: ClientLimits, usage: Arc<Usage>, budget: PollBudget) -> Self {
         let none = Streak { count: 0, since: Instant::now(), counter: 0 };
         let frames = Frames {
             limits,
@@ -84,7 +86,7 @@ impl<S> FrameLimits<S> {
             pings: none,
             resets: none,
         };
-        Self { stream, frames }
+        Self { stream, frames, budget }
     }
 
     fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
@@ -172,7 +174,11 @@ impl Frames {
 
 impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, frames } = self.get_mut();
+        let Self { stream, frames, budget } = self.get_mut();
+        if budget.is_spent() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let before = buf.filled().len();
         let checked = match Pin::new(stream).poll_read(cx, buf)? {
             Poll::Ready(()) => frames.read(&buf.filled()[before..]),
@@ -183,6 +189,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
             }
             Poll::Pending => return Poll::Pending,
         };
+        budget.spend(buf.filled().len() - before);
         Poll::Ready(checked.map_err(|limit| {
             limited_for(limit, frames.usage.peer);
             buf.set_filled(before);
@@ -230,7 +237,7 @@ mod tests {
     fn frames() -> Frames {
         let limits =
             ClientLimits { stream_resets: 2, ping_interval: Duration::MAX, ..ClientLimits::default() };
-        FrameLimits::new((), limits, Usage::new(None)).frames
+        FrameLimits::new((), limits, Usage::new(None), PollBudget::default()).frames
     }
 
     #[test]

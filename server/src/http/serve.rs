@@ -11,7 +11,7 @@ use hyper_util::server::conn::auto;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
-use super::fair::{FairStream, PollBudget, when_woken};
+use super::fair::{PollBudget, when_woken};
 use super::frames::FrameLimits;
 use super::listener::Service;
 use super::router::Router;
@@ -94,12 +94,10 @@ async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<boo
         // `AnyAuthority` reports no support for vectored writes at first. hyper would therefore copy each body
         // into a buffer that never shrinks and is not charged to the connection.
         .writev(true);
-    let stream = FrameLimits::new(stream, limits, Arc::clone(usage));
     let budget = PollBudget::default();
-    let connection = builder.serve_connection_with_upgrades(
-        TokioIo::new(AnyAuthority::new(FairStream::new(stream, budget.clone()))),
-        router.clone(),
-    );
+    let stream = FrameLimits::new(stream, limits, Arc::clone(usage), budget.clone());
+    let connection =
+        builder.serve_connection_with_upgrades(TokioIo::new(AnyAuthority::new(stream)), router.clone());
     tokio::pin!(connection);
     let served = async {
         let interruption = when_woken(interruption(usage, limits.header_timeout, &mut stopping));

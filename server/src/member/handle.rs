@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use folkmoot_core::auth::Caller;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
-use folkmoot_proto::etcdserverpb::ResponseHeader;
+use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 use folkmoot_storage::{DataDir, DirIdentity, EngineSlot};
 use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, watch};
 
@@ -69,19 +68,6 @@ pub struct NodeHandle {
     /// Notified when this runtime has added a request to the core's inbox.
     requested: Arc<Notify>,
     metrics: Arc<RuntimeMetrics>,
-}
-
-/// State of a lease.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LeaseInfo {
-    /// Remaining time to live in seconds; -1 if the lease does not exist.
-    pub ttl: i64,
-    /// Granted time to live in seconds.
-    pub granted_ttl: i64,
-    /// Attached keys, if requested.
-    pub keys: Vec<Bytes>,
-    /// Revision of the store when the lease was looked up.
-    pub revision: i64,
 }
 
 impl NodeHandle {
@@ -453,12 +439,16 @@ impl NodeHandle {
         caller: &Caller,
         id: LeaseId,
         keys: bool,
-    ) -> Result<LeaseInfo, CallError> {
+    ) -> Result<LeaseTimeToLiveResponse, CallError> {
         let caller = caller.clone();
         match self.submit_to_lessor(|slot| Input::LeaseTimeToLive { slot, id, keys, caller }).await? {
-            Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => {
-                Ok(LeaseInfo { ttl, granted_ttl, keys, revision })
-            }
+            Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => Ok(LeaseTimeToLiveResponse {
+                header: self.header(revision),
+                id: id.get(),
+                ttl,
+                granted_ttl,
+                keys,
+            }),
             other => unreachable!("unexpected reply to a lease time-to-live request: {other:?}"),
         }
     }

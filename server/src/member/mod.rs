@@ -24,7 +24,7 @@ pub mod watch;
 
 pub use certificates::{Certificates, acceptor_for};
 pub use core_thread::CoreThread;
-pub use handle::{LeaseInfo, NodeHandle};
+pub use handle::NodeHandle;
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use folkmoot_core::cluster::{Alarm, AlarmKind, Member};
+use folkmoot_core::cluster::{Alarm, Member};
 use folkmoot_core::node::{Status, StatusCounts};
 use folkmoot_core::types::MemberId;
 use parking_lot::RwLock;
@@ -24,12 +24,9 @@ pub struct Published {
     confirmed: AtomicBool,
     accepts_clients: AtomicBool,
     leader_since: RwLock<Instant>,
-    state_hash: RwLock<(u64, u64)>,
     growths: AtomicU64,
-    no_space: AtomicBool,
     disk_low: AtomicBool,
     lists: RwLock<Lists>,
-    leadership: watch::Sender<(u64, Option<MemberId>)>,
     engine_total_bytes: AtomicU64,
     engine_live_bytes: AtomicU64,
     unhealthy_reason: RwLock<String>,
@@ -93,12 +90,9 @@ impl Published {
             confirmed: AtomicBool::new(false),
             accepts_clients: AtomicBool::new(false),
             leader_since: RwLock::new(Instant::now()),
-            state_hash: RwLock::new((0, 0)),
             growths: AtomicU64::new(0),
-            no_space: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
             lists: RwLock::new(lists),
-            leadership: watch::Sender::new((0, None)),
             engine_total_bytes: AtomicU64::new(0),
             engine_live_bytes: AtomicU64::new(0),
             unhealthy_reason: RwLock::new(String::new()),
@@ -111,6 +105,7 @@ impl Published {
 
     /// Replaces the status with a newer one.
     pub fn set(&self, status: &Status) {
+        let before = (self.term(), self.leader());
         self.term.store(status.term.0, Ordering::Release);
         self.leader.store(status.leader.map_or(0, |leader| leader.0), Ordering::Release);
         self.committed.store(status.committed.0, Ordering::Release);
@@ -119,7 +114,6 @@ impl Published {
         self.learner.store(status.learner, Ordering::Release);
         self.corrupt.store(status.corrupt, Ordering::Release);
         self.confirmed.store(status.confirmed, Ordering::Release);
-        *self.state_hash.write() = (status.state_hash.0.0, status.state_hash.1);
         self.growths.store(status.growths, Ordering::Release);
         *self.counts.write() = status.counts;
         let lists = self.lists.read();
@@ -137,20 +131,13 @@ impl Published {
                 removed: Arc::clone(&status.removed),
             };
         }
-        let no_space = status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-        self.no_space.store(no_space, Ordering::Release);
-        self.leadership.send_if_modified(|known| {
-            let now = (status.term.0, status.leader);
-            let changed = *known != now;
-            if changed {
-                *self.leader_since.write() = Instant::now();
-            }
-            if now.1.is_some() && now.1 != known.1 {
-                self.leader_changes.fetch_add(1, Ordering::Relaxed);
-            }
-            *known = now;
-            changed
-        });
+        let now = (status.term.0, status.leader);
+        if now != before {
+            *self.leader_since.write() = Instant::now();
+        }
+        if now.1.is_some() && now.1 != before.1 {
+            self.leader_changes.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Sets the size of the engine in bytes: in total, and without garbage.
@@ -229,11 +216,6 @@ impl Published {
         *self.removed_self.borrow()
     }
 
-    /// Returns the applied log index and the state hash at that index.
-    pub fn state_hash(&self) -> (u64, u64) {
-        *self.state_hash.read()
-    }
-
     /// Returns the number of commands and snapshots applied since startup that could have made the store larger.
     pub fn growths(&self) -> u64 {
         self.growths.load(Ordering::Acquire)
@@ -264,11 +246,6 @@ impl Published {
         self.removed_self.subscribe()
     }
 
-    /// Returns whether any member has raised a `NOSPACE` alarm.
-    pub fn no_space(&self) -> bool {
-        self.no_space.load(Ordering::Acquire)
-    }
-
     /// Returns whether free space on the data disk has dropped to the reserve kept for the WAL and the engine.
     pub fn disk_low(&self) -> bool {
         self.disk_low.load(Ordering::Relaxed)
@@ -292,11 +269,6 @@ impl Published {
     /// Returns the replicated cluster version, empty while undecided.
     pub fn cluster_version(&self) -> Arc<str> {
         Arc::clone(&self.lists.read().cluster_version)
-    }
-
-    /// Subscribes to changes of term and leader.
-    pub fn leadership(&self) -> watch::Receiver<(u64, Option<MemberId>)> {
-        self.leadership.subscribe()
     }
 
     /// Returns the size of the engine in bytes, including garbage.
