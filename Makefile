@@ -77,6 +77,7 @@ verify: lint ffi-dev generators docs-check ## check lints, generated code, links
 	scripts/bindings --check $(BINDGEN) $(LIBRARY)
 	scripts/version
 	scripts/clauses
+	scripts/layers
 	scripts/compatibility
 	scripts/wording
 	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
