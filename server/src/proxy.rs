@@ -5,6 +5,7 @@
 //! observers (non-voting members that serve all requests).
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,10 +17,13 @@ use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_tls::{Acceptor, Connector, Stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, split};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tonic::transport::Endpoint;
 
 use crate::config::{Scheme, ServiceUrl};
+use crate::limits::{ConnectionTable, Usage};
 use crate::log::LogThrottle;
 use crate::os::enable_keepalive;
 
@@ -31,6 +35,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Number of unanswered connections with the same first bytes from which the proxy assumes a loop.
+const REPEATS_MAX: usize = 4096;
 
 static WARNINGS: LogThrottle = LogThrottle::new(10, Duration::from_secs(10));
 
@@ -60,6 +66,12 @@ pub struct Proxy {
     acceptor: Acceptor,
     connector: Connector,
     next_endpoint: AtomicUsize,
+    /// The address on which the proxy listens.
+    own: Option<SocketAddr>,
+    connections: Arc<ConnectionTable>,
+    /// Bounds the unanswered connections by the hash of their first bytes, which a ring of proxies repeats for ever.
+    repeats: Vec<Semaphore>,
+    hasher: RandomState,
 }
 
 impl Proxy {
@@ -74,6 +86,9 @@ impl Proxy {
             false => Acceptor::plain(),
         };
         let members = Mutex::new(config.members.into_iter().map(|url| (url, None)).collect());
+        crate::os::raise_file_limit();
+        let connections = ConnectionTable::of_proxy();
+        let repeats_max = REPEATS_MAX.min(connections.limits.connections / 2);
         Ok(Self {
             members,
             sync_interval: config.sync_interval,
@@ -81,19 +96,36 @@ impl Proxy {
             acceptor,
             connector,
             next_endpoint: AtomicUsize::new(0),
+            own: None,
+            connections,
+            repeats: (0..4096).map(|_| Semaphore::new(repeats_max)).collect(),
+            hasher: RandomState::new(),
         })
     }
 
     /// Forwards the connections of `listener`. Never returns.
-    pub async fn serve(self, listener: TcpListener) {
-        crate::os::raise_file_limit();
+    pub async fn serve(mut self, listener: TcpListener) {
+        self.own = listener.local_addr().ok();
         let proxy = Arc::new(self);
         if !proxy.sync_interval.is_zero() {
-            tokio::spawn(Arc::clone(&proxy).follow_members(listener.local_addr().ok()));
+            tokio::spawn(Arc::clone(&proxy).follow_members());
         }
         loop {
             match listener.accept().await {
-                Ok((socket, _)) => drop(tokio::spawn(Arc::clone(&proxy).forward(socket))),
+                Ok((socket, peer)) => {
+                    let Some(admitted) = proxy.connections.admit_or_evict(Some(peer), 0, false).await else {
+                        continue;
+                    };
+                    let proxy = Arc::clone(&proxy);
+                    tokio::spawn(async move {
+                        tokio::select! {
+                            () = admitted.usage.must_close() => {}
+                            // An error closes both connections, and the client connects again.
+                            _ = proxy.forward(socket, &admitted.usage) => {}
+                        }
+                        drop(admitted);
+                    });
+                }
                 Err(error) => {
                     if let Some(suppressed) = WARNINGS.admit() {
                         tracing::warn!(%error, suppressed, "cannot accept a connection");
@@ -104,32 +136,55 @@ impl Proxy {
         }
     }
 
-    async fn forward(self: Arc<Self>, socket: TcpStream) {
-        // Fails only if the connection has ended already.
-        let _ = enable_keepalive(&socket);
-        let mut client = match self.acceptor.accept(socket).await {
-            Ok(client) => client,
-            Err(error) => {
-                if let Some(suppressed) = WARNINGS.admit() {
-                    tracing::warn!(%error, suppressed, "rejected a connection");
-                }
-                return;
+    async fn forward(&self, socket: TcpStream, usage: &Usage) -> Result<(), tower::BoxError> {
+        let rejected = |error: &dyn std::fmt::Display| {
+            if let Some(suppressed) = WARNINGS.admit() {
+                tracing::warn!(%error, suppressed, "rejected a connection");
             }
         };
-        if let Some(mut member) = self.connect().await {
-            // An error closes both connections, and the client connects again.
-            let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
+        enable_keepalive(&socket)?;
+        let (requests, mut client) =
+            split(self.acceptor.accept(socket).await.inspect_err(|error| rejected(error))?);
+        let mut requests = BufReader::new(requests);
+        let first =
+            tokio::time::timeout(self.connections.limits.header_timeout, requests.fill_buf()).await??;
+        if first.is_empty() {
+            return Ok(());
+        }
+        let repeats = &self.repeats[self.hasher.hash_one(first) as usize % self.repeats.len()];
+        let unanswered = repeats.try_acquire().inspect_err(|_| {
+            rejected(&"too many equal requests are unanswered, check that --endpoints names members");
+        })?;
+        let (responses, mut member) = split(self.connect().await.ok_or("no member is reachable")?);
+        let send = async {
+            tokio::io::copy(&mut requests, &mut member).await?;
+            member.shutdown().await?;
+            std::future::pending::<io::Result<()>>().await
+        };
+        let receive = async {
+            let mut responses = BufReader::new(responses);
+            responses.fill_buf().await?;
+            drop(unanswered);
+            // The proxy cannot see calls, so an answered connection counts as active.
+            usage.begin_call();
+            tokio::io::copy(&mut responses, &mut client).await?;
+            client.shutdown().await
+        };
+        // The member's close ends the connection, even if the client keeps its side open.
+        tokio::select! {
+            ended = receive => Ok(ended?),
+            ended = send => Ok(ended?),
         }
     }
 
-    /// Keeps the endpoints equal to the member list. `own` is the address of this proxy. Never returns.
-    async fn follow_members(self: Arc<Self>, own: Option<SocketAddr>) {
+    /// Keeps the endpoints equal to the member list. Never returns.
+    async fn follow_members(self: Arc<Self>) {
         let schemes: Vec<Scheme> = self.members.lock().keys().map(|url| url.scheme).collect();
         loop {
             tokio::time::sleep(self.sync_interval).await;
             let listed = tokio::time::timeout(SYNC_TIMEOUT, self.list_members()).await;
             let listed = listed.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            let error = match listed.map(|members| endpoints_of(&members, &schemes, own)) {
+            let error = match listed.map(|members| endpoints_of(&members, &schemes, self.own)) {
                 Ok(urls) if urls.is_empty() => "no member advertises a usable client URL".into(),
                 Ok(urls) => {
                     self.set_endpoints(urls);
@@ -197,22 +252,31 @@ impl Proxy {
 
     async fn dial(&self, url: &ServiceUrl) -> io::Result<Stream> {
         let socket = TcpStream::connect((url.host.as_str(), url.port)).await?;
+        // `is_own` alone would refuse remote members on a machine that may bind foreign addresses.
+        let (local, target) = (socket.local_addr()?, socket.peer_addr()?);
+        if (local.ip() == target.ip() || target.ip().is_loopback()) && is_own(self.own, target) {
+            return Err(io::Error::other("endpoint is this proxy, name a member in --endpoints"));
+        }
         enable_keepalive(&socket)?;
         if url.is_secure() { self.connector.connect(socket, &url.host).await } else { Stream::plain(socket) }
     }
 }
 
+/// Returns whether a connection to `target` reaches the listener at `own`.
+fn is_own(own: Option<SocketAddr>, target: SocketAddr) -> bool {
+    let ip = target.ip().to_canonical();
+    // Only an address of this machine can be bound.
+    let is_local = || std::net::UdpSocket::bind((ip, 0)).is_ok();
+    own.is_some_and(|own| {
+        own.port() == target.port()
+            && (own.ip() == ip || ip.is_unspecified() || own.ip().is_unspecified() && is_local())
+    })
+}
+
 /// Returns the client URLs to forward to. Only the configured `schemes` count, so that a sync never turns TLS off.
 /// Members may advertise the proxy's `own` address, which would make it connect to itself.
 fn endpoints_of(members: &[Member], schemes: &[Scheme], own: Option<SocketAddr>) -> Vec<ServiceUrl> {
-    let is_own = |url: &ServiceUrl| {
-        own.zip(url.bind_ip()).is_some_and(|(own, ip)| {
-            // Only an address of this machine can be bound.
-            let is_local = || std::net::UdpSocket::bind((ip, 0)).is_ok();
-            own.port() == url.port
-                && (own.ip() == ip || ip.is_unspecified() || own.ip().is_unspecified() && is_local())
-        })
-    };
+    let is_own = |url: &ServiceUrl| url.bind_ip().is_some_and(|ip| is_own(own, (ip, url.port).into()));
     let urls = members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);
     urls.filter_map(|url| ServiceUrl::parse(url).ok())
         .filter(|url| schemes.contains(&url.scheme) && !is_own(url))

@@ -66,7 +66,7 @@ impl Cluster {
 /// Checks and sorts peer URLs. Like etcd, it accepts only scheme, host and port. Rejects URLs that peers cannot dial,
 /// because the member would become unreachable after its next disconnect.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
-    let urls = texts.iter().map(|text| {
+    let urls = texts.iter().take(MemberInfo::URLS_MAX + 1).map(|text| {
         let url = ServiceUrl::parse(text).ok()?.to_string();
         let short = url.len() <= MemberInfo::TEXT_BYTES_MAX;
         (short && PeerUrl::parse(&url).is_ok()).then_some(url)

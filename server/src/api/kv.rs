@@ -280,7 +280,7 @@ impl Kv {
         key: &[u8],
         body: bytes::Bytes,
     ) -> Result<Reply, CallError> {
-        self.node.propose_for_key(caller, Some(key), Command::new(kind, body)).await
+        self.node.propose_for_key(caller, key, Command::new(kind, body)).await
     }
 }
 

@@ -9,7 +9,7 @@ use futures_util::stream::{FuturesOrdered, unfold};
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-use crate::limits::too_large;
+use crate::limits::{Charge, current_usage, too_large};
 use crate::member::NodeHandle;
 use crate::wire::{ResponseStream, UNDECODABLE, status, undecodable};
 
@@ -36,6 +36,7 @@ where
         respond,
         stopping,
         in_flight: FuturesOrdered::new(),
+        charge: current_usage().charge(0),
         end: None,
         failed: false,
     };
@@ -68,6 +69,8 @@ struct OrderedResponses<Q, F, W: Future> {
     respond: F,
     stopping: watch::Receiver<bool>,
     in_flight: FuturesOrdered<W>,
+    /// Memory of `in_flight`.
+    charge: Charge,
     /// The stream's final result, returned after the last response. Set when the server stops reading requests.
     end: Option<Result<(), Status>>,
     /// Whether an error was returned, which ends the stream.
@@ -90,6 +93,7 @@ where
 
     async fn next_or_end(&mut self) -> Option<Result<A, Status>> {
         loop {
+            self.charge.set(self.in_flight.len() * size_of::<W>());
             if self.end.is_some() && self.in_flight.is_empty() {
                 return self.end.replace(Ok(()))?.err().map(Err);
             }

@@ -12,6 +12,7 @@ use folkmoot_core::error::Error;
 use folkmoot_core::watch::{CreateRequest, EventSet, WatchFrame};
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::{Stream, StreamExt as _};
+use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use prost::Message as _;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -118,7 +119,12 @@ impl Responses {
                     prev_kv: create.prev_kv,
                     progress_notify: create.progress_notify,
                     fragment: create.fragment,
-                    filters: create.filters,
+                    // A request can repeat its filters millions of times.
+                    filters: [FilterType::Noput, FilterType::Nodelete]
+                        .into_iter()
+                        .map(i32::from)
+                        .filter(|filter| create.filters.contains(filter))
+                        .collect(),
                 };
                 self.stream.create(request, denied);
             }

@@ -20,11 +20,12 @@ use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 use folkmoot_core::node::Reply;
 use folkmoot_core::types::KeyRange;
 use folkmoot_proto::authpb::permission::Type as PermissionType;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
 use crate::config::LogRotation;
-use crate::limits::Client;
+use crate::limits::{Client, Owner, Shares};
 use crate::log::{LogThrottle, RotatedFile, timestamp};
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
@@ -42,8 +43,9 @@ const TEXT_BYTES_MAX: usize = 256;
 pub struct Audit {
     lines: Sender<String>,
     counters: Arc<Counters>,
-    /// Rate-limits lines about denied anonymous requests, which could otherwise rotate everything else out of the log.
-    anonymous: LogThrottle,
+    /// Rate-limits lines about denied requests, which could otherwise rotate everything else out of the log.
+    denials: LogThrottle,
+    denial_shares: Mutex<Shares>,
 }
 
 #[derive(Default)]
@@ -240,21 +242,23 @@ impl Audit {
         std::thread::Builder::new()
             .name("audit".into())
             .spawn(move || write_lines(&file, &queue, &shared))?;
-        Ok(Self { lines, counters, anonymous: LogThrottle::new(1000, Duration::from_secs(60)) })
+        let denials = LogThrottle::new(1000, Duration::from_secs(60));
+        Ok(Self { lines, counters, denials, denial_shares: Mutex::default() })
     }
 
     /// Records `decision`, with the address and certificate of the client that made the current call.
     pub fn record(&self, caller: &Caller, decision: Decision) {
         let user = match caller {
             Caller::User(identity) => Some(show(identity.name.as_bytes())),
-            Caller::Anonymous if decision.is_cheap_denial() && self.anonymous.admit().is_none() => {
-                self.counters.dropped.fetch_add(1, Ordering::Relaxed);
-                return;
-            }
             Caller::Anonymous => None,
             // The member's internal requests are not audited.
             Caller::Member => return,
         };
+        let has_room = |lines, max| self.denial_shares.lock().take(&Owner::current(), lines, max);
+        if decision.is_cheap_denial() && self.denials.admit_if(has_room).is_none() {
+            self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
         let client = Client::current();
         let address = client.as_ref().and_then(|client| client.peer()).map(|peer| peer.to_string());
         let certificate = client.as_ref().and_then(|client| client.certificate());

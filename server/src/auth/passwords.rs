@@ -14,12 +14,11 @@ use folkmoot_core::auth::PasswordHash;
 use folkmoot_core::error::Error;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 use super::idle::preferably_when_idle;
 use crate::config::ClientLimits;
-use crate::limits::{Limit, limited};
+use crate::limits::{FairQueue, Limit, limited, network_of};
 
 /// Maximum wait for a hashing thread. Short enough that the client still has time to try another member.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -54,8 +53,7 @@ impl fmt::Debug for Secret {
 /// Hashes and checks passwords.
 pub struct Passwords {
     cost: u32,
-    threads: Arc<Semaphore>,
-    queue: Arc<Semaphore>,
+    queue: Arc<FairQueue>,
     /// Random key for the password fingerprints in [`Self::known`].
     key: [u8; 32],
     known: Arc<Mutex<HashSet<VerifiedPassword>>>,
@@ -72,8 +70,7 @@ impl Passwords {
         };
         Self {
             cost,
-            threads: Arc::new(Semaphore::new(threads)),
-            queue: Arc::new(Semaphore::new(limits.pending_logins)),
+            queue: FairQueue::for_threads(threads, limits.pending_logins),
             key: rand::random(),
             known: Arc::default(),
             failures: Arc::default(),
@@ -150,15 +147,13 @@ impl Passwords {
         self.run(check).await?
     }
 
-    /// Runs `work` on a blocking thread once a hashing permit is free.
+    /// Runs `work` on a blocking thread when its turn comes.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let place =
-            Arc::clone(&self.queue).try_acquire_owned().map_err(|_| too_many(Limit::PendingLogins))?;
-        let thread = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.threads).acquire_owned()).await;
-        let thread = thread.map_err(|_| too_many(Limit::PendingLogins))?.map_err(|_| Error::Stopped)?;
+        let mut turn = self.queue.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
+        tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
         let work = tokio::task::spawn_blocking(move || {
-            // Hold the permits until the work finishes, even if the call is cancelled.
-            let _held = (place, thread);
+            // Hold the turn until the work finishes, even if the call is cancelled.
+            let _held = turn;
             work()
         });
         work.await.map_err(|_| Error::Stopped)
@@ -196,14 +191,9 @@ struct Counts {
 #[derive(Default)]
 struct Failures(Mutex<HashMap<Source, (Counts, Instant)>>);
 
-/// Returns the key under which an address's failures are summed across all user names. IPv6 addresses are grouped by
-/// /64 network, because one machine can use the whole network.
+/// Returns the key under which an address's failures are summed across all user names.
 fn all_users_of(address: Option<IpAddr>) -> Source {
-    let network = address.map(|address| match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-        address => address,
-    });
-    (network, None)
+    (address.map(network_of), None)
 }
 
 impl Failures {
@@ -333,8 +323,8 @@ mod tests {
     #[tokio::test]
     async fn a_full_queue_refuses_at_once() {
         let passwords = Passwords::new(4, &ClientLimits::default());
-        let _full = passwords.queue.try_acquire_many(100).unwrap();
-        assert_eq!(passwords.hash(secret("x")).await, Err(Error::TooManyRequests));
+        let _full: Vec<_> = (0..100).map(|_| passwords.queue.enter(&[], 0)).collect();
+        assert_eq!(passwords.hash(secret("x")).now_or_never(), Some(Err(Error::TooManyRequests)));
     }
 
     #[test]

@@ -6,10 +6,6 @@ use folkmoot_core::limits;
 
 use super::validate::{ConfigError, refuse};
 
-/// Upper bound for `--max-pending-bytes`. It is half of the limit in `folkmoot-core`, so that small commands still fit
-/// when large ones have reached this bound.
-const PENDING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX / 2;
-
 /// Client limits that have no equivalent in etcd. Each member enforces them locally, before a request enters the log.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
@@ -64,8 +60,6 @@ pub struct ClientLimits {
     pub password_threads: usize,
     /// `--max-pending-proposals`: number of client writes waiting to be applied.
     pub pending_proposals: usize,
-    /// `--max-pending-bytes`: total size of the writes waiting to be applied, counting only those larger than 4 KiB.
-    pub pending_bytes: usize,
     /// `--write-window-bytes`: once this many bytes of writes are in flight, further writes wait in a fair queue.
     pub write_window_bytes: usize,
 }
@@ -96,7 +90,6 @@ impl Default for ClientLimits {
             pending_logins: 100,
             password_threads: 0,
             pending_proposals: limits::PENDING_COMMANDS_MAX,
-            pending_bytes: PENDING_BYTES_MAX,
             write_window_bytes: 4 << 20,
         }
     }
@@ -122,8 +115,8 @@ impl ClientLimits {
             ("max-pending-logins", self.pending_logins, 1, 1_000_000),
             ("password-hash-threads", self.password_threads, 0, 64),
             ("max-pending-proposals", self.pending_proposals, 1, limits::PENDING_COMMANDS_MAX),
-            ("max-pending-bytes", self.pending_bytes, 1 << 20, PENDING_BYTES_MAX),
-            ("write-window-bytes", self.write_window_bytes, 1, ANY),
+            // The last write can overshoot the window, and must still fit the bound of the core.
+            ("write-window-bytes", self.write_window_bytes, 1, limits::PENDING_BYTES_MAX / 2),
         ] {
             if !(min..=max).contains(&value) {
                 let allowed =

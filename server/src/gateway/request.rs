@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 use super::routes::signature;
-use crate::limits::too_large;
+use crate::limits::{Client, Decoding, HEAVY_BYTES, too_large};
 use crate::wire::{Method, frame_message};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -31,23 +31,37 @@ pub struct JsonRequest {
     body: JsonBody,
     method: Method,
     values: Values,
-    /// For a call with a single request: the message or its error, kept until the body ends.
+    /// For a call with a single request: its text or the error, kept until the body ends.
     only: Option<Result<Bytes, Status>>,
     ended: bool,
+    read_frames: usize,
     read_bytes: usize,
+    decoding: Decoding,
+    /// Size of the latest value.
+    text_bytes: usize,
 }
 
 impl JsonRequest {
     /// Wraps the body of a call whose gRPC messages may have up to `limit` bytes.
     pub fn new(body: JsonBody, method: Method, limit: usize) -> Self {
         let values = Values { limit: limit.saturating_mul(TEXT_PER_BYTE), ..Values::default() };
-        Self { body, method, values, only: None, ended: false, read_bytes: 0 }
+        Self {
+            body,
+            method,
+            values,
+            only: None,
+            ended: false,
+            read_frames: 0,
+            read_bytes: 0,
+            decoding: Decoding::new(Client::current()),
+            text_bytes: 0,
+        }
     }
 
-    /// Returns the number of bytes read so far and the number currently buffered.
-    pub fn progress(&self) -> (usize, usize) {
-        let converted = self.only.iter().flatten().map(Bytes::len).sum::<usize>();
-        (self.read_bytes, self.values.begun.len() + converted)
+    /// Returns the numbers of frames and bytes read so far, and the size of the largest buffered value.
+    pub fn progress(&self) -> (usize, usize, usize) {
+        let kept = self.only.iter().flatten().map(Bytes::len).sum::<usize>();
+        (self.read_frames, self.read_bytes, self.text_bytes.max(self.values.begun.len() + kept))
     }
 
     /// Returns whether this is a client-streaming call or a WebSocket, where the client is allowed to idle
@@ -57,7 +71,12 @@ impl JsonRequest {
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BoxError>> {
-        self.body.poll_data(cx).map_ok(|data| data.inspect(|data| self.read_bytes += data.len()))
+        self.body.poll_data(cx).map_ok(|data| {
+            data.inspect(|data| {
+                self.read_frames += 1;
+                self.read_bytes += data.len();
+            })
+        })
     }
 
     /// Converts the first JSON value to the call's only message. As in etcd, the rest of the body is read and
@@ -75,17 +94,22 @@ impl JsonRequest {
                     self.values.next().transpose()
                 }
                 None => Some(self.values.last()),
-            }
-            .map(|text| text.and_then(|text| self.convert(&text)));
+            };
         }
-        Poll::Ready(self.only.take().map(|message| message.map_err(BoxError::from)))
+        let text = self.only.take().transpose()?;
+        self.convert(text, cx).map(Result::transpose).map_err(BoxError::from)
     }
 
     /// Reads the next message of a stream. As in etcd, an invalid value ends the client's side of the stream, without an
     /// error.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
         while !self.ended {
-            match self.values.next().and_then(|text| text.map(|text| self.convert(&text)).transpose()) {
+            let text = if self.decoding.is_idle() { self.values.next() } else { Ok(None) };
+            let message = match text {
+                Ok(text) => ready!(self.convert(text, cx)),
+                Err(status) => Err(status),
+            };
+            match message {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Ok(None) => match ready!(self.poll_data(cx))? {
                     Some(data) => self.values.input = data,
@@ -104,11 +128,18 @@ impl JsonRequest {
         Poll::Ready(None)
     }
 
-    fn convert(&self, text: &[u8]) -> Result<Bytes, Status> {
-        if text.is_empty() {
-            return Ok(frame_message(&()));
+    /// Converts `text`, or without one, the value that is waiting for its turn.
+    fn convert(&mut self, text: Option<Bytes>, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if let Some(text) = text {
+            let request = signature(self.method).request;
+            self.text_bytes = text.len();
+            match text.len() {
+                0 => return Poll::Ready(Ok(Some(frame_message(&())))),
+                1..HEAVY_BYTES => return Poll::Ready(decode(request, &text).map(Some)),
+                bytes => self.decoding.start(bytes, move || decode(request, &text)),
+            }
         }
-        decode(signature(self.method).request, text)
+        self.decoding.poll(cx).map(Option::transpose)
     }
 }
 

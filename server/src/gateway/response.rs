@@ -2,8 +2,7 @@
 
 use std::future::Future as _;
 use std::pin::Pin;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
@@ -14,7 +13,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::{Code, Status};
 
 use super::routes::signature;
-use crate::limits::{Charge, current_usage, held_until_sent};
+use crate::limits::{Charge, Client, Purpose};
 use crate::wire::{Method, PREFIX_BYTES, ResponseBody};
 
 /// A unary response is converted on demand, in chunks of about this size. A single key or value is never split.
@@ -22,10 +21,6 @@ const PART_BYTES: usize = 64 << 10;
 /// A message of a stream is exactly one chunk, as in etcd, because clients such as etcd3gw parse each chunk as one
 /// message. Only a message with more JSON than this is split.
 const LINE_BYTES_MAX: usize = 8 << 20;
-/// While the unsent long lines of all streams exceed this, messages are split after `PART_BYTES`. Otherwise clients
-/// that never read would make memory grow faster than their connections can be closed.
-const UNSENT_LINE_BYTES_MAX: usize = 64 << 20;
-static UNSENT_LINE_BYTES: AtomicUsize = AtomicUsize::new(0);
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -48,7 +43,7 @@ pub async fn convert(
         Some(Ok(part)) => part,
     };
     let body = match body.ended {
-        true => ResponseBody::Plain(held_until_sent(first)),
+        true => ResponseBody::Plain(first),
         false => {
             body.first = Some(first);
             ResponseBody::Json(Box::pin(body))
@@ -127,6 +122,7 @@ struct JsonResponse {
     wire: Bytes,
     /// Charges the buffer behind `wire` to the connection's memory usage.
     charge: Charge,
+    client: Arc<Client>,
     /// The message that is being converted.
     message: Option<Encoder>,
     ended: bool,
@@ -135,13 +131,16 @@ struct JsonResponse {
 impl JsonResponse {
     fn new(source: ResponseBody, method: Method, deadline: Option<Instant>) -> Self {
         let deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
+        let client = Client::current().unwrap_or_else(|| Client::new(None));
+        let purpose = if method.server_streams() { Purpose::Stream } else { Purpose::Response };
         Self {
             source,
             method,
             deadline,
             first: None,
             wire: Bytes::new(),
-            charge: current_usage().charge(0),
+            charge: client.usage().charge_for(purpose, 0),
+            client,
             message: None,
             ended: false,
         }
@@ -153,14 +152,14 @@ impl JsonResponse {
             if self.ended {
                 return Poll::Ready(None);
             }
-            self.charge.raise_to(self.wire.len());
+            let wire_bytes = self.wire.len();
             let part = self.convert()?;
             if self.wire.is_empty() {
                 // Replace `wire`, because even an empty slice keeps its whole buffer alive.
-                (self.wire, self.charge) = (Bytes::new(), self.charge.usage().charge(0));
-            }
-            if self.method.server_streams() && part.len() > PART_BYTES {
-                return Poll::Ready(Some(Ok(Bytes::from_owner(UnsentLine::new(part, &self.charge)))));
+                self.wire = Bytes::new();
+                self.charge.set(0);
+            } else {
+                self.charge.raise_to(wire_bytes);
             }
             if !part.is_empty() {
                 return Poll::Ready(Some(Ok(part.into())));
@@ -193,8 +192,8 @@ impl JsonResponse {
     /// Converts the bytes received so far, up to the end of the message or the size limit of a chunk.
     fn convert(&mut self) -> Result<Vec<u8>, Status> {
         let mut out = Vec::new();
-        let is_whole =
-            self.method.server_streams() && UNSENT_LINE_BYTES.load(Relaxed) < UNSENT_LINE_BYTES_MAX;
+        // With whole lines, clients that never read would make memory grow faster than they can be closed.
+        let is_whole = self.method.server_streams() && self.client.has_member_capacity();
         let limit = if is_whole { LINE_BYTES_MAX } else { PART_BYTES };
         while out.len() < limit {
             let Some(message) = &mut self.message else {
@@ -235,32 +234,6 @@ impl JsonResponse {
             true => Ok(Frame::data(error_line(&status))),
             false => Err(status),
         }
-    }
-}
-
-/// A long line of a stream, which is charged to the connection until it is sent.
-struct UnsentLine {
-    json: Vec<u8>,
-    charge: Charge,
-}
-
-impl UnsentLine {
-    fn new(json: Vec<u8>, connection: &Charge) -> Self {
-        let charge = connection.usage().charge(json.capacity());
-        UNSENT_LINE_BYTES.fetch_add(charge.bytes(), Relaxed);
-        Self { json, charge }
-    }
-}
-
-impl Drop for UnsentLine {
-    fn drop(&mut self) {
-        UNSENT_LINE_BYTES.fetch_sub(self.charge.bytes(), Relaxed);
-    }
-}
-
-impl AsRef<[u8]> for UnsentLine {
-    fn as_ref(&self) -> &[u8] {
-        &self.json
     }
 }
 

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::request::{JsonBody, JsonRequest};
 use super::response::convert;
+use crate::limits::{Purpose, current_usage};
 use crate::wire::{Method, PREFIX_BYTES, ResponseBody, frame_message};
 
 /// Converts a request body. Returns the gRPC messages without length prefixes, and the error that ended it, if any.
@@ -118,7 +119,7 @@ async fn each_message_of_a_stream_is_one_chunk_within_the_memory_limits() {
         chunks.into_iter().map(is_one_value).collect::<Vec<_>>(),
         [true, true, true, true, false, false]
     );
-    let unsent = watch_chunks(&[30; 20]).await;
+    let unsent = current_usage().charge_for(Purpose::Stream, folkmoot_core::limits::UNSENT_BYTES_MAX);
     assert!(watch_chunks(&[30]).await.len() > 1);
     drop(unsent);
     assert_eq!(watch_chunks(&[30]).await.len(), 1);

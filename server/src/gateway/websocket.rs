@@ -19,6 +19,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::request::JsonBody;
+use crate::limits::current_usage;
 use crate::wire::{ResponseBody, plain_text};
 
 /// Appended to the client's key in the response to its handshake (RFC 6455, section 1.3).
@@ -121,11 +122,13 @@ async fn receive(mut requests: SplitStream<Socket>, sender: mpsc::Sender<Bytes>)
 
 /// Sends each line of a response as one message, then closes the socket.
 async fn respond(mut responses: SplitSink<Socket, Message>, mut body: ResponseBody) {
-    let mut text = Vec::new();
+    // The WebSocket library keeps a buffer as large as the longest line.
+    let (mut text, mut charge) = (Vec::new(), current_usage().charge(0));
     while let Some(Ok(frame)) = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
     {
         let data = frame.into_data().unwrap_or_default();
         for part in data.split_inclusive(|byte| *byte == b'\n') {
+            charge.raise_to(data.len() + text.len() + part.len());
             text.extend_from_slice(part);
             if text.pop_if(|byte| *byte == b'\n').is_some()
                 && send(&mut responses, std::mem::take(&mut text)).await.is_err()

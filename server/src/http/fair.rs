@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use crate::limits::IS_RECLAIMING;
+
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const POLL_BYTES_MAX: usize = 16 << 10;
 /// A poll that takes at least this long counts as expensive, however few bytes it read.
@@ -40,8 +42,13 @@ impl PollBudget {
     /// Runs the connection's task. Resets the count before each poll, and joins the queue after an expensive one.
     pub async fn each_poll<F: Future>(&self, task: F) -> F::Output {
         tokio::pin!(task);
+        let mut has_turn = false;
         loop {
             let until_expensive = poll_fn(|cx| {
+                // Otherwise all ready connections would allocate before the closing ones get to run.
+                if !std::mem::take(&mut has_turn) && IS_RECLAIMING.load(Ordering::Relaxed) {
+                    return Poll::Ready(None);
+                }
                 self.0.store(0, Ordering::Relaxed);
                 let start = Instant::now();
                 match task.as_mut().poll(cx) {
@@ -54,6 +61,7 @@ impl PollBudget {
             }
             let _first = EXPENSIVE.with(Arc::clone).lock_owned().await;
             tokio::task::yield_now().await;
+            has_turn = true;
         }
     }
 }

@@ -16,9 +16,8 @@ use tokio::time::Sleep;
 
 use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
 use super::fair::PollBudget;
-use super::serve::CONNECTION_WINDOW_BYTES;
 use crate::config::ClientLimits;
-use crate::limits::{Limit, Usage, limited_for};
+use crate::limits::{Charge, Limit, Usage, limited_for};
 
 // Frame types and flags of RFC 9113, section 6.
 const DATA: u8 = 0;
@@ -28,7 +27,13 @@ const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 const UNKNOWN_TYPES: u8 = 10;
 const FLAG_ACK: u8 = 0x1;
+const FLAG_END_STREAM: u8 = 0x1;
 const FLAG_END_HEADERS: u8 = 0x4;
+
+/// Memory of a decoded header field without its text.
+pub(super) const FIELD_BYTES: usize = 160;
+/// Memory of a stream or an unread frame in h2's tables.
+const SLOT_BYTES: usize = 320;
 
 /// Size of the reply to a ping. The reply to a SETTINGS frame is smaller.
 const PING_REPLY_BYTES: u64 = 17;
@@ -47,6 +52,11 @@ pub struct FrameLimits<S> {
 struct Frames {
     limits: ClientLimits,
     usage: Arc<Usage>,
+    /// The peak size of h2's tables, which never shrink.
+    slots: Charge,
+    /// All trailers so far, each at the largest size. h2 buffers them unseen, and no gRPC client sends any.
+    trailers: Charge,
+    last_stream: u32,
     /// The part of the preface that is still to come; `None` if the connection is not HTTP/2.
     preface: Option<&'static [u8]>,
     /// Header of the current frame, of which `header_bytes` have arrived.
@@ -76,6 +86,9 @@ impl<S> FrameLimits<S> {
         let none = Streak { count: 0, since: Instant::now(), counter: 0 };
         let frames = Frames {
             limits,
+            slots: usage.charge(0),
+            trailers: usage.charge(0),
+            last_stream: 0,
             usage,
             preface: Some(PREFACE),
             header: [0; FRAME_HEADER_BYTES],
@@ -136,9 +149,21 @@ impl Frames {
             // Count frames of unknown type too. h2 discards them, but they stay in memory as long as they share a
             // buffer with unread data.
             DATA | UNKNOWN_TYPES.. => {
-                self.usage.body_queued(self.payload_bytes, CONNECTION_WINDOW_BYTES as usize)
+                // The last frame of a stream is part of its call.
+                let is_extra = self.header[3] == DATA && self.header[4] & FLAG_END_STREAM == 0;
+                let frames = self.usage.body_queued(is_extra.into(), self.payload_bytes);
+                self.slots.raise_to(frames * SLOT_BYTES);
             }
-            HEADERS => self.in_headers = true,
+            HEADERS => {
+                let [.., a, b, c, d] = self.header;
+                let stream = u32::from_be_bytes([a & 0x7f, b, c, d]);
+                if stream <= self.last_stream {
+                    // A field counts as at least 32 bytes (RFC 9113, section 6.5.2).
+                    self.trailers.set(self.trailers.bytes() + self.limits.header_bytes / 32 * FIELD_BYTES);
+                }
+                self.slots.raise_to(self.usage.open_calls() * SLOT_BYTES);
+                (self.in_headers, self.last_stream) = (true, stream.max(self.last_stream));
+            }
             RST_STREAM => return self.count_reset(),
             PING | SETTINGS if self.header[4] & FLAG_ACK == 0 => return self.count_ping(),
             _ => {}
@@ -246,7 +271,7 @@ mod tests {
         for size in 1..begun.len() {
             let mut frames = frames();
             begun.chunks(size).try_for_each(|part| frames.read(part)).unwrap();
-            assert_eq!((frames.usage.memory_bytes(), frames.in_headers), (40, true));
+            assert_eq!((frames.usage.memory_bytes(), frames.in_headers), (40 + 2 * SLOT_BYTES, true));
             frame(CONTINUATION, FLAG_END_HEADERS, 0)
                 .chunks(size)
                 .try_for_each(|part| frames.read(part))

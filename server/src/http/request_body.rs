@@ -17,14 +17,16 @@ use tonic::Status;
 
 use crate::counters::RuntimeMetrics;
 use crate::gateway::JsonRequest;
-use crate::limits::{Charge, Limit, RequestContext, StageTimer, current_usage, limited_for, too_large};
+use crate::limits::{
+    Charge, Client, Decoding, HEAVY_BYTES, Limit, RequestContext, SMALL_BYTES, StageTimer, current_usage,
+    limited_for, too_large,
+};
 use crate::wire::{Messages, Method, PREFIX_BYTES, Received, undecodable};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// Messages below this size are not charged to the connection's memory usage, because the fixed per-call estimate
-/// covers them.
-const CHARGED_BYTES_MIN: usize = 4 << 10;
+/// A message that grows by more than this factor is decompressed in its turn, however small it is.
+const INFLATION_MAX: usize = 8;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -32,6 +34,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct RequestBody {
     source: Source,
     charge: Charge,
+    /// Bytes of memory that one byte of a message can take once it is decoded.
+    growth: usize,
     /// How long the client is allowed to stall mid-body; `None` for a streaming request, which has no limit.
     idle_timeout: Option<Duration>,
     /// Timer that fires when the current stall exceeds `idle_timeout`.
@@ -63,11 +67,16 @@ impl RequestBody {
         let source = match head.headers.get(&GRPC_ENCODING) {
             Some(encoding) if encoding == "gzip" => {
                 head.headers.remove(&GRPC_ENCODING);
-                Source::Gzip(Box::new(Unpacked { body, limit, buffer: BytesMut::new() }))
+                Source::Gzip(Box::new(Unpacked::new(body, limit)))
             }
             _ => Source::Plain(body),
         };
-        Request::from_parts(head, Self::new(source, idle_timeout))
+        let mut body = Self::new(source, idle_timeout);
+        if matches!(method, Some(Method::MemberAdd | Method::MemberUpdate)) {
+            // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
+            body.growth += size_of::<String>() / 2;
+        }
+        Request::from_parts(head, body)
     }
 
     /// Wraps the body of a gateway call.
@@ -82,11 +91,11 @@ impl RequestBody {
     }
 
     fn new(source: Source, idle_timeout: Option<Duration>) -> Self {
-        Self { source, charge: current_usage().charge(0), idle_timeout, idle_until: None }
+        Self { source, charge: current_usage().charge(0), growth: 1, idle_timeout, idle_until: None }
     }
 
-    /// Returns the number of bytes read so far, and how many bytes of the current message are in memory.
-    fn progress(&self) -> (usize, usize) {
+    /// Returns the numbers of frames and bytes read so far, and how many bytes of the current message are in memory.
+    fn progress(&self) -> (usize, usize, usize) {
         match &self.source {
             Source::Plain(body) => body.progress(),
             Source::Gzip(body) => body.body.progress(),
@@ -125,21 +134,22 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let (read_before, _) = self.progress();
+        let (frames_before, read_before, _) = self.progress();
         let frame = match &mut self.source {
-            Source::Plain(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+            Source::Plain(body) => Pin::new(body).poll_frame(cx),
             Source::Gzip(body) => Pin::new(&mut **body).poll_frame(cx),
             Source::Json(body) => Pin::new(&mut **body).poll_frame(cx),
         };
-        let (read, mut message_bytes) = self.progress();
+        let (frames, read, mut message_bytes) = self.progress();
         if read > read_before {
-            self.charge.usage().body_read(read - read_before);
+            self.charge.usage().body_read(frames - frames_before, read - read_before);
             self.idle_until = None;
         }
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             message_bytes = message_bytes.max(frame.data_ref().map_or(0, Bytes::len));
         }
-        if message_bytes >= CHARGED_BYTES_MIN {
+        message_bytes *= self.growth;
+        if message_bytes >= SMALL_BYTES {
             self.charge.raise_to(message_bytes);
         }
         if frame.is_pending() {
@@ -151,53 +161,79 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match &self.source {
             Source::Plain(body) => body.is_end_stream(),
-            Source::Gzip(body) => body.buffer.is_empty() && body.body.is_end_stream(),
+            Source::Gzip(body) => {
+                body.buffer.is_empty() && body.decoding.is_idle() && body.body.is_end_stream()
+            }
             Source::Json(body) => body.is_end_stream(),
         }
     }
 }
 
-/// A body that counts its messages, unless the method is unknown.
+/// A body that counts its messages, unless the method is unknown. The end of a large message waits for its turn, because
+/// a client can complete hundreds of them with one packet.
 struct CountedRequest<B> {
     body: B,
     metrics: Arc<RuntimeMetrics>,
     method: Option<Method>,
     messages: Messages,
+    read_frames: usize,
     read_bytes: usize,
+    decoding: Decoding,
 }
 
 impl<B> CountedRequest<B> {
     fn new(body: B, metrics: &Arc<RuntimeMetrics>, method: Option<Method>) -> Self {
-        Self { body, metrics: Arc::clone(metrics), method, messages: Messages::default(), read_bytes: 0 }
+        // Only a stream is read outside its call.
+        let decoding =
+            Decoding::new(method.filter(|method| method.client_streams()).and_then(|_| Client::current()));
+        Self {
+            body,
+            metrics: Arc::clone(metrics),
+            method,
+            messages: Messages::default(),
+            read_frames: 0,
+            read_bytes: 0,
+            decoding,
+        }
     }
 
-    fn progress(&self) -> (usize, usize) {
-        (self.read_bytes, self.messages.arrived_bytes())
+    fn progress(&self) -> (usize, usize, usize) {
+        (self.read_frames, self.read_bytes, self.messages.arrived_bytes())
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
+impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedRequest<B> {
     type Data = Bytes;
-    type Error = B::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Some(data) = ready!(self.decoding.poll(cx)) {
+            return Poll::Ready(Some(Ok(Frame::data(data?))));
+        }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let (Some(Ok(frame)), Some(method)) = (&frame, self.method)
             && let Some(data) = frame.data_ref()
         {
+            let completed = self.messages.completed_by(data.len());
             let (count, bytes) = self.messages.read(data);
+            self.read_frames += 1;
             self.read_bytes += data.len();
             self.metrics.calls.methods[method as usize].received.add(count);
             self.metrics.calls.received_bytes.add(bytes);
+            if completed >= HEAVY_BYTES {
+                let data = data.clone();
+                self.decoding.start(completed, || Ok(data));
+                return self.poll_frame(cx);
+            }
         }
-        Poll::Ready(frame)
+        Poll::Ready(frame).map_err(Into::into)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.decoding.is_idle() && self.body.is_end_stream()
     }
 }
 
@@ -207,10 +243,15 @@ pub struct Unpacked<B> {
     limit: usize,
     /// Start of the next message.
     buffer: BytesMut,
+    decoding: Decoding,
 }
 
 impl<B> Unpacked<B> {
-    /// Returns the next message if all of it has arrived.
+    fn new(body: B, limit: usize) -> Self {
+        Self { body, limit, buffer: BytesMut::new(), decoding: Decoding::new(Client::current()) }
+    }
+
+    /// Returns the next message if all of it has arrived, unless it must wait for its turn.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let [flag, a, b, c, d, ..] = self.buffer[..] else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -222,7 +263,17 @@ impl<B> Unpacked<B> {
         }
         let framed = self.buffer.split_to(PREFIX_BYTES + length).freeze();
         match flag {
-            1 => unpack(&framed[PREFIX_BYTES..], self.limit).map(Some),
+            1 => {
+                // gzip ends with the size of its content (RFC 1952, section 2.3.1).
+                let declared = framed.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize);
+                let (bytes, limit) = (declared.min(self.limit), self.limit);
+                let work = move || unpack(&framed[PREFIX_BYTES..], bytes, limit);
+                if bytes < HEAVY_BYTES.min(length * INFLATION_MAX) {
+                    return work().map(Some);
+                }
+                self.decoding.start(bytes, work);
+                Ok(None)
+            }
             // Pass the message through. It is either uncompressed or has an invalid flag, which the decoder will
             // reject.
             _ => Ok(Some(framed)),
@@ -243,8 +294,13 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         loop {
-            if let Some(message) = self.next_message()? {
+            if self.decoding.is_idle()
+                && let Some(message) = self.next_message()?
+            {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
+            }
+            if let Some(message) = ready!(self.decoding.poll(cx)) {
+                return Poll::Ready(Some(Ok(Frame::data(message?))));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -260,10 +316,10 @@ where
     }
 }
 
-/// Decompresses a message and adds its gRPC prefix. Fails if it is larger than `limit` bytes.
-fn unpack(compressed: &[u8], limit: usize) -> Result<Bytes, Status> {
+/// Decompresses a message and adds its gRPC prefix. Fails if it is larger than `declared` or `limit` bytes.
+fn unpack(compressed: &[u8], declared: usize, limit: usize) -> Result<Bytes, Status> {
     let mut message = vec![0; PREFIX_BYTES];
-    let mut rest = GzDecoder::new(compressed).take(limit as u64 + 1);
+    let mut rest = GzDecoder::new(compressed).take(declared as u64 + 1);
     let length = rest.read_to_end(&mut message).map_err(|error| {
         Status::internal(format!("grpc: failed to decompress the received message: {error}"))
     })?;
@@ -271,6 +327,9 @@ fn unpack(compressed: &[u8], limit: usize) -> Result<Bytes, Status> {
         return Err(Status::resource_exhausted(format!(
             "grpc: received message after decompression larger than max {limit}"
         )));
+    }
+    if length > declared {
+        return Err(Status::internal("grpc: failed to decompress the received message: wrong size"));
     }
     (&mut message[1..PREFIX_BYTES]).put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     Ok(message.into())
@@ -404,7 +463,7 @@ mod tests {
 
     async fn read(bytes: &[u8], frame_bytes: usize, limit: usize) -> Result<Vec<u8>, String> {
         let body = Frames(bytes.chunks(frame_bytes).map(Bytes::copy_from_slice).collect());
-        let mut unpacked = Unpacked { body, limit, buffer: BytesMut::new() };
+        let mut unpacked = Unpacked::new(body, limit);
         let mut all = Vec::new();
         while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut unpacked).poll_frame(cx)).await {
             let frame = frame.map_err(|error| error.downcast::<Status>().unwrap().message().to_owned())?;
@@ -431,6 +490,8 @@ mod tests {
         assert!(bomb.len() < 1000);
         let refused = read(&bomb, 100, 99_999).await.unwrap_err();
         assert_eq!(refused, "grpc: received message after decompression larger than max 99999");
+        let understated = [&bomb[..bomb.len() - 4], &[9, 0, 0, 0]].concat();
+        assert!(read(&understated, 100, 100_000).await.unwrap_err().ends_with("wrong size"));
         let damaged = read(&framed(1, b"no gzip"), 100, 1000).await.unwrap_err();
         assert!(damaged.starts_with("grpc: failed to decompress"), "{damaged}");
     }

@@ -26,21 +26,22 @@ use prost::Message;
 use tonic::Status;
 use tower::Service as _;
 
+use super::frames::FIELD_BYTES;
 use super::listener::Serves;
 use super::request_body::{RequestBody, decode, receive_bytes};
 use super::sent_body::SentBody;
 use crate::api::{self, caller_of, in_etcds_words};
 use crate::gateway::{self, AccessRules, JsonBody, Security, WebSocket};
 use crate::limits::{
-    Client, Limit, OngoingCall, RequestContext, Usage, WorkLength, held_until_sent, in_background, limited,
-    limited_for, part_until_sent,
+    Client, Limit, OngoingCall, RequestContext, SMALL_BYTES, Usage, WorkLength, current_usage, in_background,
+    limited, limited_for,
 };
 use crate::member::NodeHandle;
 use crate::monitor;
 use crate::read::RangeOutput;
 use crate::wire::{
-    CallError, Method, Pieces, Received, ResponseBody, ResponseStream, ServiceName, failed, frame_message,
-    grpc_response, has_too_many_ops, split_path, status, time_left,
+    CallError, Method, Pieces, Received, ResponseBody, ResponseStream, ServiceName, decoded_bytes, failed,
+    frame_message, grpc_response, has_too_many_ops, split_path, status, time_left,
 };
 
 /// Responses of at least this size are encoded on a blocking thread.
@@ -155,6 +156,11 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         if let Some(method) = method {
             call.begin(method);
         }
+        let fields =
+            request.headers().iter().map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
+        let header_bytes =
+            fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+        call.headers_charge = (header_bytes >= SMALL_BYTES).then(|| self.usage().charge(header_bytes));
         if self.usage().open_calls() >= services.node.settings().config.max_concurrent_streams as usize {
             limited_for(Limit::Streams, self.client.peer());
         }
@@ -341,7 +347,12 @@ impl Services {
                 limited(Limit::TxnOps);
                 Err(status(Error::TooManyOps))
             }
-            Method::Txn => unary(encoded, |txn| self.kv.txn(caller, txn)).await,
+            Method::Txn => {
+                let txn = decode(encoded)?;
+                let bytes = decoded_bytes(&txn.message);
+                let _charge = (bytes >= SMALL_BYTES).then(|| current_usage().charge(bytes));
+                Ok(frame(self.kv.txn(caller, txn).await?).await)
+            }
             Method::Range => {
                 let range = decode(encoded)?.message;
                 let output = self.kv.range_or_pieces(caller, range).await?;
@@ -431,10 +442,10 @@ async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Re
 }
 
 async fn frame<A: Message + 'static>(response: A) -> ResponseBody {
-    ResponseBody::Message(held_until_sent(match response.encoded_len() < LARGE_RESPONSE_BYTES {
+    ResponseBody::Message(match response.encoded_len() < LARGE_RESPONSE_BYTES {
         true => frame_message(&response),
         false => in_background(WorkLength::Short, move || frame_message(&response)).await,
-    }))
+    })
 }
 
 fn is_grpc(request: &Request<Incoming>) -> bool {
@@ -458,13 +469,10 @@ fn refusal(serves: Serves, is_grpc: bool) -> Option<Response<ResponseBody>> {
     }
 }
 
-/// Encodes a stream of messages with their gRPC prefixes. Each message is produced on demand, and counts against the
-/// connection's limit on unread bytes until it is sent.
+/// Encodes a stream of messages with their gRPC prefixes. Each message is produced on demand.
 fn frame_messages<M: Message + 'static>(call: OngoingCall, messages: ResponseStream<M>) -> Pieces {
     Box::pin(unfold((call, messages), |(call, mut messages)| async move {
-        let next =
-            async { Some(messages.next().await?.map(|message| part_until_sent(frame_message(&message)))) };
-        let framed = call.run(next).await?;
+        let framed = call.run(messages.next()).await?.map(|message| frame_message(&message));
         Some((framed, (call, messages)))
     }))
 }

@@ -24,11 +24,6 @@ use crate::member::{NodeHandle, spawn_thread};
 const GRACE: Duration = Duration::from_millis(500);
 /// Pause after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// At the connection limit, a new connection waits for idle ones to be closed. It checks for a free slot at this
-/// interval.
-const CLOSE_PAUSE: Duration = Duration::from_millis(20);
-/// Number of these checks after which the new connection is rejected.
-const CLOSE_CHECKS_MAX: usize = 100;
 /// Metrics listeners accept this many connections beyond `--max-connections`, so that health checks still work.
 const METRICS_CONNECTIONS: usize = 16;
 
@@ -189,30 +184,12 @@ async fn accept_all(
         if second_start.elapsed() >= SECOND {
             (second_start, count) = (Instant::now(), 0);
         }
-        if let Some(admitted) = admit(node, service.serves, &accepted).await {
+        let extra = if service.serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
+        let (table, login_required) = (&node.budgets().connections, node.authenticator().is_enabled());
+        if let Some(admitted) = table.admit_or_evict(accepted.peer(), extra, login_required).await {
             count += 1;
             deal((accepted, admitted, Arc::clone(service)), lanes);
         }
-    }
-}
-
-/// Adds a connection to the table. If the table is full, idle connections are closed first: otherwise a client could
-/// lock all others out at no cost.
-async fn admit(node: &NodeHandle, serves: Serves, accepted: &Accepted) -> Option<Admitted> {
-    let (table, peer) = (&node.budgets().connections, accepted.peer());
-    let extra = if serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
-    match table.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
-        Err(Limit::Connections) => {
-            let is_closing = table.close_idle(Instant::now(), node.authenticator().is_enabled());
-            for _ in 0..if is_closing { CLOSE_CHECKS_MAX } else { 1 } {
-                tokio::time::sleep(CLOSE_PAUSE).await;
-                if let Ok(admitted) = table.admit(peer, extra) {
-                    return Some(admitted);
-                }
-            }
-            None
-        }
-        admitted => admitted.ok(),
     }
 }
 

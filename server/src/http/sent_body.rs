@@ -10,11 +10,8 @@ use http::Response;
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::{Code, Status};
 
-use crate::limits::{Charge, RequestContext, RequestReport};
+use crate::limits::{CallPermit, Charge, Purpose, RequestContext, RequestReport, SMALL_BYTES};
 use crate::wire::{Messages, ResponseBody, final_code};
-
-/// Responses are not charged until they reach this size, because the fixed per-call estimate covers smaller ones.
-const FREE_BYTES: usize = 4 << 10;
 
 /// A response body whose call counts as open until the body is dropped.
 pub struct SentBody {
@@ -22,6 +19,7 @@ pub struct SentBody {
     call: RequestContext,
     /// `None` unless the body consists of gRPC messages.
     messages: Option<Messages>,
+    purpose: Purpose,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
     /// The request's log and trace record. It is emitted once this body and all its bytes have been dropped.
@@ -40,19 +38,29 @@ impl SentBody {
             call.end(final_code(response.headers()));
         }
         let (report, messages) = (response.extensions_mut().remove(), has_grpc_path.then(Messages::default));
-        response.map(|body| Self { body, call, messages, report, sent_bytes: 0 })
+        let purpose = match response.body() {
+            ResponseBody::Message(_) | ResponseBody::Plain(_) if call.permit.is_none() => Purpose::Response,
+            _ => Purpose::Stream,
+        };
+        response.map(|body| Self { body, call, purpose, messages, report, sent_bytes: 0 })
     }
 
     fn track(&mut self, bytes: Bytes) -> Bytes {
+        // The last bytes take the permit with them, so that a small response releases it at once.
+        let is_last = matches!(self.body, ResponseBody::OkTrailer | ResponseBody::End);
+        let permit = if is_last { self.call.permit.take() } else { self.call.permit.clone() };
         self.sent_bytes = self.sent_bytes.saturating_add(bytes.len());
-        if self.sent_bytes < FREE_BYTES {
+        if self.sent_bytes < SMALL_BYTES {
             return bytes;
         }
         if let Some(report) = &self.report {
             report.sent_bytes.store(self.sent_bytes, Relaxed);
         }
+        // Small events stay out of the total of unread bytes, which all threads share.
+        let purpose = if bytes.len() < SMALL_BYTES { Purpose::Work } else { self.purpose };
         Bytes::from_owner(Unsent {
-            _charge: self.call.usage().charge(bytes.len()),
+            _charge: self.call.usage().charge_for(purpose, bytes.len()),
+            _permit: permit,
             _report: self.report.clone(),
             bytes,
         })
@@ -63,6 +71,7 @@ impl SentBody {
 struct Unsent {
     bytes: Bytes,
     _charge: Charge,
+    _permit: Option<CallPermit>,
     _report: Option<Arc<RequestReport>>,
 }
 

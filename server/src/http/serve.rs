@@ -20,7 +20,10 @@ use crate::limits::{Admitted, Client, Limit, Usage, limited_for};
 /// Bytes that a client may send on one stream before the server reads them.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that a client may send on one connection before the server reads them.
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+///
+/// h2 closes a connection that has more than one small unread frame per 512 bytes of this window. Go's client sends a
+/// frame for each message, and a stream's window holds 150,000 of the smallest. The ledger bounds the memory.
+const CONNECTION_WINDOW_BYTES: u32 = 128 << 20;
 
 /// Number of bytes that a new connection must send before the header timeout. This is the length of the HTTP/2 preface.
 /// HTTP/1 requests are longer.

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, WriteBatch};
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::client;
 use super::context::StageTimer;
+use super::fair_queue::FairQueue;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ impl WorkLength {
 
 thread_local! {
     /// Limits how many of this runtime's blocking threads run long work, so that some stay free for short work.
-    static LONG_PERMITS: Arc<Semaphore> = Arc::new(Semaphore::new(limits::LONG_WORK_THREADS));
+    static LONG_WORK: Arc<FairQueue> = FairQueue::for_threads(limits::LONG_WORK_THREADS, usize::MAX);
 }
 
 /// Runs work on a blocking thread and waits for the result. Work that has not started when the caller
@@ -45,7 +45,10 @@ pub async fn in_background<T: Send + 'static>(
     let permit = match length {
         WorkLength::Short => None,
         WorkLength::Long => {
-            Some(LONG_PERMITS.with(Arc::clone).acquire_owned().await.expect("the semaphore is never closed"))
+            let mut turn =
+                LONG_WORK.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
+            turn.started().await;
+            Some(turn)
         }
     };
     let _timer = StageTimer::start(|stages| &mut stages.read);
@@ -212,7 +215,7 @@ mod tests {
         for work in &mut long {
             assert!(work.as_mut().now_or_never().is_none());
         }
-        assert_eq!(LONG_PERMITS.with(|permits| permits.available_permits()), 0, "no long permit is free");
+        assert_eq!(LONG_WORK.with(|queue| queue.queued_connections()), 1, "no long permit is free");
         in_background(WorkLength::Short, || ()).await;
         drop(finish);
         for work in long {

@@ -4,28 +4,21 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use folkmoot_core::limits;
 use folkmoot_tls::{Certificate, Stream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::background::WorkLength;
 use super::context::RequestContext;
 use super::limit::{Limit, limited};
-use super::usage::{Charge, Usage};
+use super::usage::{Charge, Purpose, Usage, unread_bytes};
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
 /// How often a connection that is over its limit checks whether other connections have freed capacity.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Responses below this size are not counted, because the per-connection stream limit already bounds their total.
-const COUNTED_BYTES_MIN: usize = 4 << 10;
-
-/// Unread response bytes across all connections, excluding responses to long-running calls.
-static UNSENT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Resource accounting for one connection.
 pub struct Client {
@@ -38,11 +31,6 @@ pub struct Client {
     /// Permits for streams that hold their key list in memory. Separate from `permits`, because such a stream may also
     /// need one of those permits to produce its next part.
     list_permits: Arc<Semaphore>,
-    unsent_bytes: AtomicUsize,
-    /// Unread bytes of streamed responses. These bytes must not block other calls, because the client may be waiting
-    /// for one of those calls before it reads more of the stream.
-    part_bytes: AtomicUsize,
-    sent: Notify,
     first_in_queue: tokio::sync::Mutex<()>,
     yielding: tokio::sync::Mutex<()>,
 }
@@ -74,9 +62,6 @@ impl Client {
             is_encrypted,
             permits: Arc::new(Semaphore::new(limits::LONG_CALLS_PER_CONNECTION_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LONG_CALLS_PER_CONNECTION_MAX)),
-            unsent_bytes: AtomicUsize::new(0),
-            part_bytes: AtomicUsize::new(0),
-            sent: Notify::new(),
             first_in_queue: tokio::sync::Mutex::default(),
             yielding: tokio::sync::Mutex::default(),
         })
@@ -134,13 +119,12 @@ impl Client {
 
     /// Returns whether the client's unread small responses are below the limit, so that another may be produced.
     pub fn has_response_capacity(&self) -> bool {
-        self.unsent_bytes.load(Ordering::Acquire) < self.unsent_bytes_max()
+        self.usage.balance(Purpose::Response) < self.unsent_bytes_max()
     }
 
     /// Returns whether the client has few enough unread bytes for the next part of a stream to be full-sized.
     pub fn has_part_capacity(&self) -> bool {
-        let bytes = self.unsent_bytes.load(Ordering::Acquire) + self.part_bytes.load(Ordering::Acquire);
-        bytes < self.unsent_bytes_max()
+        self.usage.balance(Purpose::Response) + self.usage.balance(Purpose::Stream) < self.unsent_bytes_max()
     }
 
     /// Waits until [`Self::has_response_capacity`] returns true.
@@ -152,7 +136,7 @@ impl Client {
         // Only one call at a time waits for the notification, so that a sent response does not wake them all.
         let _first = self.first_in_queue.lock().await;
         loop {
-            let sent = self.sent.notified();
+            let sent = self.usage.response_sent.notified();
             if self.has_response_capacity() {
                 return;
             }
@@ -164,16 +148,15 @@ impl Client {
     /// Returns this connection's limit on unread bytes. It drops to a minimum while the total across all connections is
     /// at or above `--max-unread-bytes`.
     fn unsent_bytes_max(&self) -> usize {
-        match UNSENT_BYTES.load(Ordering::Acquire) < self.all_unsent_bytes_max {
+        match self.has_member_capacity() {
             true => self.all_unsent_bytes_max / 4,
             false => limits::UNSENT_BYTES_PER_CONNECTION_MIN,
         }
     }
 
-    fn release(&self, bytes: usize) {
-        self.unsent_bytes.fetch_sub(bytes, Ordering::AcqRel);
-        UNSENT_BYTES.fetch_sub(bytes, Ordering::AcqRel);
-        self.sent.notify_waiters();
+    /// Returns whether the unread bytes of all connections are below `--max-unread-bytes`.
+    pub fn has_member_capacity(&self) -> bool {
+        unread_bytes() < self.all_unsent_bytes_max
     }
 }
 
@@ -238,11 +221,6 @@ impl OngoingCall {
     }
 }
 
-/// Returns the number of response bytes that clients have not read yet, excluding long-running calls.
-pub fn unread_bytes() -> usize {
-    UNSENT_BYTES.load(Ordering::Relaxed)
-}
-
 /// Returns the current call's permit, first waiting to acquire one if necessary; `None` outside a client call.
 pub(super) async fn permit(length: WorkLength) -> Option<CallPermit> {
     let (client, permit) = RequestContext::with(|call| (Arc::clone(&call.client), call.permit.clone()))?;
@@ -258,67 +236,6 @@ pub(super) async fn permit(length: WorkLength) -> Option<CallPermit> {
 /// the call could tie up that resource while it waits for a permit.
 pub async fn acquire_permit() {
     permit(WorkLength::Short).await;
-}
-
-/// Charges a response's bytes to the current call's connection until they are sent or dropped.
-pub fn held_until_sent(bytes: Bytes) -> Bytes {
-    if bytes.len() < COUNTED_BYTES_MIN {
-        return bytes;
-    }
-    let held = RequestContext::with(|call| match call.permit.clone() {
-        Some(permit) => ResponseGuard::CallPermit { _permit: permit },
-        None => {
-            call.client.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
-            UNSENT_BYTES.fetch_add(bytes.len(), Ordering::AcqRel);
-            ResponseGuard::Bytes(Arc::clone(&call.client), bytes.len())
-        }
-    });
-    match held {
-        Some(held) => Bytes::from_owner(ChargedBytes { bytes, _held: held }),
-        None => bytes,
-    }
-}
-
-/// Like [`held_until_sent`], for a part of a streamed response.
-pub fn part_until_sent(bytes: Bytes) -> Bytes {
-    let Some(client) = Client::current().filter(|_| bytes.len() >= COUNTED_BYTES_MIN) else { return bytes };
-    client.part_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
-    UNSENT_BYTES.fetch_add(bytes.len(), Ordering::AcqRel);
-    let held = ResponseGuard::Part(client, bytes.len());
-    Bytes::from_owner(ChargedBytes { bytes, _held: held })
-}
-
-struct ChargedBytes {
-    bytes: Bytes,
-    _held: ResponseGuard,
-}
-
-impl AsRef<[u8]> for ChargedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-enum ResponseGuard {
-    /// Response of a long-running call: holds its permit.
-    CallPermit { _permit: CallPermit },
-    /// Response of any other call: its size in bytes.
-    Bytes(Arc<Client>, usize),
-    /// Part of a streamed response: its size in bytes.
-    Part(Arc<Client>, usize),
-}
-
-impl Drop for ResponseGuard {
-    fn drop(&mut self) {
-        match self {
-            Self::CallPermit { .. } => {}
-            Self::Bytes(client, bytes) => client.release(*bytes),
-            Self::Part(client, bytes) => {
-                client.part_bytes.fetch_sub(*bytes, Ordering::AcqRel);
-                UNSENT_BYTES.fetch_sub(*bytes, Ordering::AcqRel);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -338,7 +255,7 @@ mod tests {
         let response = || {
             call(Arc::clone(&client), async {
                 in_background(WorkLength::Short, || ()).await;
-                held_until_sent(vec![0; COUNTED_BYTES_MIN].into())
+                RequestContext::take()
             })
         };
         let mut unread = Vec::new();
@@ -369,16 +286,15 @@ mod tests {
     #[tokio::test]
     async fn unread_responses_block_further_responses_on_their_connection() {
         let client = Client::new(None);
-        let half = vec![0; client.unsent_bytes_max() / 2];
-        let response = || call(Arc::clone(&client), async { held_until_sent(half.clone().into()) });
-        let one = response().await;
+        let response = || client.usage.charge_for(Purpose::Response, client.unsent_bytes_max() / 2);
+        let one = response();
         client.wait_for_response_capacity().await;
-        let two = response().await;
+        let two = response();
         let mut capacity = Box::pin(client.wait_for_response_capacity());
         assert!(capacity.as_mut().now_or_never().is_none());
         drop(one);
         capacity.await;
         drop(two);
-        assert_eq!(client.unsent_bytes.load(Ordering::Acquire), 0);
+        assert_eq!(client.usage.memory_bytes(), 0);
     }
 }

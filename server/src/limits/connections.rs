@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,8 @@ use folkmoot_storage::{EngineOptions, machine};
 use parking_lot::Mutex;
 
 use super::limit::{Limit, limited_for};
-use super::usage::{Charge, Usage};
+use super::shares::{Owner, Shares};
+use super::usage::{Charge, Usage, heaviest};
 use crate::config::ClientLimits;
 
 /// File descriptors reserved for the log, store snapshots and other uses. The engine's SST files are not included.
@@ -27,10 +27,12 @@ const CONNECTIONS_MIN: usize = 64;
 const MEMORY_BYTES_PER_CONNECTION: u64 = 128 << 10;
 /// A connection that has made no call for this long may be closed to make room for a new one.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// At the connection limit, a new connection checks for a free slot at this interval.
+const CLOSE_PAUSE: Duration = Duration::from_millis(20);
+/// Number of these checks after which the new connection is rejected.
+const CLOSE_CHECKS_MAX: usize = 100;
 /// Grace period for a new connection's handshake and login. Connections younger than this are closed last.
 const NEW_FOR: Duration = Duration::from_secs(1);
-/// Connections that use less memory than this are never closed to free memory.
-const SPARED_BYTES: usize = 128 << 10;
 /// Estimated memory of a watch without its keys.
 const WATCH_BYTES: usize = 512;
 /// Traffic totals from closed connections are kept for at most this many clients.
@@ -41,7 +43,8 @@ pub struct ConnectionTable {
     /// The effective limits. Defaults have been filled in, so the memory and connection limits are never 0.
     pub limits: ClientLimits,
     state: Mutex<State>,
-    watches: AtomicUsize,
+    /// The number of watches, and their shares.
+    watches: Mutex<(usize, Shares)>,
 }
 
 #[derive(Default)]
@@ -100,7 +103,36 @@ impl ConnectionTable {
             usize::try_from(limits.memory_bytes / MEMORY_BYTES_PER_CONNECTION).unwrap_or(usize::MAX);
         limits.connections =
             by_files.min(if limits.connections == 0 { by_memory } else { limits.connections });
-        Arc::new(Self { limits, state: Mutex::default(), watches: AtomicUsize::new(0) })
+        Arc::new(Self { limits, state: Mutex::default(), watches: Mutex::default() })
+    }
+
+    /// Creates the table of a proxy, which has no store, and two sockets for each connection.
+    pub fn of_proxy() -> Arc<Self> {
+        let mut table = Arc::into_inner(Self::new(ClientLimits::default())).expect("is not shared yet");
+        let by_files = machine::open_files_max().saturating_sub(32).max(4) / 2;
+        let by_memory = usize::try_from(table.limits.memory_bytes / MEMORY_BYTES_PER_CONNECTION);
+        table.limits.connections = by_files.min(by_memory.unwrap_or(usize::MAX));
+        Arc::new(table)
+    }
+
+    /// Like [`Self::admit`], but closes other connections if the table is full.
+    pub async fn admit_or_evict(
+        self: &Arc<Self>,
+        peer: Option<SocketAddr>,
+        extra: usize,
+        login_required: bool,
+    ) -> Option<Admitted> {
+        match self.admit(peer, extra).inspect_err(|limit| limited_for(*limit, peer)) {
+            Err(Limit::Connections) => {}
+            admitted => return admitted.ok(),
+        }
+        for _ in 0..if self.evict(Instant::now(), login_required) { CLOSE_CHECKS_MAX } else { 1 } {
+            tokio::time::sleep(CLOSE_PAUSE).await;
+            if let Ok(admitted) = self.admit(peer, extra) {
+                return Some(admitted);
+            }
+        }
+        None
     }
 
     /// Registers a connection until the returned guard is dropped. Allows `extra` connections beyond
@@ -129,24 +161,41 @@ impl ConnectionTable {
         Ok(Admitted { table: Arc::clone(self), number, usage })
     }
 
-    /// Closes a batch of connections to make room. Unused connections go first: those that never made a call or, if
-    /// `login_required` is set, never authenticated. Connections that have been idle for a while go next. Within each
-    /// group, the oldest go first. Connections younger than `NEW_FOR` go last, even if unused. Returns whether any
-    /// connection was selected.
-    pub fn close_idle(&self, now: Instant, login_required: bool) -> bool {
+    /// Closes a batch of connections to make room. Returns whether any connection was selected.
+    ///
+    /// Unused connections go first: those that never made a call or, if `login_required` is set, never authenticated.
+    /// Idle ones go next, and those younger than `NEW_FOR` last. Within each group, the owner with the most connections
+    /// loses its oldest. While these groups are smaller than the reserve, the owner with the most active connections
+    /// loses its newest instead. [`Shares`] cannot decide this in advance, because a new connection has no user yet.
+    fn evict(&self, now: Instant, login_required: bool) -> bool {
         let mut state = self.state.lock();
-        let mut idle = Vec::new();
-        for Row { usage, opened, seen } in state.open.values_mut() {
+        let (mut idle, mut idle_counts) = (Vec::new(), HashMap::<Owner, usize>::new());
+        let mut active = HashMap::<Owner, Vec<_>>::new();
+        for (number, Row { usage, opened, seen }) in &mut state.open {
             let calls = usage.calls.load(Relaxed);
             if calls != seen.0 || usage.open_calls() > 0 {
                 *seen = (calls, now);
             }
             let is_used = calls > 0 && (!login_required || usage.user.get().is_some());
+            let owner = Owner::of(usage);
             if !is_used || now.duration_since(seen.1) >= IDLE_AFTER {
-                idle.push(((now.duration_since(*opened) < NEW_FOR, is_used, *opened), usage));
+                *idle_counts.entry(owner.clone()).or_default() += 1;
+                idle.push(((now.duration_since(*opened) < NEW_FOR, is_used, owner, *number), usage));
+            } else {
+                active.entry(owner).or_default().push((*number, usage));
             }
         }
-        idle.sort_unstable_by_key(|(order, _)| *order);
+        // The reserve gives logins and health checks the time to finish.
+        let missing = (self.limits.connections / 16).max(2).saturating_sub(idle.len());
+        let mut most = active.into_values().max_by_key(Vec::len).unwrap_or_default();
+        if missing > 0 && most.len() > 1 {
+            most.sort_unstable_by_key(|(number, _)| Reverse(*number));
+            most.iter().take(missing.min(most.len() / 2)).for_each(|(_, usage)| usage.close());
+            return true;
+        }
+        idle.sort_by_cached_key(|((is_new, is_used, owner, number), _)| {
+            (*is_new, *is_used, Reverse(idle_counts[owner]), *number)
+        });
         // Close several at once, so that a connection flood does not trigger one scan per connection.
         let old = idle.iter().filter(|((is_new, ..), _)| !is_new).count();
         for (_, usage) in idle.iter().take(old.clamp(1, self.limits.connections.div_ceil(32))) {
@@ -155,29 +204,15 @@ impl ConnectionTable {
         !idle.is_empty()
     }
 
-    /// Closes connections in descending order of memory use. Stops once `excess_bytes` have been freed, or once the
-    /// remaining large connections use at most `kept_bytes` in total.
-    pub fn free_memory(&self, excess_bytes: usize, kept_bytes: usize) {
-        let state = self.state.lock();
-        let sized = state.open.values().map(|row| (row.usage.memory_bytes(), &row.usage));
-        let mut large: Vec<_> = sized
-            .filter(|(bytes, _)| *bytes >= SPARED_BYTES)
-            .map(|(bytes, usage)| (bytes, Arc::clone(usage)))
-            .collect();
-        drop(state);
-        large.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-        let total: usize = large.iter().map(|(bytes, _)| bytes).sum();
-        let mut to_free = excess_bytes.min(total.saturating_sub(kept_bytes));
-        for (bytes, usage) in large {
-            if to_free == 0 {
-                break;
-            }
-            to_free = to_free.saturating_sub(bytes);
-            if !usage.is_closing() {
-                limited_for(Limit::Memory, usage.peer);
-                usage.close();
-            }
+    /// Closes the heaviest connections to free `excess_bytes`, but leaves `kept_bytes` to the others. Returns whether
+    /// any connection is closing.
+    pub fn free_memory(&self, excess_bytes: usize, kept_bytes: usize) -> bool {
+        let accounts: Vec<_> = self.state.lock().open.values().map(|row| Arc::clone(&row.usage)).collect();
+        for usage in heaviest(&accounts, excess_bytes, kept_bytes) {
+            limited_for(Limit::Memory, usage.peer);
+            usage.close();
         }
+        accounts.iter().any(|usage| usage.is_closing())
     }
 
     /// Returns the estimated memory of all connections, in bytes.
@@ -194,13 +229,18 @@ impl ConnectionTable {
         usage: &Arc<Usage>,
         key_bytes: usize,
     ) -> Result<WatchPermit, (Limit, usize)> {
-        let (own, all) = (usage.watches.fetch_add(1, Relaxed), self.watches.fetch_add(1, Relaxed));
-        let permit = WatchPermit { table: Arc::clone(self), charge: usage.charge(WATCH_BYTES + key_bytes) };
         let ClientLimits { watches, watches_per_connection, .. } = self.limits;
-        if own >= watches_per_connection {
+        if usage.watches.load(Relaxed) >= watches_per_connection {
             return Err((Limit::WatchesPerConnection, watches_per_connection));
         }
-        if all >= watches { Err((Limit::Watches, watches)) } else { Ok(permit) }
+        let charge = usage.charge(WATCH_BYTES + key_bytes);
+        let (count, shares) = &mut *self.watches.lock();
+        if !shares.take(&Owner::of(usage), *count, watches) {
+            return Err((Limit::Watches, watches));
+        }
+        *count += 1;
+        usage.watches.fetch_add(1, Relaxed);
+        Ok(WatchPermit { table: Arc::clone(self), charge })
     }
 
     /// Returns the `count` clients with the most calls, the busiest first.
@@ -268,7 +308,9 @@ pub struct WatchPermit {
 
 impl Drop for WatchPermit {
     fn drop(&mut self) {
-        self.table.watches.fetch_sub(1, Relaxed);
+        let (count, shares) = &mut *self.table.watches.lock();
+        *count -= 1;
+        shares.release(&Owner::of(self.charge.usage()));
         self.charge.usage().watches.fetch_sub(1, Relaxed);
     }
 }
@@ -305,27 +347,27 @@ mod tests {
         all[1].usage.begin_call();
         all[1].usage.end_call();
         let now = Instant::now();
-        table.close_idle(now, false);
+        table.evict(now, false);
         assert_eq!(closing(&all), [false, false, true]);
-        table.close_idle(now + IDLE_AFTER, false);
+        table.evict(now + IDLE_AFTER, false);
         assert_eq!(closing(&all), [false, true, true]);
-        table.close_idle(now + IDLE_AFTER, true);
+        table.evict(now + IDLE_AFTER, true);
         assert_eq!(closing(&all), [true; 3]);
     }
 
     #[test]
-    fn memory_is_freed_from_the_largest_connections_and_never_from_small_ones() {
+    fn memory_is_freed_from_the_heaviest_owner_however_small_its_connections_are() {
         let table = ConnectionTable::new(ClientLimits::default());
-        let all = [1, 2, 3].map(|host| table.admit(from(host), 0).unwrap());
+        let all = [1, 2, 3, 3].map(|host| table.admit(from(host), 0).unwrap());
         let charges: Vec<_> =
-            all.iter().zip([1000, 9 << 20, 2 << 20]).map(|(one, bytes)| one.usage.charge(bytes)).collect();
-        table.free_memory(usize::MAX, 11 << 20);
-        assert_eq!(closing(&all), [false; 3]);
+            all.iter().zip([1, 9, 6, 5]).map(|(one, bytes)| one.usage.charge(bytes)).collect();
+        table.free_memory(usize::MAX, 21);
+        assert_eq!(closing(&all), [false; 4]);
         table.free_memory(1, 0);
         table.free_memory(1, 0);
-        assert_eq!(closing(&all), [false, true, false]);
-        table.free_memory(usize::MAX, 0);
-        assert_eq!(closing(&all), [false, true, true]);
+        assert_eq!(closing(&all), [false, false, true, false]);
+        table.free_memory(usize::MAX, 6);
+        assert_eq!(closing(&all), [false, true, true, false]);
         drop(charges);
         assert_eq!(table.memory_bytes(), 0);
     }

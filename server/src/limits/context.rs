@@ -31,13 +31,15 @@ tokio::task_local! {
 pub struct RequestContext {
     pub(super) client: Arc<Client>,
     /// Taken when the call first runs background work.
-    pub(super) permit: Option<CallPermit>,
+    pub permit: Option<CallPermit>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
     /// The encoded request, for log lines; empty unless it belongs to the `KV` service.
     pub request: Bytes,
     /// Memory of the decoded request, until the response begins.
     pub charge: Option<Charge>,
+    /// Memory of large headers, until the call ends.
+    pub headers_charge: Option<Charge>,
     stages: Stages,
     /// Counters of the runtime; `None` for work on a part of a response, which is not a request of its own.
     metrics: Option<Arc<RuntimeMetrics>>,
@@ -67,6 +69,7 @@ impl RequestContext {
             user: None,
             request: Bytes::new(),
             charge: None,
+            headers_charge: None,
             stages: Stages::default(),
             metrics: None,
             method: None,
@@ -98,7 +101,7 @@ impl RequestContext {
     /// If there is no current context.
     pub fn take() -> Self {
         let mut context = CURRENT.with(RefCell::take).expect("a request has one response");
-        (context.permit, context.charge, context.request) = (None, None, Bytes::new());
+        (context.charge, context.request) = (None, Bytes::new());
         context
     }
 
@@ -140,6 +143,10 @@ impl RequestContext {
     /// logged once the response has been sent. For a watch or keepalive stream, the report covers only the stream's
     /// setup.
     pub fn answered(&mut self, response: &mut Response<ResponseBody>) {
+        if !matches!(response.body(), ResponseBody::Message(_) | ResponseBody::Pieces(_)) {
+            // A stream may stay open indefinitely.
+            self.permit = None;
+        }
         let (message, is_large) = match response.body() {
             ResponseBody::Message(framed) => (Some(framed), framed.len() >= TIMED_BYTES_MIN),
             body => (None, matches!(body, ResponseBody::Pieces(_) | ResponseBody::Messages(_))),

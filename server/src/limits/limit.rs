@@ -87,8 +87,6 @@ limits! {
     PendingLogins = "pending_logins" "--max-pending-logins",
     /// Requests that wait for the core thread, or to be applied.
     PendingRequests = "pending_requests" "--max-pending-proposals",
-    /// Bytes of commands that are not applied yet.
-    PendingBytes = "pending_bytes" "--max-pending-bytes",
     /// Time that a write spends in the fair write queue.
     WriteWindow = "write_window" "--write-window-bytes",
 }

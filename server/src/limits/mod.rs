@@ -13,39 +13,40 @@ mod connections;
 mod context;
 mod copies;
 mod copy_writer;
+mod decoding;
+mod fair_queue;
 mod limit;
 mod report;
+mod shares;
 mod usage;
-mod write_queue;
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
 use crate::config::Config;
 
 pub use background::{DropInBackground, WorkLength, in_background, read_in_background};
 pub use client::{
-    CallPermit, Client, OngoingCall, acquire_permit, call_of_stream, despite_cancellation, held_until_sent,
-    part_until_sent, step_of_stream, unread_bytes,
+    CallPermit, Client, OngoingCall, acquire_permit, call_of_stream, despite_cancellation, step_of_stream,
 };
 pub use connections::{Admitted, ConnectionTable, WatchPermit};
 pub use context::{CommitTimer, RequestContext, StageTimer, current_usage};
 pub use copies::{Copies, CopyPermit, StoreCopy};
 pub use copy_writer::CopyWriter;
+pub use decoding::{Decoding, HEAVY_BYTES};
+pub use fair_queue::{FairQueue, Turn, WriteCounts};
 pub use limit::{Limit, exceeded, limited, limited_count, limited_for, too_large};
 pub use report::RequestReport;
-pub use usage::{Charge, Usage};
-pub use write_queue::{WriteCounts, WritePermit, WriteQueue};
+pub use shares::{Owner, Shares, network_of};
+pub use usage::{Charge, IS_RECLAIMING, Purpose, SMALL_BYTES, Usage, unread_bytes};
 
 /// The finite resources that the clients of one member share.
 pub struct Budgets {
-    /// Byte budget for large commands. A command holds one permit per byte until it is applied.
-    pub byte_budget: Arc<Semaphore>,
-    /// Limits the number of pending client commands. Each holds one permit until it is applied.
-    pub proposals: Arc<Semaphore>,
+    /// Shares of `--max-leases`.
+    pub leases: parking_lot::Mutex<Shares>,
     /// Fair queue in which client writes wait when too many bytes are already in flight.
-    pub writes: Arc<WriteQueue>,
+    pub writes: Arc<FairQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
     /// Copies of the store for `Maintenance.Snapshot`.
@@ -58,9 +59,12 @@ impl Budgets {
     /// Creates the budgets that `config` sets.
     pub fn new(config: &Config) -> Self {
         Self {
-            byte_budget: Arc::new(Semaphore::new(config.limits.pending_bytes)),
-            proposals: Arc::new(Semaphore::new(config.limits.pending_proposals)),
-            writes: WriteQueue::new(config.limits.write_window_bytes, config.write_prefixes.clone()),
+            leases: parking_lot::Mutex::default(),
+            writes: FairQueue::new(
+                config.limits.write_window_bytes,
+                config.limits.pending_proposals,
+                config.write_prefixes.clone(),
+            ),
             connections: ConnectionTable::new(config.limits),
             copies: Copies::default(),
             whole_store: Arc::default(),

@@ -5,9 +5,11 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tonic::Code;
 use tracing::Level;
 
+use super::shares::{Owner, Shares};
 use super::usage::Charge;
 use crate::counters::{RequestSpan, Stages};
 use crate::log::{LogThrottle, timestamp};
@@ -15,6 +17,7 @@ use crate::wire::{CODES, Method, describe};
 
 /// Throttles slow-request warnings. On an overloaded member every request is slow, and logging each would add load.
 static WARNINGS: LogThrottle = LogThrottle::new(100, Duration::from_secs(1));
+static WARNING_SHARES: Mutex<Shares> = Mutex::new(Shares::new());
 
 /// The report on an answered request. Dropping it writes the log line and ends the span.
 pub struct RequestReport {
@@ -76,7 +79,8 @@ impl Drop for RequestReport {
                 )
             };
         }
-        match (took >= self.slow).then(|| WARNINGS.admit()).flatten() {
+        let has_room = |lines, max| WARNING_SHARES.lock().take(&Owner::of(self.charge.usage()), lines, max);
+        match (took >= self.slow).then(|| WARNINGS.admit_if(has_room)).flatten() {
             Some(suppressed) => log!(Level::WARN, suppressed),
             None => log!(Level::DEBUG, 0),
         }

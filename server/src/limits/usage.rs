@@ -1,7 +1,9 @@
-//! Resources that one connection uses: calls, watches and memory.
+//! The ledger: one account for each connection, with its calls, watches and memory.
 //!
-//! Memory use is an estimate. It only needs to be accurate enough to choose which connections to close.
+//! Memory that a client causes is a [`Charge`] on its account. The rest of the resident memory is the member's own. The
+//! accounts decide which connections are closed, and the resident memory decides how many (decision 30).
 
+use std::collections::{BinaryHeap, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -9,10 +11,40 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
+use super::shares::Owner;
+
 /// Estimated memory of an open call without its messages: task, headers and HTTP/2 stream.
 const CALL_BYTES: usize = 8 << 10;
 
-/// Counters of one connection. Its runtime writes them, and any thread may read them.
+/// The part of [`CALL_BYTES`] that covers each of small headers, a small request and a small response.
+pub const SMALL_BYTES: usize = 4 << 10;
+/// Size of the read buffer that one unread frame can keep alive.
+const FRAME_BUFFER_BYTES: usize = 32 << 10;
+
+/// Sum of [`Purpose::Response`] and [`Purpose::Stream`] over all accounts.
+static UNREAD_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Set by the memory thread while the process is above its limit and closing connections have yet to free their memory.
+pub static IS_RECLAIMING: AtomicBool = AtomicBool::new(false);
+
+/// Returns the number of response bytes that clients have not read yet.
+pub fn unread_bytes() -> usize {
+    UNREAD_BYTES.load(Relaxed)
+}
+
+/// The use of charged memory. Each byte has one purpose.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// Requests, watches and work in progress.
+    Work,
+    /// Unread responses, for which further reads of the connection wait.
+    Response,
+    /// Unread parts of streams and long responses. They delay no call, because the client may be waiting for that call
+    /// before it reads on.
+    Stream,
+}
+
+/// The account of one connection. Its runtime writes them, and any thread may read them.
 #[derive(Debug, Default)]
 pub struct Usage {
     /// Address of the client; `None` on a Unix socket.
@@ -29,10 +61,13 @@ pub struct Usage {
     pub sent_bytes: AtomicU64,
     pub(super) watches: AtomicUsize,
     open_calls: AtomicUsize,
-    /// Sum of all [`Charge`]s.
-    charged_bytes: AtomicUsize,
+    /// Sum of the [`Charge`]s for each [`Purpose`].
+    balances: [AtomicUsize; 3],
+    /// Notified when a [`Purpose::Response`] is released.
+    pub(super) response_sent: Notify,
     /// Request body bytes that the HTTP/2 layer has buffered and no call has read yet.
     queued_bytes: AtomicUsize,
+    queued_frames: AtomicUsize,
     is_closing: AtomicBool,
     closing: Notify,
 }
@@ -46,8 +81,12 @@ impl Usage {
     /// Returns the estimated memory that closing the connection would free, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.open_calls.load(Relaxed) * CALL_BYTES
-            + self.charged_bytes.load(Relaxed)
+            + self.balances.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>()
             + self.queued_bytes.load(Relaxed)
+    }
+
+    pub(super) fn balance(&self, purpose: Purpose) -> usize {
+        self.balances[purpose as usize].load(Relaxed)
     }
 
     /// Returns the number of calls in progress.
@@ -65,24 +104,37 @@ impl Usage {
         if self.open_calls.fetch_sub(1, Relaxed) == 1 {
             // No calls are left, so the HTTP/2 layer has discarded any unread request bodies.
             self.queued_bytes.store(0, Relaxed);
+            self.queued_frames.store(0, Relaxed);
         }
     }
 
     /// Charges `bytes` of memory to the connection until the returned guard is dropped.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        let mut charge = Charge { usage: Arc::clone(self), bytes: 0 };
+        self.charge_for(Purpose::Work, bytes)
+    }
+
+    /// Like [`Self::charge`], for any purpose.
+    pub fn charge_for(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Charge {
+        let mut charge = Charge { usage: Arc::clone(self), purpose, bytes: 0 };
         charge.raise_to(bytes);
         charge
     }
 
-    /// Counts bytes of a request body that HTTP/2 has buffered. Flow control keeps the total below `window_bytes`.
-    pub fn body_queued(&self, bytes: usize, window_bytes: usize) {
-        self.queued_bytes.store((self.queued_bytes.load(Relaxed) + bytes).min(window_bytes), Relaxed);
+    /// Counts parts of request bodies that HTTP/2 is about to buffer. Returns the number of buffered frames.
+    pub fn body_queued(&self, frames: usize, bytes: usize) -> usize {
+        let frames = self.queued_frames.load(Relaxed) + frames;
+        self.queued_frames.store(frames, Relaxed);
+        self.queued_bytes.store(self.queued_bytes.load(Relaxed) + bytes, Relaxed);
+        frames
     }
 
-    /// Subtracts request body bytes that a call has read from the buffered total.
-    pub fn body_read(&self, bytes: usize) {
-        self.queued_bytes.store(self.queued_bytes.load(Relaxed).saturating_sub(bytes), Relaxed);
+    /// Subtracts the parts that a call has read.
+    pub fn body_read(&self, frames: usize, bytes: usize) {
+        let frames = self.queued_frames.load(Relaxed).saturating_sub(frames);
+        self.queued_frames.store(frames, Relaxed);
+        // HTTP/2 silently discards the bodies of refused calls. The bound keeps them from adding up.
+        let bound = (frames + self.open_calls()) * FRAME_BUFFER_BYTES;
+        self.queued_bytes.store(self.queued_bytes.load(Relaxed).saturating_sub(bytes).min(bound), Relaxed);
     }
 
     /// Signals the connection's task to close the connection.
@@ -101,9 +153,40 @@ impl Usage {
     }
 }
 
+/// Selects connections to close, each time the heaviest one of the heaviest [`Owner`]. Stops once `excess_bytes` will be
+/// freed, or once the remaining connections use at most `kept_bytes`.
+pub(super) fn heaviest(accounts: &[Arc<Usage>], mut excess_bytes: usize, kept_bytes: usize) -> Vec<&Usage> {
+    let mut owners = HashMap::<Owner, BinaryHeap<_>>::new();
+    for (index, usage) in accounts.iter().enumerate() {
+        match usage.is_closing() {
+            true => excess_bytes = excess_bytes.saturating_sub(usage.memory_bytes()),
+            false => owners.entry(Owner::of(usage)).or_default().push((usage.memory_bytes(), index)),
+        }
+    }
+    // A connection ranks by the memory that its owner has left when its turn comes.
+    let (mut ranked, mut total) = (BinaryHeap::new(), 0_usize);
+    for connections in owners.into_values() {
+        let mut left = 0;
+        for (bytes, index) in connections.into_sorted_vec() {
+            left += bytes;
+            ranked.push((left, bytes, index));
+        }
+        total += left;
+    }
+    let (goal, mut selected) = (total.saturating_sub(excess_bytes).max(kept_bytes), Vec::new());
+    while total > goal
+        && let Some((_, bytes, index)) = ranked.pop()
+    {
+        total -= bytes;
+        selected.push(&*accounts[index]);
+    }
+    selected
+}
+
 /// Memory charged to a connection until this value is dropped.
 pub struct Charge {
     usage: Arc<Usage>,
+    purpose: Purpose,
     bytes: usize,
 }
 
@@ -111,8 +194,23 @@ impl Charge {
     /// Raises the charge to `bytes`, unless it is higher already.
     pub fn raise_to(&mut self, bytes: usize) {
         if bytes > self.bytes {
-            self.usage.charged_bytes.fetch_add(bytes - self.bytes, Relaxed);
-            self.bytes = bytes;
+            self.set(bytes);
+        }
+    }
+
+    /// Changes the charge to `bytes`.
+    pub fn set(&mut self, bytes: usize) {
+        // Atomic additions wrap, so this also subtracts.
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        if change == 0 {
+            return;
+        }
+        self.usage.balances[self.purpose as usize].fetch_add(change, Relaxed);
+        if self.purpose != Purpose::Work {
+            UNREAD_BYTES.fetch_add(change, Relaxed);
+        }
+        if self.purpose == Purpose::Response && bytes == 0 {
+            self.usage.response_sent.notify_waiters();
         }
     }
 
@@ -129,8 +227,6 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.usage.charged_bytes.fetch_sub(self.bytes, Relaxed);
-        }
+        self.set(0);
     }
 }

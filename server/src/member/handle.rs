@@ -11,7 +11,7 @@ use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 use folkmoot_storage::{DataDir, DirIdentity, EngineSlot};
-use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use super::inbox::Inbox;
 use super::published::Published;
@@ -24,14 +24,13 @@ use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
 use crate::counters::{Metrics, RuntimeMetrics};
 use crate::limits::{
-    Budgets, CommitTimer, Limit, StageTimer, WritePermit, current_usage, despite_cancellation, exceeded,
-    limited,
+    Budgets, CommitTimer, Limit, Owner, StageTimer, Turn, despite_cancellation, exceeded, limited,
 };
 use crate::member::peer::Peers;
 use crate::member::watch::{HubHandle, WakeQueue, WatchStream};
 use crate::wire::CallError;
 
-/// Commands up to this size bypass [`Budgets::byte_budget`], unless the watch hub is falling behind.
+/// A command up to this size leaves the write queue when its call is cancelled. This saves an allocation per write.
 const SMALL_COMMAND_BYTES: usize = 4096;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
@@ -247,35 +246,35 @@ impl NodeHandle {
     /// The command's own error; `TooManyRequests` if too much work is pending; `Stopped`. After `Timeout` or
     /// `DeadlineExceeded` the command may still take effect.
     pub async fn propose(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
-        // The fair write queue groups commands by key prefix. Lease grants and revocations have no key, so they share a
-        // placeholder prefix. Other commands skip the fair queue.
-        let key = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke).then_some(&b"\0leases/"[..]);
+        // Commands without a key share placeholder prefixes.
+        let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
+        let key: &[u8] = if is_lease { b"\0leases/" } else { b"\0others/" };
         self.propose_for_key(caller, key, command).await
     }
 
-    /// Like [`Self::propose`]. If `key` is given, the command goes through the fair write queue, where it counts
-    /// against the share of that key's prefix.
+    /// Like [`Self::propose`]. In the write queue, the command counts against the share of the prefix of `key`.
     pub async fn propose_for_key(
         &self,
         caller: &Caller,
-        key: Option<&[u8]>,
+        key: &[u8],
         command: Command,
     ) -> Result<Reply, CallError> {
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
         let decision = audit.map(|_| Decision::of_command(&command));
-        let permits = match self.admit(caller, key, &command).await {
-            Ok(permits) => permits,
+        let arrived = Instant::now();
+        let turn = match self.admit(caller, key, &command, arrived).await {
+            Ok(turn) => turn,
             Err(error) => return self.audited(caller, decision, Err(error)),
         };
         if decision.is_none() && command.body.len() <= SMALL_COMMAND_BYTES {
-            return self.replicate(caller, command).await;
+            return self.replicate(caller, command, arrived).await;
         }
-        // The command takes effect even if its call is cancelled, so it must keep its permits and be audited.
+        // The command takes effect even if its call is cancelled, so it must keep its turn and be audited.
         let (node, caller) = (self.clone(), caller.clone());
         despite_cancellation(async move {
-            let _permits = permits;
-            let result = node.replicate(&caller, command).await;
+            let _turn = turn;
+            let result = node.replicate(&caller, command, arrived).await;
             node.audited(&caller, decision, result)
         })
         .await
@@ -302,15 +301,16 @@ impl NodeHandle {
         result
     }
 
-    /// Checks a command against the limits of this member. Returns the permits to hold until it is applied.
+    /// Checks a command against the limits of this member. Returns the turn to hold until it is applied.
     async fn admit(
         &self,
         caller: &Caller,
-        key: Option<&[u8]>,
+        key: &[u8],
         command: &Command,
-    ) -> Result<([Option<OwnedSemaphorePermit>; 2], Option<WritePermit>), CallError> {
+        arrived: Instant,
+    ) -> Result<Option<Turn>, CallError> {
         if *caller == Caller::Member {
-            return Ok(Default::default());
+            return Ok(None);
         }
         if command.body.len() > self.settings().config.max_request_bytes {
             limited(Limit::RequestBytes);
@@ -323,22 +323,33 @@ impl NodeHandle {
             self.authenticator().check_user(caller)?;
         }
         self.check_count(command.kind)?;
-        let Ok(pending) = Arc::clone(&self.shared.budgets.proposals).try_acquire_owned() else {
+        let Some(mut turn) = self.shared.budgets.writes.enter(key, command.body.len()) else {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests.into());
         };
-        let connection = || Arc::as_ptr(&current_usage()).addr() as u64;
-        let mut share = key.map(|key| self.shared.budgets.writes.enter(connection, key, command.body.len()));
-        if let Some(share) = &mut share
-            && !share.start_within(self.settings().request_timeout).await
-        {
-            limited(Limit::WriteWindow);
-            return Err(Error::TooManyRequests.into());
+        if turn.is_queued() || self.shared.hub.is_behind() {
+            let started = async {
+                turn.started().await;
+                while self.shared.hub.is_behind() {
+                    tokio::time::sleep(HUB_PAUSE).await;
+                }
+            };
+            // A write that started just before its deadline would time out with an unknown outcome.
+            let latest = arrived + self.settings().request_timeout * 3 / 4;
+            if tokio::time::timeout_at(latest.into(), started).await.is_err() {
+                limited(Limit::WriteWindow);
+                return Err(Error::TooManyRequests.into());
+            }
         }
-        Ok(([Some(pending), self.reserve_bytes(command.body.len()).await?], share))
+        Ok(Some(turn))
     }
 
-    async fn replicate(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+    async fn replicate(
+        &self,
+        caller: &Caller,
+        command: Command,
+        arrived: Instant,
+    ) -> Result<Reply, CallError> {
         // While authentication is disabled, commands have no caller, so that members of older versions can read them.
         let command = match self.authenticator().is_enabled() {
             true => command.by(caller.clone()),
@@ -347,7 +358,7 @@ impl NodeHandle {
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);
-        let result = self.submit(|slot| Input::Propose { slot, command }).await;
+        let result = self.submit(arrived, |slot| Input::Propose { slot, command }).await;
         if !matches!(result, Err(WaitEnd::Expired)) {
             counted.answered(result.is_ok());
         }
@@ -369,7 +380,11 @@ impl NodeHandle {
             Kind::RoleAdd => (Limit::Roles, self.authenticator().load().roles().count(), self.limits().roles),
             _ => return Ok(()),
         };
-        if count < max { Ok(()) } else { Err(exceeded(limit, max)) }
+        let has_room = match kind {
+            Kind::LeaseGrant => self.shared.budgets.leases.lock().take(&Owner::current(), count, max),
+            _ => count < max,
+        };
+        if has_room { Ok(()) } else { Err(exceeded(limit, max)) }
     }
 
     /// Returns the timeout error for a write that has waited since `since`.
@@ -382,32 +397,6 @@ impl NodeHandle {
             election: Duration::from_millis(self.settings().config.election_ms),
         };
         wait.timeout(self.member_id(), &status.members(), |id| self.shared.peers.connected(id))
-    }
-
-    /// Applies backpressure to a command. Waits for the watch hub to catch up, then reserves a large command's size
-    /// from the byte budget. Small commands are normally limited only by count.
-    ///
-    /// # Errors
-    /// `TooManyRequests` if the wait exceeds the request timeout.
-    async fn reserve_bytes(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, CallError> {
-        if bytes <= SMALL_COMMAND_BYTES && !self.shared.hub.is_behind() {
-            return Ok(None);
-        }
-        let units = u32::try_from(bytes.min(self.limits().pending_bytes)).unwrap_or(u32::MAX);
-        let byte_budget = async {
-            while self.shared.hub.is_behind() {
-                tokio::time::sleep(HUB_PAUSE).await;
-            }
-            Arc::clone(&self.shared.budgets.byte_budget).acquire_many_owned(units).await
-        };
-        match tokio::time::timeout(self.settings().request_timeout, byte_budget).await {
-            Ok(Ok(permit)) => Ok(Some(permit)),
-            Ok(Err(_)) => Err(CallError::Request(Error::Stopped)),
-            Err(_) => {
-                limited(Limit::PendingBytes);
-                Err(CallError::Request(Error::TooManyRequests))
-            }
-        }
     }
 
     /// Waits until a read of the published state is linearizable.
@@ -467,7 +456,7 @@ impl NodeHandle {
 
     /// Moves leadership to `target`.
     pub async fn transfer_leader(&self, target: MemberId) -> Result<(), CallError> {
-        match self.submit(|slot| Input::TransferLeader { slot, target }).await {
+        match self.submit(Instant::now(), |slot| Input::TransferLeader { slot, target }).await {
             Ok(_) => Ok(()),
             Err(WaitEnd::Failed(error)) => Err(CallError::Request(error)),
             Err(WaitEnd::Expired) => Err(CallError::Request(Error::LeaderTransferTimeout)),
@@ -480,21 +469,21 @@ impl NodeHandle {
     }
 
     async fn submit_with_timeout(&self, input: impl FnOnce(Slot) -> Input) -> Result<Reply, CallError> {
-        in_time(self.submit(input).await)
+        in_time(self.submit(Instant::now(), input).await)
     }
 
     /// Sends a request that only the leader can answer. Returns `NoLeader`, as etcd does, if it times
     /// out without a leader.
     async fn submit_to_lessor(&self, input: impl FnOnce(Slot) -> Input) -> Result<Reply, CallError> {
-        self.submit(input).await.map_err(|end| match end {
+        self.submit(Instant::now(), input).await.map_err(|end| match end {
             WaitEnd::Failed(error) => CallError::Request(error),
             WaitEnd::Expired if self.status().leader().is_none() => CallError::Request(Error::NoLeader),
             WaitEnd::Expired => CallError::Request(Error::Timeout),
         })
     }
 
-    async fn submit(&self, input: impl FnOnce(Slot) -> Input) -> Result<Reply, WaitEnd> {
-        submit(&self.reply_queue, &self.shared.inbox, || self.requested.notify_one(), input).await
+    async fn submit(&self, since: Instant, input: impl FnOnce(Slot) -> Input) -> Result<Reply, WaitEnd> {
+        submit(&self.reply_queue, &self.shared.inbox, since, || self.requested.notify_one(), input).await
     }
 }
 

@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 /// Maximum number of queued client requests. Far more than the core thread processes in one iteration, so the queue
 /// fills only if that thread hangs.
 pub const WAITING_REQUESTS_MAX: usize = 65_536;
-/// Bytes of commands that may wait for the core thread.
+/// Bytes of peer messages that may wait for the core thread.
 pub const WAITING_BYTES_MAX: usize = limits::PENDING_BYTES_MAX;
 
 /// Reason why a request was refused.
@@ -38,7 +38,6 @@ pub struct Inbox {
 #[derive(Default)]
 struct Queues {
     requests: Vec<Input>,
-    request_bytes: usize,
     completions: Vec<Input>,
     /// Total size of the peer messages, which share the completion queue.
     peer_bytes: usize,
@@ -57,14 +56,9 @@ impl Inbox {
         if queues.closed {
             return Err(Refused::Closed);
         }
-        let bytes = match &input {
-            Input::Propose { command, .. } => command.body.len(),
-            _ => 0,
-        };
-        if queues.requests.len() >= WAITING_REQUESTS_MAX || queues.request_bytes + bytes > WAITING_BYTES_MAX {
+        if queues.requests.len() >= WAITING_REQUESTS_MAX {
             return Err(Refused::Full);
         }
-        queues.request_bytes += bytes;
         queues.requests.push(input);
         Ok(())
     }
@@ -111,7 +105,6 @@ impl Inbox {
         }
         into.append(&mut queues.completions);
         into.append(&mut queues.requests);
-        queues.request_bytes = 0;
         queues.peer_bytes = 0;
         !queues.closed
     }

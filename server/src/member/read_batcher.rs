@@ -61,7 +61,9 @@ impl ReadBatcher {
             let mut request = Box::pin(async move {
                 let start = Instant::now();
                 let (replies, inbox) = (&batcher.reply_queue, &batcher.inbox);
-                let result = submit(replies, inbox, || inbox.wake(), |slot| Input::ReadIndex { slot }).await;
+                let result =
+                    submit(replies, inbox, Instant::now(), || inbox.wake(), |slot| Input::ReadIndex { slot })
+                        .await;
                 batcher.metrics.read_index(start.elapsed(), result.is_ok());
                 batcher.reply_queue.end_all(&slots, &result);
             });

@@ -81,14 +81,18 @@ impl ReplyQueue {
 
     /// Takes a slot for a request. Dropping the [`Wait`] frees it.
     pub fn wait(&self) -> Wait<'_> {
+        self.wait_since(Instant::now())
+    }
+
+    fn wait_since(&self, since: Instant) -> Wait<'_> {
         let mut waiters = self.waiters.lock();
         let stopped = waiters.stopped;
         let index = waiters.free.pop().unwrap_or_else(|| {
-            waiters.entries.push(Entry { generation: 0, since: Instant::now(), state: State::Free });
+            waiters.entries.push(Entry { generation: 0, since, state: State::Free });
             u32::try_from(waiters.entries.len() - 1).expect("requests of one process are fewer than 2^32")
         });
         let entry = &mut waiters.entries[index as usize];
-        entry.since = Instant::now();
+        entry.since = since;
         entry.state = match stopped {
             false => State::Waiting(None),
             true => State::Ended(Err(WaitEnd::Failed(Error::Stopped))),
@@ -238,17 +242,19 @@ impl Drop for Wait<'_> {
     }
 }
 
-/// Sends a request to the core and waits for the reply. `wake` must cause a call of [`Inbox::wake`].
+/// Sends a request to the core and waits for the reply. `wake` must cause a call of [`Inbox::wake`]. The request
+/// timeout counts from `since`.
 ///
 /// # Errors
 /// The core's own error; `TooManyRequests` if the inbox is full; `Stopped`; [`WaitEnd::Expired`].
 pub async fn submit(
     reply_queue: &ReplyQueue,
     inbox: &Inbox,
+    since: Instant,
     wake: impl FnOnce(),
     input: impl FnOnce(Slot) -> Input,
 ) -> Result<Reply, WaitEnd> {
-    let wait = reply_queue.wait();
+    let wait = reply_queue.wait_since(since);
     match inbox.request(input(wait.slot())) {
         Ok(()) => {
             wake();
@@ -302,9 +308,9 @@ mod tests {
 
     #[tokio::test]
     async fn an_old_request_times_out() {
-        let queue = ReplyQueue::new(0);
-        let wait = queue.wait();
-        queue.expire_older(Instant::now() + Duration::from_secs(7), Duration::from_secs(7));
+        let (queue, since) = (ReplyQueue::new(0), Instant::now());
+        let wait = queue.wait_since(since);
+        queue.expire_older(since + Duration::from_secs(7), Duration::from_secs(7));
         assert_eq!(wait.await, Err(WaitEnd::Expired));
     }
 

@@ -14,7 +14,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use super::table::METRICS;
 use super::text::write_metric;
 use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics};
-use crate::limits::{Client, acquire_permit, held_until_sent, unread_bytes};
+use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};
 use crate::os::ProcessUsage;
 use crate::wire::ResponseBody;
@@ -166,7 +166,7 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
         return response;
     };
     metrics.scrapes.increment();
-    let mut response = Response::new(ResponseBody::Plain(held_until_sent(text)));
+    let mut response = Response::new(ResponseBody::Plain(text));
     response.headers_mut().insert(header::CONTENT_TYPE, TEXT_FORMAT);
     response
 }

@@ -10,7 +10,7 @@ use futures_util::stream::unfold;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::limits::{DropInBackground, OngoingCall, WorkLength, held_until_sent, read_in_background};
+use crate::limits::{DropInBackground, OngoingCall, WorkLength, read_in_background};
 use crate::member::NodeHandle;
 use crate::wire::{PREFIX_BYTES, Pieces, status};
 
@@ -96,11 +96,7 @@ impl Remainder {
             let piece = encode_next(&mut listing, reader);
             (listing, piece)
         });
-        // Run this in the call's context, so that each piece keeps the call's permit held until it has been sent.
-        let read = async {
-            let (listing, piece) = read.await;
-            (listing, piece.map(held_until_sent))
-        };
+        // Run this in the call's context, so that each piece uses the call's permit.
         let (listing, piece) = call.run(read).await;
         match piece {
             Ok(piece) if piece.is_empty() && records_bytes == 0 => None,

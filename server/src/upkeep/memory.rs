@@ -1,9 +1,10 @@
 //! Keeps the process below `--max-memory-bytes`, and returns unused memory to the system.
 
 use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::limits::{ConnectionTable, Limit, limited};
+use crate::limits::{ConnectionTable, IS_RECLAIMING, Limit, limited};
 use crate::os::{resident_bytes, trim_c_library};
 
 /// Assumed worst-case memory growth caused by clients, in bytes per millisecond. The next check is scheduled before
@@ -31,15 +32,18 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
             resident = resident_bytes();
         }
         if let Some(excess) = resident.checked_sub(limit) {
-            // The store alone may exceed the limit, so let clients keep a small share of memory. Reclaim that share too
+            // The store alone may exceed the limit, so let clients keep a small share of memory. Shrink that share
             // only if the process risks being killed, that is, if it is far over the limit and still growing.
             let is_growing = resident > previous + (1 << 20);
             let is_urgent = excess >= limit / 8 && is_growing;
             // While memory is growing, free more than the excess: a connection closes only when its task is next
             // polled, and other connections keep allocating until then.
             let to_free = if is_growing { 4 * excess } else { excess };
-            table.free_memory(size(to_free), if is_urgent { 0 } else { size(limit / 32) });
+            let kept = limit / if is_urgent { 128 } else { 32 };
+            IS_RECLAIMING.store(table.free_memory(size(to_free), size(kept)), Relaxed);
             limited(Limit::Memory);
+        } else {
+            IS_RECLAIMING.store(false, Relaxed);
         }
         previous = resident;
         let pause_ms = (limit.saturating_sub(resident) / GROWTH_BYTES_PER_MS).clamp(10, 1000);

@@ -232,6 +232,11 @@ impl Messages {
         self.length - self.missing
     }
 
+    /// Returns the size of the incomplete message if `bytes` more complete it, and otherwise 0.
+    pub fn completed_by(&self, bytes: usize) -> usize {
+        if (1..=bytes).contains(&self.missing) { self.length } else { 0 }
+    }
+
     /// Returns the number of messages that start in this frame, and the frame's size excluding length prefixes.
     pub fn read(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut count, mut bytes) = (0, 0);

@@ -12,4 +12,4 @@ pub use grpc::{
 };
 pub use method::{Method, ServiceName, split_path};
 pub use status::{CODES, CallError, UNDECODABLE, cancel_reason, status, undecodable, without_code};
-pub use txn_size::has_too_many_ops;
+pub use txn_size::{decoded_bytes, has_too_many_ops};

@@ -2,6 +2,8 @@
 //! operation takes two bytes on the wire but a hundred times as many once decoded.
 
 use folkmoot_core::limits::TXN_DEPTH_MAX;
+use folkmoot_proto::etcdserverpb::TxnRequest;
+use folkmoot_proto::etcdserverpb::request_op::Request;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// The total number of operations, across all branches and nesting levels, is limited to `--max-txn-ops` times this
@@ -12,6 +14,15 @@ const TOTAL_FACTOR: usize = 64;
 pub fn has_too_many_ops(encoded: &[u8], ops_max: usize) -> bool {
     let total_max = ops_max.saturating_mul(TOTAL_FACTOR);
     encoded.len() / 2 > total_max && count(encoded, 1, &mut { total_max }).is_none()
+}
+
+/// Returns the memory of a decoded transaction without its keys and values, in bytes.
+pub fn decoded_bytes(txn: &TxnRequest) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Request::RequestTxn(inner)) => size_of_val(op) + decoded_bytes(inner),
+        _ => size_of_val(op),
+    });
+    size_of_val(&txn.compare[..]) + ops.sum::<usize>()
 }
 
 /// Subtracts the number of operations from `left`. Returns `None` if `left` runs out or the nesting is too deep.
@@ -46,8 +57,7 @@ fn messages_in(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_proto::etcdserverpb::request_op::Request;
-    use folkmoot_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+    use folkmoot_proto::etcdserverpb::{PutRequest, RequestOp};
     use prost::Message as _;
 
     use super::*;

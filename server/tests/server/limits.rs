@@ -21,10 +21,12 @@ use crate::metrics::{metrics, value};
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The HPACK-encoded headers of a Put call.
 const PUT_FIELDS: &[u8] = b"\x83\x86\x01\x01a\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 fn with_limits(change: impl FnOnce(&mut ClientLimits)) -> TestServer {
@@ -107,6 +109,67 @@ async fn incomplete_requests_time_out_and_idle_watches_do_not() {
     assert!(answers[0].contains("request is incomplete"), "{answers:?}");
     assert_counted(&server, &["slow_headers", "slow_bodies"]).await;
     assert_eq!(watcher.next().await.events.len(), 1);
+}
+
+/// Each input is small, and takes megabytes in the member. The store alone exceeds the limit.
+#[tokio::test]
+async fn memory_is_charged_by_what_a_request_causes() {
+    let _store = std::hint::black_box(vec![1_u8; 80 << 20]);
+    let server = with_limits(|limits| {
+        (limits.memory_bytes, limits.connections) = (64 << 20, 64);
+        (limits.header_timeout, limits.idle_timeout) = (Duration::from_secs(3600), Duration::from_secs(3600));
+    });
+    let mut watcher = server.watcher().await;
+    watcher.create(watch_key("still")).await;
+    let fields = b"\0\x01x\0".repeat(440);
+    let calls = |frames: &dyn Fn(u32) -> Vec<u8>| (1..100).step_by(2).flat_map(frames).collect::<Vec<_>>();
+    let urls = [&[0, 0, 0, 0x1f, 0x40][..], &b"\x0a\0".repeat(4000)].concat();
+    for sent in [
+        calls(&|id| frame(HEADERS, END_HEADERS, id, &[PUT_FIELDS, &fields].concat())),
+        calls(&|id| {
+            [call(id, "Watch/Watch"), frame(HEADERS, END_HEADERS | END_STREAM, id, &fields)].concat()
+        }),
+        calls(&|id| [call(id, "Cluster/MemberAdd"), frame(DATA, 0, id, &urls)].concat()),
+        stalled_watches(20_000),
+    ] {
+        until_closed(&server, &[GREETING, &sent].concat()).await;
+    }
+    assert_counted(&server, &["memory"]).await;
+    assert_eq!(watcher.next().await.events.len(), 1);
+}
+
+fn call(stream: u32, method: &str) -> Vec<u8> {
+    let path = format!("/etcdserverpb.{method}");
+    let fields = [
+        &b"\x83\x86\x01\x01a\x04"[..],
+        &[path.len() as u8],
+        path.as_bytes(),
+        b"\x0f\x10\x10application/grpc",
+    ];
+    frame(HEADERS, END_HEADERS, stream, &fields.concat())
+}
+
+/// Creates watches with a frame for each. The window for responses is 0, so the member leaves most frames unread.
+fn stalled_watches(count: usize) -> Vec<u8> {
+    let create = frame(DATA, 0, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01k");
+    let acknowledge = frame(SETTINGS, 1, 0, &[]);
+    [acknowledge, frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), call(1, "Watch/Watch"), create.repeat(count)]
+        .concat()
+}
+
+#[tokio::test]
+async fn a_stream_may_fill_its_window_with_tiny_frames() {
+    let server = with_limits(|limits| limits.header_timeout = Duration::from_secs(3600));
+    let mut stream = TcpStream::connect(server.addr()).await.unwrap();
+    let mut received = Vec::new();
+    // The first round trip makes the member announce its windows.
+    let flood = stalled_watches(100_000);
+    for (sent, ping) in [(GREETING, b"greeting"), (&flood[..], b"all read")] {
+        stream.write_all(&[sent, &frame(PING, 0, 0, ping)].concat()).await.unwrap();
+        while !received.windows(8).any(|bytes| bytes == ping) {
+            assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
+        }
+    }
 }
 
 #[tokio::test]

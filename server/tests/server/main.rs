@@ -20,4 +20,5 @@ mod process;
 mod recipes;
 mod restore;
 mod security;
+mod shares;
 mod watch;

@@ -112,7 +112,7 @@ async fn an_unread_response_over_http_1_counts_as_memory_of_its_connection() {
     // These responses are larger than any socket buffer.
     stalled.write_all("GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n".repeat(400).as_bytes()).await.unwrap();
     let is_counted =
-        |text: String| value(&text, "folkmoot_memory_bytes{part=\"calls\"}") > text.len() as f64 * 0.9;
+        |text: String| value(&text, "folkmoot_memory_bytes{part=\"answers\"}") > text.len() as f64 * 0.9;
     let counted = async {
         while !is_counted(metrics(&server).await) {
             tokio::time::sleep(Duration::from_millis(10)).await;

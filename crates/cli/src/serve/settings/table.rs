@@ -302,8 +302,6 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.password_threads, text);
         "max-pending-proposals" "N" "65536" "Writes that may wait to be applied, at most 65536"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.pending_proposals, text);
-        "max-pending-bytes" "BYTES" "33554432" "Size of the large writes that may wait to be applied, at most 32 MiB"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.pending_bytes, text);
         "write-window-bytes" "BYTES" "4194304" "Size of the writes in flight, plus 2 KiB each, above which connections and prefixes take turns"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.write_window_bytes, text);
         "write-prefixes" "PREFIX,..." "/registry/events/,/registry/leases/,/registry/minions/,/registry/pods/" "Key prefixes whose writes have a fair share and metrics of their own"

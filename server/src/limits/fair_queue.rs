@@ -1,8 +1,10 @@
-//! Shares the Raft log's throughput fairly among clients and key prefixes.
+//! The queue in which clients take turns: for the Raft log, and for the threads of logins and of long reads.
 //!
-//! A write is proposed immediately as long as the total size of in-flight writes is below a limit, the *window*. Once
-//! the window is full, writes wait in this queue, because they can no longer be reordered after entering the log. The
-//! queue uses self-clocked fair queueing (Golestani, 1994). A *flow* consists of the queued writes from one connection
+//! A write, or other work, starts immediately as long as the total size in flight is below a limit, the *window*. Once
+//! the window is full, writes wait here, because they can no longer be reordered after entering the log. The queue uses
+//! self-clocked fair queueing (Golestani, 1994) on two levels: among [`Owner`]s, and among the flows of one owner.
+//!
+//! A *flow* consists of the queued writes from one connection
 //! to one key prefix. A write's cost is multiplied by its connection's flow count or its prefix's flow count, whichever
 //! is larger. As a result, a prefix cannot get a larger share by being written through many connections, nor can a
 //! connection by writing to many prefixes.
@@ -16,6 +18,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use super::context::RequestContext;
+use super::shares::{Owner, Shares};
 
 /// Fixed overhead added to the size of each write, in bytes.
 const WRITE_BYTES: usize = 2048;
@@ -31,9 +36,10 @@ pub struct WriteCounts {
     pub waited: Duration,
 }
 
-/// A member's fair write queue. See the module documentation.
-pub struct WriteQueue {
+/// A fair queue. See the module documentation.
+pub struct FairQueue {
     window_bytes: usize,
+    pending_max: usize,
     prefixes: Vec<String>,
     hasher: RandomState,
     state: Mutex<State>,
@@ -47,24 +53,38 @@ type Position = (u128, u64);
 #[derive(Default)]
 struct State {
     in_flight_bytes: usize,
-    /// Virtual finish time of the most recently dequeued write.
+    /// Writes that are queued or in flight.
+    pending_count: usize,
+    shares: Shares,
+    /// Virtual finish time of the most recent turn of an owner.
     clock: u128,
     arrivals: u64,
+    schedule: BTreeMap<Position, Owner>,
+    owners: HashMap<Owner, Flows>,
+    /// One entry per configured prefix, and one for the others.
+    counts: Vec<WriteCounts>,
+}
+
+/// The queued writes of one owner; never empty.
+#[derive(Default)]
+struct Flows {
+    /// Key in [`State::schedule`].
+    position: Position,
+    /// Virtual finish time of the most recently dequeued write.
+    clock: u128,
     /// The flows, ordered by the virtual finish time of their oldest write. Later writes get a finish time only when
     /// they are scheduled, so a flow is not charged for writes that time out before then.
     schedule: BTreeMap<Position, FlowId>,
     flows: HashMap<FlowId, Flow>,
     flows_of_connection: HashMap<u64, usize>,
     flows_of_prefix: HashMap<u64, usize>,
-    /// One entry per configured prefix, and one for the others.
-    counts: Vec<WriteCounts>,
 }
 
 #[derive(Default)]
 struct Flow {
     /// Queued writes by their order of arrival; never empty.
     writes: BTreeMap<u64, Queued>,
-    /// Key in [`State::schedule`].
+    /// Key in [`Flows::schedule`].
     position: Position,
 }
 
@@ -77,45 +97,58 @@ struct Queued {
 }
 
 /// A write that is queued or in flight. Drop it when the write is applied or abandoned.
-pub struct WritePermit {
-    queue: Arc<WriteQueue>,
+pub struct Turn {
+    queue: Arc<FairQueue>,
+    owner: Owner,
     bytes: usize,
     queued: Option<(FlowId, u64, oneshot::Receiver<()>)>,
 }
 
-impl WriteQueue {
-    /// Creates a queue. Each of `prefixes` gets a share and counters of its own.
-    pub fn new(window_bytes: usize, prefixes: Vec<String>) -> Arc<Self> {
+impl FairQueue {
+    /// Creates a queue for `pending_max` writes. Each of `prefixes` gets a share and counters of its own.
+    pub fn new(window_bytes: usize, pending_max: usize, prefixes: Vec<String>) -> Arc<Self> {
         let state = State { counts: vec![WriteCounts::default(); prefixes.len() + 1], ..State::default() };
-        Arc::new(Self { window_bytes, prefixes, hasher: RandomState::new(), state: Mutex::new(state) })
+        Arc::new(Self {
+            window_bytes,
+            pending_max,
+            prefixes,
+            hasher: RandomState::new(),
+            state: Mutex::new(state),
+        })
     }
 
-    /// Registers a write of `bytes` to `key`. `connection` is called only if the write must queue.
-    pub fn enter(
-        self: &Arc<Self>,
-        connection: impl FnOnce() -> u64,
-        key: &[u8],
-        bytes: usize,
-    ) -> WritePermit {
+    /// Creates a queue that runs `threads` pieces of work at once. They enter without a key or a size.
+    pub fn for_threads(threads: usize, pending_max: usize) -> Arc<Self> {
+        Self::new(threads * WRITE_BYTES, pending_max, Vec::new())
+    }
+
+    /// Registers the current call's write of `bytes` to `key`. Returns `None` if its owner's share is used up.
+    pub fn enter(self: &Arc<Self>, key: &[u8], bytes: usize) -> Option<Turn> {
+        let connection = RequestContext::with(|call| Arc::as_ptr(call.usage()).addr() as u64);
+        self.enter_as(Owner::current(), connection.unwrap_or(0), key, bytes)
+    }
+
+    fn enter_as(self: &Arc<Self>, owner: Owner, connection: u64, key: &[u8], bytes: usize) -> Option<Turn> {
         let matching =
             self.prefixes.iter().enumerate().filter(|(_, prefix)| key.starts_with(prefix.as_bytes()));
         let configured = matching.max_by_key(|(_, prefix)| prefix.len());
         let (counts, bytes) = (configured.map_or(self.prefixes.len(), |(at, _)| at), bytes + WRITE_BYTES);
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
+        if !state.shares.take(&owner, state.pending_count, self.pending_max) {
+            return None;
+        }
+        state.pending_count += 1;
         state.counts[counts].writes += 1;
         let queued = if state.in_flight_bytes < self.window_bytes {
             state.in_flight_bytes += bytes;
             None
         } else {
             let prefix = configured.map_or_else(|| default_prefix(key), |(_, prefix)| prefix.as_bytes());
-            let (flow, (start, started)) = ((connection(), self.hasher.hash_one(prefix)), oneshot::channel());
-            Some((
-                flow,
-                state.push(flow, Queued { bytes, counts, since: Instant::now(), _start: start }),
-                started,
-            ))
+            let (flow, (start, started)) = ((connection, self.hasher.hash_one(prefix)), oneshot::channel());
+            let write = Queued { bytes, counts, since: Instant::now(), _start: start };
+            Some((flow, state.push(&owner, flow, write), started))
         };
-        WritePermit { queue: Arc::clone(self), bytes, queued }
+        Some(Turn { queue: Arc::clone(self), owner, bytes, queued })
     }
 
     /// Returns the counters by configured prefix. The empty prefix stands for all other writes.
@@ -125,7 +158,7 @@ impl WriteQueue {
 
     /// Returns the number of connections that have queued writes.
     pub fn queued_connections(&self) -> usize {
-        self.state.lock().flows_of_connection.len()
+        self.state.lock().owners.values().map(|flows| flows.flows_of_connection.len()).sum()
     }
 }
 
@@ -137,17 +170,57 @@ fn default_prefix(key: &[u8]) -> &[u8] {
 
 impl State {
     /// Queues a write and returns its number.
-    fn push(&mut self, id: FlowId, write: Queued) -> u64 {
+    fn push(&mut self, owner: &Owner, id: FlowId, write: Queued) -> u64 {
         self.arrivals += 1;
         self.counts[write.counts].queued += 1;
+        let flows = self.owners.entry(owner.clone()).or_default();
+        if flows.flows.is_empty() {
+            flows.position = (self.clock + write.bytes as u128, self.arrivals);
+            self.schedule.insert(flows.position, owner.clone());
+        }
+        flows.push(id, self.arrivals, write);
+        self.arrivals
+    }
+
+    /// Removes the write whose turn it is.
+    fn pop(&mut self) -> Option<Queued> {
+        let ((finish, _), owner) = self.schedule.pop_first()?;
+        let flows = self.owners.get_mut(&owner)?;
+        let ((flow_finish, _), id) = flows.schedule.pop_first()?;
+        (self.clock, flows.clock) = (finish, flow_finish);
+        let number = *flows.flows[&id].writes.keys().next()?;
+        let write = self.remove(&owner, id, number)?;
+        if let Some(flows) = self.owners.get_mut(&owner) {
+            flows.schedule(id);
+            flows.position = (finish + write.bytes as u128, number);
+            self.schedule.insert(flows.position, owner);
+        }
+        Some(write)
+    }
+
+    /// Removes a write, unless it has left the queue.
+    fn remove(&mut self, owner: &Owner, id: FlowId, number: u64) -> Option<Queued> {
+        let flows = self.owners.get_mut(owner)?;
+        let write = flows.remove(id, number)?;
+        self.counts[write.counts].queued -= 1;
+        self.counts[write.counts].waited += write.since.elapsed();
+        if flows.flows.is_empty() {
+            self.schedule.remove(&flows.position);
+            self.owners.remove(owner);
+        }
+        Some(write)
+    }
+}
+
+impl Flows {
+    fn push(&mut self, id: FlowId, number: u64, write: Queued) {
         let flow = self.flows.entry(id).or_default();
-        flow.writes.insert(self.arrivals, write);
+        flow.writes.insert(number, write);
         if flow.writes.len() == 1 {
             *self.flows_of_connection.entry(id.0).or_default() += 1;
             *self.flows_of_prefix.entry(id.1).or_default() += 1;
             self.schedule(id);
         }
-        self.arrivals
     }
 
     /// Gives a flow its next turn, if it has more writes.
@@ -159,21 +232,10 @@ impl State {
         self.schedule.insert(flow.position, id);
     }
 
-    /// Removes the write whose turn it is.
-    fn pop(&mut self) -> Option<Queued> {
-        let ((finish, _), id) = self.schedule.pop_first()?;
-        self.clock = finish;
-        let write = self.remove(id, *self.flows[&id].writes.keys().next()?);
-        self.schedule(id);
-        write
-    }
-
     /// Removes a write, unless it has left the queue.
     fn remove(&mut self, id: FlowId, number: u64) -> Option<Queued> {
         let flow = self.flows.get_mut(&id)?;
         let write = flow.writes.remove(&number)?;
-        self.counts[write.counts].queued -= 1;
-        self.counts[write.counts].waited += write.since.elapsed();
         if flow.writes.is_empty() {
             self.schedule.remove(&flow.position);
             self.flows.remove(&id);
@@ -187,25 +249,36 @@ impl State {
     }
 }
 
-impl WritePermit {
-    /// Waits until the write may enter the log. Returns `false` after `timeout`.
-    pub async fn start_within(&mut self, timeout: Duration) -> bool {
-        if let Some((.., started)) = &mut self.queued
-            && tokio::time::timeout(timeout, started).await.is_ok()
-        {
+impl Turn {
+    /// Returns whether the work had to queue, and [`Self::started`] has not returned yet.
+    pub fn is_queued(&self) -> bool {
+        self.queued.is_some()
+    }
+
+    /// Waits until the work may start.
+    pub async fn started(&mut self) {
+        if let Some((.., started)) = &mut self.queued {
+            // The signal is the drop of the sender.
+            let _ = started.await;
             self.queued = None;
         }
-        self.queued.is_none()
     }
 }
 
-impl Drop for WritePermit {
+impl Drop for Turn {
     fn drop(&mut self) {
         // Dropping `started` wakes the writers. It is declared before the lock guard, so that this happens after the
         // lock is released.
         let mut started = Vec::new();
         let mut state = self.queue.state.lock();
-        if self.queued.as_ref().and_then(|(flow, number, _)| state.remove(*flow, *number)).is_none() {
+        state.pending_count -= 1;
+        state.shares.release(&self.owner);
+        if self
+            .queued
+            .as_ref()
+            .and_then(|(flow, number, _)| state.remove(&self.owner, *flow, *number))
+            .is_none()
+        {
             state.in_flight_bytes -= self.bytes;
         }
         while state.in_flight_bytes < self.queue.window_bytes
@@ -223,16 +296,22 @@ mod tests {
 
     use super::*;
 
-    fn has_started(permit: &WritePermit) -> bool {
+    fn write(queue: &Arc<FairQueue>, user: usize, connection: u64, key: &[u8], bytes: usize) -> Turn {
+        queue.enter_as(Owner::User(user.to_string().into()), connection, key, bytes).unwrap()
+    }
+
+    fn has_started(permit: &Turn) -> bool {
         let Some((flow, number, _)) = &permit.queued else { return true };
-        permit.queue.state.lock().flows.get(flow).is_none_or(|flow| !flow.writes.contains_key(number))
+        let state = permit.queue.state.lock();
+        let flow = state.owners.get(&permit.owner).and_then(|flows| flows.flows.get(flow));
+        flow.is_none_or(|flow| !flow.writes.contains_key(number))
     }
 
     #[test]
     fn a_flow_does_not_pay_for_abandoned_writes() {
-        let queue = WriteQueue::new(1, Vec::new());
-        let mut others: Vec<_> = (0..10).map(|_| queue.enter(|| 1, b"a/", 0)).collect();
-        let mut own: Vec<_> = (0..1000).map(|_| queue.enter(|| 2, b"b/", 0)).collect();
+        let queue = FairQueue::new(1, usize::MAX, Vec::new());
+        let mut others: Vec<_> = (0..10).map(|_| write(&queue, 0, 1, b"a/", 0)).collect();
+        let mut own: Vec<_> = (0..1000).map(|_| write(&queue, 0, 2, b"b/", 0)).collect();
         own.drain(..999);
         others.drain(..2);
         assert!(has_started(&own[0]));
@@ -241,8 +320,8 @@ mod tests {
     /// Queues 1,000 writes, followed by a write from connection 0 to `/r/pods/a`. Returns how many writes start before
     /// the last one.
     fn writes_ahead(flood: impl Fn(u64) -> (u64, String)) -> usize {
-        let queue = WriteQueue::new(1, Vec::new());
-        let enter = |(connection, key): (u64, String)| queue.enter(|| connection, key.as_bytes(), 100);
+        let queue = FairQueue::new(1, usize::MAX, Vec::new());
+        let enter = |(connection, key): (u64, String)| write(&queue, 0, connection, key.as_bytes(), 100);
         let mut flood: Vec<_> = (0..1000).map(flood).map(enter).collect();
         let last = enter((0, "/r/pods/a".into()));
         while !has_started(&last) {
@@ -262,8 +341,8 @@ mod tests {
 
     #[test]
     fn a_write_is_counted_under_its_longest_configured_prefix() {
-        let queue = WriteQueue::new(1, vec!["ab".into(), "a".into()]);
-        let _permits = ["abc", "abd", "ac", "b"].map(|key| queue.enter(|| 1, key.as_bytes(), 0));
+        let queue = FairQueue::new(1, usize::MAX, vec!["ab".into(), "a".into()]);
+        let _permits = ["abc", "abd", "ac", "b"].map(|key| write(&queue, 0, 1, key.as_bytes(), 0));
         let counts: Vec<_> =
             queue.counts().map(|(prefix, counts)| (prefix, counts.writes, counts.queued)).collect();
         assert_eq!(counts, [("ab", 2, 1), ("a", 1, 1), ("", 1, 1)]);
@@ -271,10 +350,24 @@ mod tests {
 
     proptest! {
         #[test]
+        fn a_write_waits_for_one_turn_of_each_other_owner(
+            flood in prop::collection::vec((1..4usize, 0..99u64, 0..99u8, 0..2usize), 1..200),
+        ) {
+            let queue = FairQueue::new(1, usize::MAX, Vec::new());
+            let enter = |(user, connection, prefix, bytes)| write(&queue, user, connection, &[prefix, b'/'], bytes);
+            let mut flood: Vec<_> = flood.into_iter().map(enter).collect();
+            let (last, count) = (enter((0, 0, 0, 0)), flood.len());
+            while !has_started(&last) {
+                flood.remove(flood.iter().position(has_started).expect("one write is in flight"));
+            }
+            prop_assert!(count - flood.len() <= 4);
+        }
+
+        #[test]
         fn cancellations_leak_nothing(steps in prop::collection::vec((0..3u64, 0..3u8, 0..4000usize), 0..200)) {
-            let (queue, mut permits) = (WriteQueue::new(5000, Vec::new()), Vec::new());
+            let (queue, mut permits) = (FairQueue::new(5000, usize::MAX, Vec::new()), Vec::new());
             for (connection, prefix, number) in steps {
-                permits.push(queue.enter(|| connection, &[prefix, b'/'], number));
+                permits.push(write(&queue, number % 3, connection, &[prefix, b'/'], number));
                 if number % 2 == 0 {
                     permits.remove(number / 2 % permits.len());
                 }
@@ -284,7 +377,7 @@ mod tests {
             }
             drop(permits);
             let state = queue.state.lock();
-            let left = [state.flows.len(), state.flows_of_connection.len(), state.flows_of_prefix.len()];
+            let left = [state.owners.len(), state.schedule.len(), state.pending_count];
             prop_assert_eq!((state.in_flight_bytes, left), (0, [0; 3]));
         }
     }
