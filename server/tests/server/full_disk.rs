@@ -12,12 +12,17 @@ use tonic::Code;
 
 const DISK_BYTES: u64 = 1 << 30;
 
+/// Returns random text. With a value that compresses well, the disk would fill only while the engine lags.
+fn large_value() -> String {
+    StdRng::seed_from_u64(1).sample_iter(rand::distr::Alphanumeric).take(500_000).map(char::from).collect()
+}
+
 #[tokio::test]
 async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
     let path = disk.path().to_owned();
     let cluster = Cluster::start_with(3, |at, config| config.data_dir = path.join(format!("member-{at}")));
-    let value = "x".repeat(500_000);
+    let value = large_value();
     let mut kv = cluster.kv(0).await;
     for at in 0..4 {
         put(&mut kv, &format!("fill/{at}"), &value).await;
@@ -62,7 +67,7 @@ async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
     let mut kv = server.kv().await;
     put(&mut kv, "first", "1").await;
     let others = disk.fill("others", 300 << 20);
-    let value = "x".repeat(500_000);
+    let value = large_value();
     let mut count = 0;
     let refused = loop {
         match kv.put(put_request(&format!("fill/{count}"), &value)).await {
