@@ -71,6 +71,7 @@ soak: setup-test tools ## run the random tests for hours, with new seeds
 	$(MAKE) software SOFTWARE='apiserver kubernetes'
 	$(MAKE) compat TOOL_LINES=5000
 	$(MAKE) attacks
+	$(MAKE) attacks-generated
 
 verify: lint ffi-dev generators docs-check ## check lints, generated code, links and dependencies; changes no files
 	$(PROTO_GEN) --check

@@ -1,7 +1,7 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
 .PHONY: tools programs client-tools clients unit deadlines doctests actors conformance parity oracle oracle-dose crash engines compat \
-	slips certificates software tour sim sim-dose mutants chaos attacks fuzz bench
+	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench
 
 ##@ Tests (testing/README.md explains them)
 
@@ -166,6 +166,15 @@ chaos: tools ## run three and five real members under faults (ROUNDS=20 each)
 # attacks by name.
 attacks: build ## send requests of hostile clients, and measure how long other clients wait
 	cd testing/attacks && go run . $(abspath $(FOLKMOOT)) $(ARGS)
+
+GENERATE_ATTACKS = CGO_ENABLED=0 go run -C testing/attacks -trimpath . generate
+ATTACK_TIME ?= 1h
+attacks-generated: build ## attack members with generated clients for ATTACK_TIME=1h (or ATTACK_SEEDS='7 9')
+	$(GENERATE_ATTACKS) -start $(START) -duration $(ATTACK_TIME) $(ARGS) $(abspath $(FOLKMOOT)) $(ATTACK_SEEDS)
+
+# testing/README.md describes these seeds. The limit on latency only detects hangs, because other tests share the CPU.
+attacks-dose: setup-test tools
+	! command -v go >/dev/null || $(GENERATE_ATTACKS) -wait 60s -retry $(abspath $(FOLKMOOT)) 2785 540
 
 # Runs each fuzz target for FUZZ_SECONDS. ARGS selects targets by name; ARGS=--save updates the inputs that `make test`
 # replays.

@@ -5,9 +5,14 @@
 //	attacks PROGRAM [ATTACK...]
 //
 // PROGRAM is a folkmoot or an etcd binary. All connections are on the loopback interface.
+//
+//	attacks generate [FLAG...] PROGRAM [SEED...]
+//
+// The second form derives its attacks from seeds, and needs a folkmoot binary. testing/README.md describes it.
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -38,8 +43,11 @@ var attacks = slices.Concat(bounds, hoards, loads)
 
 func main() {
 	if len(os.Args) < 2 {
-		fmt.Fprintln(os.Stderr, "usage: attacks PROGRAM [ATTACK...]")
+		fmt.Fprintln(os.Stderr, "usage: attacks PROGRAM [ATTACK...]\n       attacks generate [FLAG...] PROGRAM [SEED...]")
 		os.Exit(2)
+	}
+	if os.Args[1] == "generate" {
+		os.Exit(generate(os.Args[2:]))
 	}
 	chosen := os.Args[2:]
 	for _, name := range chosen {
@@ -48,7 +56,10 @@ func main() {
 			os.Exit(2)
 		}
 	}
-	server, err := start(os.Args[1])
+	server, err := newServer(os.Args[1], memoryMax)
+	if err == nil {
+		err = server.run()
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -60,9 +71,9 @@ func main() {
 			continue
 		}
 		if a.users {
-			enableUsers(server.endpoint)
+			enableUsers(context.Background(), server.endpoint)
 		}
-		others := watchOthers(server.endpoint)
+		others := watchOthers(context.Background(), server.endpoint, patience{timeout: 6 * waitMax})
 		if a.tls {
 			a.run(server.tlsEndpoint)
 		} else {
@@ -114,8 +125,8 @@ type server struct {
 	dir         string
 }
 
-// start starts the server on free ports and waits until it accepts connections.
-func start(program string) (*server, error) {
+// newServer prepares a server on free ports, with the settings that it would pick in a container of memoryBytes.
+func newServer(program string, memoryBytes int, flags ...string) (*server, error) {
 	dir, err := os.MkdirTemp("", "folkmoot-attacks-")
 	if err != nil {
 		return nil, err
@@ -135,13 +146,24 @@ func start(program string) (*server, error) {
 		"--cert-file", certificate, "--key-file", key,
 	}
 	if !strings.Contains(filepath.Base(program), "etcd") {
-		args = append([]string{"serve", fmt.Sprint("--max-memory-bytes=", memoryMax/5*4), fmt.Sprint("--block-cache-bytes=", memoryMax/16)}, args...)
+		args = append([]string{"serve", fmt.Sprint("--max-memory-bytes=", memoryBytes/5*4), fmt.Sprint("--block-cache-bytes=", memoryBytes/16)}, args...)
 	}
-	s := &server{program: program, args: args, endpoint: client, tlsEndpoint: secure, dir: dir}
-	return s, s.run()
+	return &server{program: program, args: append(args, flags...), endpoint: client, tlsEndpoint: secure, dir: dir}, nil
 }
 
+// run starts the server and waits until it accepts connections.
 func (s *server) run() error {
+	if err := s.spawn(); err != nil {
+		return err
+	}
+	err := s.await(context.Background())
+	if err != nil {
+		s.stop()
+	}
+	return err
+}
+
+func (s *server) spawn() error {
 	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -149,18 +171,23 @@ func (s *server) run() error {
 	defer log.Close()
 	s.process = exec.Command(s.program, s.args...)
 	s.process.Stdout, s.process.Stderr = log, log
-	if err := s.process.Start(); err != nil {
-		return err
-	}
-	for range 600 {
+	return s.process.Start()
+}
+
+func (s *server) await(ctx context.Context) error {
+	for begun := time.Now(); time.Since(begun) < time.Minute && ctx.Err() == nil; {
 		if connection, err := net.Dial("tcp", s.endpoint); err == nil {
 			connection.Close()
 			return nil
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	s.stop()
-	return fmt.Errorf("%s does not listen; its log is %s", s.program, log.Name())
+	return fmt.Errorf("%s does not listen; its log ends with:\n%s", s.program, s.logTail())
+}
+
+func (s *server) logTail() []byte {
+	log, _ := os.ReadFile(filepath.Join(s.dir, "log"))
+	return log[max(0, len(log)-4000):]
 }
 
 func (s *server) restart() error {
@@ -171,8 +198,10 @@ func (s *server) restart() error {
 
 // freeAddresses returns distinct free addresses. Binding them all at once rules out duplicates.
 func freeAddresses(count int) (addresses []string) {
+	// On 127.0.0.1, another test could take a port while the server restarts.
+	host := net.IPv4(127, 1, byte(os.Getpid()>>8), byte(os.Getpid()))
 	for range count {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		listener, err := net.Listen("tcp", host.String()+":0")
 		if err != nil {
 			panic(err)
 		}
@@ -183,13 +212,17 @@ func freeAddresses(count int) (addresses []string) {
 }
 
 // memory returns the peak memory of the process since the last call, in bytes; 0 if it has exited.
-func (s *server) memory() (bytes int) {
-	proc := fmt.Sprintf("/proc/%d/", s.process.Process.Pid)
-	status, _ := os.ReadFile(proc + "status")
+func (s *server) memory() int {
+	// Writing 5 resets the peak; see proc(5).
+	defer os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", s.process.Process.Pid), []byte("5"), 0)
+	return s.peak()
+}
+
+// peak is like memory, but does not reset the peak.
+func (s *server) peak() (bytes int) {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.process.Process.Pid))
 	_, peak, _ := strings.Cut(string(status), "VmHWM:")
 	fmt.Sscan(peak, &bytes)
-	// Writing 5 resets the peak; see proc(5).
-	os.WriteFile(proc+"clear_refs", []byte("5"), 0)
 	return bytes << 10
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync"
@@ -14,6 +15,8 @@ import (
 // others are the well-behaved clients that run during an attack, each on its own connection. They record the worst
 // latency they see.
 type others struct {
+	patience
+	ctx      context.Context
 	stopping chan struct{}
 	running  sync.WaitGroup
 	lock     sync.Mutex
@@ -23,13 +26,30 @@ type others struct {
 	failure error
 }
 
+// patience defines when a call of the others has failed.
+type patience struct {
+	timeout time.Duration
+	// Whether a failed call is repeated until the timeout. Its latency includes all attempts.
+	retry bool
+	// An error that counts as a response, if any.
+	expected error
+}
+
+func (p patience) failed(err error) bool { return err != nil && !errors.Is(err, p.expected) }
+
 // login is both the user name and the password that all clients use while authentication is enabled.
 var login string
 
 // connect returns a client, with a login if one is required. It tries again while the server is overloaded.
 func connect(endpoint string) *clientv3.Client {
+	return connectUntil(context.Background(), endpoint)
+}
+
+// connectUntil is like connect, for a client that ends with ctx.
+func connectUntil(ctx context.Context, endpoint string) *clientv3.Client {
 	for attempt := 1; ; attempt++ {
 		client, err := clientv3.New(clientv3.Config{
+			Context:            ctx,
 			Username:           login,
 			Password:           login,
 			Endpoints:          []string{endpoint},
@@ -46,8 +66,8 @@ func connect(endpoint string) *clientv3.Client {
 	}
 }
 
-func watchOthers(endpoint string) *others {
-	o := &others{stopping: make(chan struct{})}
+func watchOthers(ctx context.Context, endpoint string, p patience) *others {
+	o := &others{ctx: ctx, patience: p, stopping: make(chan struct{})}
 	o.repeat(endpoint, "put", func(ctx context.Context, c *clientv3.Client) error {
 		_, err := c.Put(ctx, "others/put", "1")
 		return err
@@ -71,7 +91,7 @@ func watchOthers(endpoint string) *others {
 	count := 0
 	o.repeat(endpoint, "watch", func(ctx context.Context, c *clientv3.Client) error {
 		if events == nil {
-			events = c.Watch(context.Background(), "others/watch")
+			events = c.Watch(o.ctx, "others/watch")
 		}
 		count++
 		value := strconv.Itoa(count)
@@ -95,21 +115,27 @@ func watchOthers(endpoint string) *others {
 }
 
 func (o *others) repeat(endpoint, name string, call func(context.Context, *clientv3.Client) error) {
-	client := connect(endpoint)
+	client := connectUntil(o.ctx, endpoint)
 	o.running.Go(func() {
 		defer client.Close()
 		for {
 			select {
+			case <-o.ctx.Done():
+				return
 			case <-o.stopping:
 				return
 			case <-time.After(20 * time.Millisecond):
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), 6*waitMax)
+			ctx, cancel := context.WithTimeout(o.ctx, o.timeout)
 			begun := time.Now()
 			err := call(ctx, client)
+			for o.retry && o.failed(err) && ctx.Err() == nil {
+				pause(ctx, 20*time.Millisecond)
+				err = call(ctx, client)
+			}
 			cancel()
 			o.lock.Lock()
-			if err != nil {
+			if o.failed(err) {
 				o.failure = fmt.Errorf("%s: %w", name, err)
 			}
 			if wait := time.Since(begun); wait > o.wait {

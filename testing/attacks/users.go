@@ -15,10 +15,9 @@ import (
 )
 
 // enableUsers creates the user that all clients share, and enables authentication.
-func enableUsers(endpoint string) {
+func enableUsers(ctx context.Context, endpoint string) {
 	client := connect(endpoint)
 	defer client.Close()
-	ctx := context.Background()
 	client.RoleAdd(ctx, "root")
 	client.UserAdd(ctx, "root", "root")
 	client.UserGrantRole(ctx, "root", "root")
