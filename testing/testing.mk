@@ -143,6 +143,7 @@ sim: tools ## simulate clusters under faults (WORLDS=1000 for more)
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile users
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile observers
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile volumes
+	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile pieces
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim

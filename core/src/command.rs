@@ -23,7 +23,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::auth::{Caller, Identity};
+use crate::codec::kv::peek_put_prev_kv;
 use crate::error::Fatal;
+use crate::limits;
 use crate::types::MemberId;
 
 /// Version of the layout of entries.
@@ -184,6 +186,8 @@ impl Command {
 pub struct EntryBuilder {
     buf: BytesMut,
     count: usize,
+    /// Number of puts with `prev_kv`.
+    prev_kv_count: usize,
 }
 
 impl EntryBuilder {
@@ -193,7 +197,7 @@ impl EntryBuilder {
         buf.put_u8(ENTRY_VERSION);
         buf.put_u64_le(origin.0);
         buf.put_u64_le(generation);
-        Self { buf, count: 0 }
+        Self { buf, count: 0, prev_kv_count: 0 }
     }
 
     /// Allocates memory for commands whose bodies have this many bytes, with a margin for their headers.
@@ -218,6 +222,14 @@ impl EntryBuilder {
         put_uv(&mut self.buf, command.body.len() as u64);
         self.buf.extend_from_slice(&command.body);
         self.count += 1;
+        self.prev_kv_count += usize::from(command.kind == Kind::Put && peek_put_prev_kv(&command.body));
+    }
+
+    /// Returns whether `next` must go into another entry.
+    pub fn is_full(&self, next: &Command) -> bool {
+        self.count >= limits::ENTRY_COMMANDS_MAX
+            || self.prev_kv_count >= limits::ENTRY_PREV_KVS_MAX
+            || self.count > 0 && self.size_bytes() + next.body.len() > limits::ENTRY_BYTES_TARGET
     }
 
     /// Returns the number of commands.

@@ -160,6 +160,12 @@ impl WriteBatch {
         }
     }
 
+    /// Removes all changes, and keeps the buffer.
+    pub fn clear(&mut self) {
+        self.buf.clear();
+        self.count = 0;
+    }
+
     /// Adds a put.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.begin_record(family, 0, key, value.len());

@@ -25,6 +25,8 @@ pub struct Event {
     pub sub: u32,
     /// The record after the change; for a deletion, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
+    /// Length of the value if `kv` omits it to save memory, and else 0. [`History::value`] reads an omitted value.
+    pub omitted_bytes: u32,
     /// The version before the change; `None` for a put that created the key.
     pub prev: Option<PrevVersion>,
 }
@@ -72,7 +74,7 @@ impl EventBatch {
 pub trait History: Send + Sync {
     /// Returns the batches of the main revisions `from..to` in order. The result is limited to `revisions_max`
     /// revisions and about `bytes_max` bytes, but a revision is never split. All revisions below `to` must already be
-    /// stored.
+    /// stored. The events of a large revision may omit their values.
     ///
     /// # Errors
     /// `Compacted` if `from` is below the compacted revision. `Timeout` while a snapshot replaces the rows; retry
@@ -84,6 +86,13 @@ pub trait History: Send + Sync {
         revisions_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Arc<EventBatch>>, Failure>;
+
+    /// Returns the value of a put. `None` if the event is no longer part of the history, because its revision is the
+    /// compacted one and also superseded it.
+    ///
+    /// # Errors
+    /// As [`Self::batches`].
+    fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure>;
 
     /// Returns the record that a change superseded, or `None` if it was compacted (etcd then omits `prev_kv`).
     ///

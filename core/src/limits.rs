@@ -24,6 +24,10 @@ pub const ENTRY_COMMANDS_MAX: usize = 512;
 /// Once applied entries have produced this many bytes of row changes, the changes are handed to the storage thread
 /// without waiting for the remaining entries.
 pub const APPLY_BYTES_BUDGET: usize = 256 * 1024;
+/// Largest number of puts with `prev_kv` in a log entry. Applying the entry reads all their previous values.
+pub const ENTRY_PREV_KVS_MAX: usize = 32;
+/// Bytes of rows or events that are built at once. One key with its values may exceed it.
+pub const PIECE_BYTES: usize = 2 << 20;
 
 /// Largest number of commands that are accepted and not yet applied; further ones fail with "too many requests". etcd
 /// limits committed but unapplied entries to 5,000; here one entry holds many commands.
@@ -35,6 +39,9 @@ pub const PENDING_BYTES_MAX: usize = 64 << 20;
 pub const COMMITTED_BYTES_PER_DRAIN: usize = 8 << 20;
 /// New commands wait while the storage thread has more than this many bytes of row changes left to write.
 pub const UNSTORED_BYTES_MAX: usize = 64 << 20;
+/// Committed entries wait while the storage thread or the watch hub has more than this many bytes left to process. It
+/// is above [`UNSTORED_BYTES_MAX`], so that ordinary writes stop before the log, where they do not delay reads.
+pub const BACKLOG_BYTES_MAX: usize = 96 << 20;
 
 /// Applied log entries that are always kept in memory, for followers that lag slightly.
 pub const TAIL_ENTRIES_KEPT: usize = 5_000;

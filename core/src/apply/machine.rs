@@ -15,7 +15,7 @@ use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
 use crate::lease::{self, Leases};
 use crate::mutant::mutant;
-use crate::mvcc::{self, Store};
+use crate::mvcc::{self, Rows, Store};
 use crate::node::Reply;
 use crate::raft::{CommittedEntry, ConfState, MembershipChange, membership_payload};
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
@@ -86,7 +86,8 @@ impl Machine {
     pub fn load(engine: Arc<dyn Engine>, options: mvcc::Options) -> Result<Self, Fatal> {
         let applied = load_position(engine.as_ref())?;
         let auth = Arc::new(auth::rows::load(engine.as_ref())?);
-        let store = Store::open(engine, applied.revision, applied.compact_revision, options)?;
+        let mut store = Store::open(engine, applied.revision, applied.compact_revision, options)?;
+        store.set_piece_bytes(crate::limits::PIECE_BYTES);
         let mut machine = Self {
             store,
             leases: Leases::new(),
@@ -200,7 +201,7 @@ impl Machine {
     }
 
     /// Returns the row changes of all entries applied since the last call, including the applied position.
-    pub fn take_rows(&mut self) -> WriteBatch {
+    pub fn take_rows(&mut self) -> Rows {
         self.store.record_compaction(&mut self.rows);
         let is_about_users = |change: RowChange<'_>| match change {
             RowChange::Put(family, key, _) | RowChange::Delete(family, key) => {
@@ -211,14 +212,14 @@ impl Machine {
             && !self.rows.is_empty()
             && self.rows.iter().all(is_about_users)
         {
-            return std::mem::take(&mut self.rows);
+            return self.store.complete_rows(std::mem::take(&mut self.rows));
         }
         self.applied.write(&mut self.rows);
         self.rows.trim();
-        std::mem::take(&mut self.rows)
+        self.store.complete_rows(std::mem::take(&mut self.rows))
     }
 
-    /// Returns the size in bytes of the row changes that [`Self::take_rows`] would return.
+    /// Returns the size in bytes of the row changes that [`Self::take_rows`] would return, without deferred ones.
     pub fn rows_bytes(&self) -> usize {
         self.rows.size_bytes()
     }
@@ -236,7 +237,7 @@ impl Machine {
         if let Some(observer) = &mut self.observer {
             observer.begins();
         }
-        let rows_before = self.rows.size_bytes();
+        let (rows_before, revision_before) = (self.rows.size_bytes(), self.applied.revision);
         if rows_before == 0 && entry.data.len() > crate::limits::ENTRY_BYTES_TARGET / 2 {
             // A large entry is usually followed by more. Reserve the space now, so that the batch is not reallocated
             // and copied several times as it grows.
@@ -280,7 +281,7 @@ impl Machine {
                 effects.push(Effect::Reply { origin, generation, request, result });
             }
         }
-        fold(&mut hash, self.rows.bytes_from(rows_before));
+        hash = self.store.hash_rows(&self.rows, (rows_before, revision_before), hash)?;
         fold(
             &mut hash,
             &[self.store.revision().to_le_bytes(), self.store.compact_revision().to_le_bytes()].concat(),

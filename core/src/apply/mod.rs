@@ -4,7 +4,7 @@
 //! settings or connections. Every member therefore reaches the same state and the same responses.
 //!
 //! Invariants:
-//! - The rows of an entry and the applied index are written in one batch.
+//! - The rows of an entry and the applied index take effect in one write; see [`crate::mvcc::Rows`].
 //! - A rejected command changes nothing but the applied index and the hash.
 //! - A deterministic failure, which occurs on every member, becomes an error response to the client. A failure local to
 //!   this member is a [`crate::error::Fatal`].

@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_deletion_carries_only_its_key_and_revision() {
         let kv = KeyValue { key: Bytes::from_static(b"k"), mod_revision: 4, ..KeyValue::default() };
-        let event = Event { kind: EventKind::Delete, sub: 0, kv, prev: None };
+        let event = Event { kind: EventKind::Delete, sub: 0, kv, omitted_bytes: 0, prev: None };
         // type = DELETE, kv { key = "k", mod_revision = 4 }
         assert_eq!(event_to_wire(&event, None).encode_to_vec(), b"\x08\x01\x12\x05\x0a\x01k\x18\x04");
         let prev = event_to_wire(&event, Some(record())).prev_kv.unwrap();

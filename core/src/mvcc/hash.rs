@@ -101,16 +101,20 @@ impl Span {
             }
         }
         for version in &self.unstored {
-            let Version { revision, tombstone, create_revision, version, lease, prev, key, value } = version;
+            // A version that was compacted meanwhile is skipped, like one in the engine.
+            let Some(whole) = version.with_value(engine)? else { continue };
+            let Version { revision, tombstone, create_revision, version, lease, prev, .. } = whole;
+            let (key, value) = (whole.key.as_ref(), whole.value.as_ref());
             visit(&Version {
-                revision: *revision,
-                tombstone: *tombstone,
-                create_revision: *create_revision,
-                version: *version,
-                lease: *lease,
-                prev: *prev,
-                key: key.as_ref(),
-                value: value.as_ref(),
+                revision,
+                tombstone,
+                create_revision,
+                version,
+                lease,
+                prev,
+                key,
+                value,
+                omitted_bytes: 0,
             });
         }
         Ok(())
@@ -161,12 +165,14 @@ impl Reader {
     /// Returns a checksum of all rows except those of the `meta` column family, which tracks apply and compaction
     /// progress. Not comparable with etcd's.
     pub fn hash_all(&self) -> Result<u32, Failure> {
-        let mut hash = 0;
+        let (mut hash, revision) = (0, self.revision());
         for family in Family::ALL.into_iter().filter(|family| *family != Family::Meta) {
             hash = crc32c::crc32c_append(hash, family.name().as_bytes());
             self.engine.scan(family, &[], None, &mut |key, row| {
-                hash = crc32c::crc32c_append(hash, key);
-                hash = crc32c::crc32c_append(hash, row);
+                if !super::is_early_row(family, key, row, revision) {
+                    hash = crc32c::crc32c_append(hash, key);
+                    hash = crc32c::crc32c_append(hash, row);
+                }
                 ScanStep::Next
             })?;
         }

@@ -1,6 +1,7 @@
 //! Reads the stored history as batches of events, for watchers so far behind that the events they need are no longer in
 //! memory.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,12 +12,15 @@ use super::rows::{self, Version};
 use crate::env::{Family, ScanStep};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::{Event, EventBatch, EventKind, History, PrevVersion};
+use crate::limits::PIECE_BYTES;
 use crate::types::{KeyValue, Revision};
 
 /// Groups versions into one batch per revision, up to a number of batches and bytes.
 struct Batches {
     done: Vec<Arc<EventBatch>>,
     open: Option<EventBatch>,
+    /// Size of the values of the open batch, including omitted ones.
+    value_bytes: usize,
     bytes: usize,
     revisions_max: usize,
     bytes_max: usize,
@@ -33,10 +37,12 @@ impl Batches {
             {
                 return false;
             }
+            self.value_bytes = 0;
             self.open = Some(EventBatch { revision: main, events: Vec::new() });
         }
         if let Some(open) = &mut self.open {
-            open.events.push(event(version));
+            open.events.push(event(version, self.value_bytes >= PIECE_BYTES));
+            self.value_bytes += version.value.as_ref().len();
         }
         true
     }
@@ -51,7 +57,11 @@ impl Batches {
 
 /// Converts a version to its event. The event's `prev` omits the value, and for a put also the lease.
 /// [`History::prev_kv`] loads them on demand.
-fn event<B: AsRef<[u8]>>(version: &Version<B>) -> Event {
+fn event<B: AsRef<[u8]>>(version: &Version<B>, omits_value: bool) -> Event {
+    let (value, omitted_bytes) = match version.value.as_ref() {
+        value if omits_value && !value.is_empty() => (Bytes::new(), value.len() as u32),
+        value => (Bytes::copy_from_slice(value), version.omitted_bytes),
+    };
     let Revision { main, sub } = version.revision;
     let key = Bytes::copy_from_slice(version.key.as_ref());
     let (kind, kv) = if version.tombstone {
@@ -59,7 +69,7 @@ fn event<B: AsRef<[u8]>>(version: &Version<B>) -> Event {
     } else {
         let kv = KeyValue {
             key,
-            value: Bytes::copy_from_slice(version.value.as_ref()),
+            value,
             create_revision: version.create_revision,
             mod_revision: main,
             version: version.version,
@@ -74,7 +84,7 @@ fn event<B: AsRef<[u8]>>(version: &Version<B>) -> Event {
         lease: version.lease.filter(|_| version.tombstone),
         value: None,
     });
-    Event { kind, sub, kv, prev }
+    Event { kind, sub, kv, omitted_bytes, prev }
 }
 
 impl History for Reader {
@@ -100,7 +110,8 @@ impl History for Reader {
                 .collect();
             (stored, unstored, state.epoch)
         };
-        let mut batches = Batches { done: Vec::new(), open: None, bytes: 0, revisions_max, bytes_max };
+        let mut batches =
+            Batches { done: Vec::new(), open: None, value_bytes: 0, bytes: 0, revisions_max, bytes_max };
         let mut full = false;
         let mut failed = None;
         let start = rows::rev_key(Revision::start_of(from.max(0)));
@@ -136,6 +147,22 @@ impl History for Reader {
             return Err(Error::Compacted.into());
         }
         Ok(batches.done)
+    }
+
+    fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure> {
+        let (main, sub) = (event.kv.mod_revision, event.sub);
+        let epoch = self.state()?.epoch;
+        match self.version(Revision { main, sub })? {
+            _ if self.epoch() != epoch => Err(Error::Timeout.into()),
+            Some(version) => Ok(Some(version.value)),
+            None => match main.cmp(&self.compact_revision()) {
+                Ordering::Less => Err(Error::Compacted.into()),
+                Ordering::Equal => Ok(None),
+                Ordering::Greater => {
+                    Err(Fatal::Damaged(format!("version is missing; revision={main} sub={sub}")).into())
+                }
+            },
+        }
     }
 
     /// Returns the key as it was one revision before the event. As in etcd, returns `None` if that revision is
@@ -195,14 +222,26 @@ impl Reader {
             let state = self.state()?;
             if revision.main > state.stored_revision {
                 let at = state.unstored.partition_point(|version| version.revision < revision);
-                return Ok(state.unstored.get(at).filter(|version| version.revision == revision).cloned());
+                let found = state.unstored.get(at).filter(|version| version.revision == revision).cloned();
+                drop(state);
+                return Ok(found.map_or(Ok(None), |version| version.with_value(self.engine.as_ref()))?);
             }
         }
         let key = rows::rev_key(revision);
         let Some(row) = self.engine.get(Family::Rev, &key)? else { return Ok(None) };
-        let Version { revision, tombstone, create_revision, version, lease, prev, key, value } =
+        let Version { revision, tombstone, create_revision, version, lease, prev, key, value, omitted_bytes } =
             rows::decode_rev(&key, &row)?;
         let (key, value) = (row.slice_ref(key), row.slice_ref(value));
-        Ok(Some(Version { revision, tombstone, create_revision, version, lease, prev, key, value }))
+        Ok(Some(Version {
+            revision,
+            tombstone,
+            create_revision,
+            version,
+            lease,
+            prev,
+            key,
+            value,
+            omitted_bytes,
+        }))
     }
 }

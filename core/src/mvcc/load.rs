@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::ages::Ages;
 use super::index::{Tree, TreeBuilder};
-use super::{past, rows};
+use super::{past, pieces, rows};
 use crate::env::{Engine, Family};
 use crate::error::Fatal;
 use crate::types::KeyRange;
@@ -40,10 +40,12 @@ pub(super) fn load(engine: &dyn Engine, revision: i64, compact_revision: i64) ->
             "compacted revision exceeds the current one; compact_revision={compact_revision} revision={revision}"
         )));
     }
+    // A crash can leave rows that were written early. The replay writes them again.
+    let newest = if pieces::early_revision(engine)? > revision { revision } else { i64::MAX };
     let starts = part_starts(engine);
     let parts: Vec<_> = starts.iter().map(|_| Mutex::new(None)).collect();
     engine.run_tasks(starts.len(), &|at| {
-        *parts[at].lock() = Some(load_part(engine, &starts[at], starts.get(at + 1), revision));
+        *parts[at].lock() = Some(load_part(engine, &starts[at], starts.get(at + 1), revision, newest));
     });
     let mut all = Part::default();
     for part in parts {
@@ -66,10 +68,16 @@ fn part_starts(engine: &dyn Engine) -> Vec<Bytes> {
     starts
 }
 
-fn load_part(engine: &dyn Engine, start: &Bytes, end: Option<&Bytes>, revision: i64) -> Result<Part, Fatal> {
+fn load_part(
+    engine: &dyn Engine,
+    start: &Bytes,
+    end: Option<&Bytes>,
+    revision: i64,
+    newest: i64,
+) -> Result<Part, Fatal> {
     let (mut part, mut too_new) = (Part::default(), None);
     // The scan has no upper bound, so that the engine does not cache its rows.
-    rows::newest_versions(engine, &KeyRange::From(start.clone()), i64::MAX, &mut |key, row| {
+    rows::newest_versions(engine, &KeyRange::From(start.clone()), newest, &mut |key, row| {
         if end.is_some_and(|end| key >= &end[..]) {
             return ControlFlow::Break(());
         }

@@ -15,7 +15,7 @@
 //!   engine failure can interrupt a command; the store then refuses all further reads and commands.
 //! - A reader never sees a partly applied command.
 //! - Once all rows are written, [`Store::open`] would rebuild exactly the current index, apart from cached values.
-//! - A value is evicted from memory only after its row is in the engine.
+//! - A value is evicted from memory only after a row with it is in the engine.
 //! - Only [`gc`] deletes rows, and only rows that no revision at or above the compact revision can see.
 
 mod ages;
@@ -28,6 +28,7 @@ mod listing;
 mod load;
 mod node;
 mod past;
+mod pieces;
 mod range;
 mod reader;
 pub mod request;
@@ -47,6 +48,7 @@ pub use gc::{GcState, GcStep};
 pub use hash::HashKv;
 pub use index::PREFETCH_KEYS_MAX;
 pub use listing::Listing;
+pub use pieces::{Rows, early_revision, is_early_row};
 pub use reader::Reader;
 pub use request::{
     Compare, CompareOperand, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,

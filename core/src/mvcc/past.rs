@@ -78,7 +78,7 @@ fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
         version: version.version,
         lease: LeaseId::to_wire(version.lease),
         mod_sub: version.revision.sub,
-        value_bytes: u32::try_from(version.value.len()).unwrap_or(u32::MAX),
+        value_bytes: version.value_bytes(),
     });
 }
 

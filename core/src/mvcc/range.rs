@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::index::{Live, Tree};
+use super::pieces::kept_value;
 use super::request::{RangeRequest, RangeResponse, sort_order, sort_target};
 use super::rows::{self, Version};
 use super::store::Miss;
@@ -161,7 +162,9 @@ pub(super) fn value(engine: &dyn Engine, live: &Live) -> Result<Bytes, Miss> {
         return Ok(value);
     }
     let key = rows::rev_key(live.revision());
-    let row = engine.get(Family::Rev, &key)?.ok_or(Miss::Gone)?;
+    let Some(row) = engine.get(Family::Rev, &key)? else {
+        return kept_value(engine, live.key(), live.revision(), live.value_bytes)?.ok_or(Miss::Gone);
+    };
     let version = rows::decode_rev(&key, &row)?;
     if version.key != live.key() || version.tombstone {
         return Err(Fatal::Damaged(format!(

@@ -57,6 +57,8 @@ pub(super) struct Version<B> {
     pub key: B,
     /// The value, empty for a tombstone.
     pub value: B,
+    /// Length of the value if `value` omits it, and else 0; see [`super::pieces`].
+    pub omitted_bytes: u32,
 }
 
 /// Content of an `idx` row, except the key.
@@ -142,6 +144,11 @@ pub(super) fn key_of_idx_key(row_key: &[u8]) -> Option<Bytes> {
     let mut key = Vec::new();
     unescape(&row_key[..row_key.len().checked_sub(REVISION_BYTES)?], &mut key).ok()?;
     Some(key.into())
+}
+
+/// Returns the revision in an `idx` key, or `None` if it is malformed.
+pub(super) fn revision_of_idx_key(row_key: &[u8]) -> Option<Revision> {
+    decode_idx_revision(row_key.last_chunk::<REVISION_BYTES>()?).ok()
 }
 
 fn push_idx_revision(buf: &mut Vec<u8>, revision: Revision) {
@@ -288,6 +295,7 @@ fn decode_rev_value(revision: Revision, row: &[u8]) -> Option<Version<&[u8]>> {
         prev,
         key,
         value,
+        omitted_bytes: 0,
     })
 }
 
@@ -439,6 +447,7 @@ mod tests {
                         prev: has_prev.then_some(Revision { main: prev_main, sub: prev_sub }),
                         key: key.clone(),
                         value: if tombstone { Vec::new() } else { value.clone() },
+                        omitted_bytes: 0,
                     },
                 )
             })
@@ -486,7 +495,7 @@ mod tests {
                         prop_assert_eq!(read.key, &version.key);
                         prop_assert_eq!(read.value, &version.value);
                         let read = Version { key: version.key.clone(), value: version.value.clone(),
-                            revision: read.revision, tombstone: read.tombstone, prev: read.prev,
+                            revision: read.revision, tombstone: read.tombstone, prev: read.prev, omitted_bytes: 0,
                             create_revision: read.create_revision, version: read.version, lease: read.lease };
                         prop_assert_eq!(&read, &version);
                         seen += 1;
@@ -537,6 +546,7 @@ mod tests {
             prev: Some(Revision { main: 890, sub: 1 }),
             key: b"some key".as_slice(),
             value: b"".as_slice(),
+            omitted_bytes: 0,
         };
         let mut rows = WriteBatch::new();
         put_version(&mut rows, &mut Vec::new(), &version);

@@ -10,6 +10,7 @@ use super::ages::Ages;
 use super::gc;
 use super::index::{Live, Tree};
 use super::load::{Loaded, load};
+use super::pieces::{Deferred, Rows};
 use super::range::View;
 use super::reader::Reader;
 use super::rows::Version;
@@ -135,6 +136,7 @@ pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// Buffer for row keys, reused by all commands.
     pub(super) scratch: Vec<u8>,
+    pub(super) deferred: Deferred,
     /// Whether a compaction must still be recorded by [`Self::record_compaction`].
     compaction_unrecorded: bool,
 }
@@ -174,7 +176,12 @@ impl Store {
             operations: StoreCounts::default(),
         };
         let shared = Arc::new(Shared { engine, state: RwLock::new(state) });
-        Ok(Self { shared, scratch: Vec::new(), compaction_unrecorded: false })
+        Ok(Self {
+            shared,
+            scratch: Vec::new(),
+            deferred: Deferred::new(usize::MAX),
+            compaction_unrecorded: false,
+        })
     }
 
     /// Returns the engine that stores the rows.
@@ -245,6 +252,22 @@ impl Store {
     /// Starts a command and appends its rows to `rows`. Readers block until the [`Txn`] is committed or dropped.
     pub fn begin<'a>(&'a mut self, rows: &'a mut WriteBatch) -> Txn<'a> {
         Txn::new(self, rows)
+    }
+
+    /// Defers the rows of all changes that would go into a batch of `bytes` or more. From now on, a batch is complete
+    /// only after [`Self::complete_rows`].
+    pub(crate) fn set_piece_bytes(&mut self, bytes: usize) {
+        self.deferred.piece_bytes = bytes;
+    }
+
+    /// Returns `batch` together with the rows that were deferred since the last call.
+    pub(crate) fn complete_rows(&mut self, batch: WriteBatch) -> Rows {
+        self.deferred.take(batch)
+    }
+
+    /// Hashes all rows since `batch` had the size and the store had the revision in `since`.
+    pub(crate) fn hash_rows(&self, batch: &WriteBatch, since: (usize, i64), seed: u64) -> Result<u64, Fatal> {
+        self.deferred.hash(self.engine(), batch, since, seed)
     }
 
     /// Discards the history below `revision`. Reads below it fail at once; [`super::gc`] deletes the rows later. The

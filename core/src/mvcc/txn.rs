@@ -11,6 +11,7 @@ use parking_lot::RwLockWriteGuard;
 use super::compare::{self, branch};
 use super::content::Content;
 use super::index::Live;
+use super::pieces::Deferred;
 use super::range::View;
 use super::request::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use super::response::{LazyDeleteRange, LazyTxn, PickedDeletion, PickedOp, PickedTxn, Picker};
@@ -30,6 +31,7 @@ pub struct Txn<'a> {
     engine: &'a dyn Engine,
     rows: &'a mut WriteBatch,
     scratch: &'a mut Vec<u8>,
+    deferred: &'a mut Deferred,
     events: Vec<Event>,
     /// Number of operations, for metrics.
     ops: u64,
@@ -44,12 +46,13 @@ impl Drop for Txn<'_> {
 
 impl<'a> Txn<'a> {
     pub(super) fn new(store: &'a mut Store, rows: &'a mut WriteBatch) -> Self {
-        let Store { shared, scratch, .. } = store;
+        let Store { shared, scratch, deferred, .. } = store;
         Self {
             state: shared.state.write(),
             engine: shared.engine.as_ref(),
             rows,
             scratch,
+            deferred,
             events: Vec::new(),
             ops: 0,
         }
@@ -75,7 +78,7 @@ impl<'a> Txn<'a> {
     fn put_ref(&mut self, request: &PutRequest, wants_prev: bool) -> Result<Option<KeyValue>, Failure> {
         self.ops += 1;
         self.state.operations.puts += 1;
-        let mut value = None;
+        let (mut value, mut omitted_bytes) = (None, 0);
         let mut lease = LeaseId::from_wire(request.lease);
         let mut prev_kv = None;
         if wants_prev || request.ignore_value || request.ignore_lease {
@@ -84,27 +87,32 @@ impl<'a> Txn<'a> {
             if request.ignore_lease {
                 lease = live.and_then(Live::lease);
             }
-            if let Some(live) = live
-                && (wants_prev || request.ignore_value)
-            {
-                let kv = view.key_value(live).map_err(Miss::or_damaged)?;
+            if let Some(live) = live {
+                prev_kv = wants_prev.then(|| view.key_value(live)).transpose().map_err(Miss::or_damaged)?;
                 if request.ignore_value {
-                    // A value from the engine is copied, because it may be a slice of a whole row.
-                    value = Some(live.cached_value().unwrap_or_else(|| Bytes::copy_from_slice(&kv.value)));
+                    value = Some(match live.cached_value() {
+                        Some(cached) => cached,
+                        None if self.deferred.is_due(self.rows) => {
+                            omitted_bytes = live.value_bytes;
+                            Bytes::new()
+                        }
+                        // A value from the engine is copied, because it may be a slice of a whole row.
+                        None => Bytes::copy_from_slice(&view.value(live).map_err(Miss::or_damaged)?),
+                    });
                 }
-                prev_kv = wants_prev.then_some(kv);
             }
         }
         // Copy the value: it is a slice of the log entry, and would otherwise keep the whole entry in memory.
         let value = value.unwrap_or_else(|| Bytes::copy_from_slice(&request.value));
-        self.write(&request.key, value, lease);
+        self.write(&request.key, value, omitted_bytes, lease);
         Ok(prev_kv)
     }
 
-    fn write(&mut self, key: &[u8], value: Bytes, lease: Option<LeaseId>) {
+    fn write(&mut self, key: &[u8], value: Bytes, omitted_bytes: u32, lease: Option<LeaseId>) {
         let revision = self.next_revision();
-        let value_bytes = u32::try_from(value.len()).expect("values are bounded far below 4 GiB");
-        self.state.operations.put_bytes += (key.len() + value.len()) as u64;
+        let value_bytes =
+            u32::try_from(value.len()).expect("values are bounded far below 4 GiB") + omitted_bytes;
+        self.state.operations.put_bytes += key.len() as u64 + u64::from(value_bytes);
         let mut prev = None;
         let mut kv = KeyValue { value, mod_revision: revision.main, lease, ..KeyValue::default() };
         let state = &mut *self.state;
@@ -151,7 +159,7 @@ impl<'a> Txn<'a> {
             Some(prev) => state.ages.remove(prev.revision.main),
             None => state.key_bytes += key.len(),
         }
-        self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, prev });
+        self.record(Event { kind: EventKind::Put, sub: revision.sub, kv, omitted_bytes, prev });
     }
 
     /// Deletes the keys of a range, and collects their previous records in `picker` if the response needs them.
@@ -198,7 +206,13 @@ impl<'a> Txn<'a> {
         };
         let kv =
             KeyValue { key: live.content.into_key(), mod_revision: revision.main, ..KeyValue::default() };
-        self.record(Event { kind: EventKind::Delete, sub: revision.sub, kv, prev: Some(prev) });
+        self.record(Event {
+            kind: EventKind::Delete,
+            sub: revision.sub,
+            kv,
+            omitted_bytes: 0,
+            prev: Some(prev),
+        });
         true
     }
 
@@ -215,8 +229,13 @@ impl<'a> Txn<'a> {
             prev: event.prev.as_ref().map(|prev| prev.revision),
             key: event.kv.key.clone(),
             value: event.kv.value.clone(),
+            omitted_bytes: event.omitted_bytes,
         };
-        rows::put_version(self.rows, self.scratch, &version);
+        if self.deferred.is_due(self.rows) {
+            self.deferred.push(self.rows, version.clone());
+        } else {
+            rows::put_version(self.rows, self.scratch, &version);
+        }
         self.state.unstored.push_back(version);
         self.events.push(event);
     }

@@ -1,5 +1,10 @@
 //! Applies committed entries: commands change the state, the changed rows go to the engine, and results go to the
 //! waiting clients.
+//!
+//! Applying pauses between two entries while the engine or the watch hub is far behind. Consensus continues meanwhile,
+//! but the member takes no new commands or entries.
+
+use std::time::Duration;
 
 use super::{Node, Output, Reply, StoreWrite};
 use crate::apply::Effect;
@@ -7,25 +12,76 @@ use crate::error::{Error, Fatal};
 use crate::limits;
 use crate::mutant::mutant;
 use crate::raft::{MembershipChange, Role};
+use crate::types::Instant64;
+
+/// Interval at which paused applying checks the backlog of the watch hub.
+const WATCH_POLL: Duration = Duration::from_millis(2);
+
+/// Flow control of applying.
+#[derive(Default)]
+pub struct Applying {
+    /// Whether the last drain left committed entries.
+    paused: bool,
+    /// Size of the events that the watch hub has yet to process, as reported before this drain.
+    watch_bytes: usize,
+    /// Size of the events and of the previous values in replies that this drain has produced.
+    output_bytes: usize,
+}
 
 impl Node {
+    /// Reports the size of the [`Output::Events`] that the watch hub has yet to process. Call it before each drain.
+    pub fn set_watch_backlog(&mut self, bytes: usize) {
+        self.applying.watch_bytes = bytes;
+    }
+
+    /// Returns whether new commands and log entries must wait.
+    pub(super) fn is_behind(&self) -> bool {
+        self.applying.paused || self.upkeep.unstored_bytes() > limits::UNSTORED_BYTES_MAX
+    }
+
+    /// Returns the time at which paused applying tries again. Progress of the engine needs no timer: it is an input.
+    pub(super) fn resume_at(&self, now: Instant64) -> Option<Instant64> {
+        (self.applying.paused && !self.waits_for_engine()).then(|| now.after(WATCH_POLL))
+    }
+
+    fn waits_for_engine(&self) -> bool {
+        self.upkeep.unstored_bytes() > self.config.backlog_bytes_max
+            && !mutant!("applying_does_not_wait_for_the_engine")
+    }
+
     pub(super) fn apply(&mut self, out: &mut Vec<Output>) -> Result<(), Fatal> {
-        let committed = std::mem::take(&mut self.ready.committed);
-        let Some(last) = committed.last().map(|entry| entry.index) else { return Ok(()) };
-        for entry in committed {
-            let index = entry.index;
+        // A snapshot includes the effects of the waiting entries, and Raft already has its members.
+        if self.ready.install.is_some() {
+            self.ready.committed.clear();
+        }
+        let mut committed = std::mem::take(&mut self.ready.committed).into_iter();
+        let (mut last, mut emitted) = (None, false);
+        self.applying.output_bytes = 0;
+        while !self.waits_for_engine()
+            && self.applying.watch_bytes + self.applying.output_bytes <= self.config.backlog_bytes_max
+            && let Some(entry) = committed.next()
+        {
+            let index = *last.insert(entry.index);
             let awaited =
                 |origin, generation, request| self.proposals.is_awaited(origin, generation, request);
             let mut effects = Vec::new();
             self.machine.apply(entry, &awaited, &mut effects)?;
             self.integrity.applied(index, self.machine.applied().chain_hash);
-            if self.machine.rows_bytes() >= limits::APPLY_BYTES_BUDGET {
+            emitted = self.machine.rows_bytes() >= limits::APPLY_BYTES_BUDGET.min(self.config.piece_bytes);
+            if emitted {
                 self.emit_rows(out);
             }
             self.follow_effects(effects, out)?;
         }
-        self.emit_rows(out);
-        self.raft.applied(last);
+        self.ready.committed = committed.collect();
+        self.applying.paused = !self.ready.committed.is_empty();
+        if let Some(last) = last {
+            // The engine reports writes by their index, so each index gets one.
+            if !emitted {
+                self.emit_rows(out);
+            }
+            self.raft.applied(last);
+        }
         Ok(())
     }
 
@@ -39,7 +95,7 @@ impl Node {
             out.push(Output::Store(StoreWrite {
                 index,
                 revision: self.upkeep.stored_revision,
-                batch: position,
+                batch: position.into(),
             }));
         }
         self.upkeep.stored_revision = revision;
@@ -51,6 +107,11 @@ impl Node {
         for effect in effects {
             match effect {
                 Effect::Reply { origin, generation, request, result } => {
+                    if let Ok(Reply::Put(put)) = &result
+                        && let Some(prev) = &put.prev_kv
+                    {
+                        self.applying.output_bytes += prev.value.len();
+                    }
                     let own = origin == self.config.member_id && generation == self.config.generation;
                     let waits = self.proposals.applied(origin, generation, request);
                     let waits = waits.or_else(|| own.then(|| self.membership.finish(request)).flatten());
@@ -63,7 +124,10 @@ impl Node {
                         self.replies.push((slot, if outcome_known { result } else { Err(Error::Timeout) }));
                     }
                 }
-                Effect::Events(batch) => out.push(Output::Events(batch)),
+                Effect::Events(batch) => {
+                    self.applying.output_bytes += batch.size_bytes();
+                    out.push(Output::Events(batch));
+                }
                 Effect::Compacted(revision) => out.push(Output::Compacted { revision }),
                 Effect::LeaseGranted(id) => {
                     if let Some(lease) = self.machine.leases().get(id) {

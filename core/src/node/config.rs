@@ -37,6 +37,10 @@ pub struct NodeConfig {
     pub time_between_flushes: Duration,
     /// Number of bytes written to the log after which the engine is flushed again.
     pub log_bytes_between_flushes: u64,
+    /// See [`limits::PIECE_BYTES`].
+    pub piece_bytes: usize,
+    /// See [`limits::BACKLOG_BYTES_MAX`].
+    pub backlog_bytes_max: usize,
     /// Whether to reject membership changes that would risk the quorum (`--strict-reconfig-check`).
     pub strict_reconfig: bool,
     /// Largest number of learners (`--max-learners`).
@@ -65,6 +69,8 @@ impl NodeConfig {
             kept_bytes: limits::TAIL_BYTES_KEPT,
             time_between_flushes: limits::TIME_BETWEEN_FLUSHES,
             log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES,
+            piece_bytes: limits::PIECE_BYTES,
+            backlog_bytes_max: limits::BACKLOG_BYTES_MAX,
             strict_reconfig: true,
             max_learners: 1,
             lease_checkpoints: false,

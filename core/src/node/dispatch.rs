@@ -52,7 +52,7 @@ impl Node {
         if self.membership.removed {
             return;
         }
-        let readiness = Readiness { to_lead: self.is_fit(), to_append: !self.upkeep.is_behind() };
+        let readiness = Readiness { to_lead: self.is_fit(), to_append: !self.is_behind() };
         match self.raft.peer_message(from, message, readiness) {
             Ok(true) => self.contacts.responded(from, self.now),
             Ok(false) => {}

@@ -89,7 +89,7 @@ impl Node {
     /// Proposes or forwards the waiting commands.
     pub(super) fn propose_waiting(&mut self, out: &mut Vec<Output>) {
         // Commands stay in their bounded queue while the engine is far behind.
-        if self.upkeep.is_behind() {
+        if self.is_behind() {
             return;
         }
         match self.raft.role() {

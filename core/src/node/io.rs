@@ -9,9 +9,9 @@ use super::{Reply, Status};
 use crate::apply::meta::Applied;
 use crate::auth::{Caller, Identity};
 use crate::command::Command;
-use crate::env::WriteBatch;
 use crate::error::{Error, Fatal};
 use crate::event::EventBatch;
+use crate::mvcc::Rows;
 use crate::types::{LeaseId, LogIndex, MemberId};
 use crate::wal::WalBatch;
 
@@ -285,7 +285,7 @@ pub struct StoreWrite {
     /// Revision of the store after that entry.
     pub revision: i64,
     /// Rows to write.
-    pub batch: WriteBatch,
+    pub batch: Rows,
 }
 
 /// A voter that did not count towards the quorum when a membership change was rejected as `Unhealthy`.

@@ -42,6 +42,8 @@ mod auth_tests;
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]
+mod piece_tests;
+#[cfg(test)]
 mod repair_tests;
 #[cfg(test)]
 mod role_tests;
@@ -75,6 +77,7 @@ use crate::mvcc::{self, Reader};
 use crate::raft::{RaftDriver, RaftDriverConfig, Ready, Refused, StartPoint};
 use crate::types::{Instant64, LogIndex, MemberId};
 use crate::wal::{LogPoint, Recovered};
+use applying::Applying;
 use contacts::Contacts;
 use entry_format::EntryFormats;
 use forward::Forwarding;
@@ -103,6 +106,7 @@ pub struct Node {
     /// Output of `raft` that is not processed yet.
     ready: Ready,
     machine: Machine,
+    applying: Applying,
 
     proposals: Proposals,
     forwarding: Forwarding,
@@ -140,7 +144,9 @@ impl Node {
     /// `Damaged` if the engine and the log do not match. Neither is modified in that case.
     pub fn new(config: NodeConfig, engine: Arc<dyn Engine>, recovered: Recovered) -> Result<Self, Fatal> {
         let installed = load_installed(engine.as_ref())?;
-        let machine = Machine::load(engine, mvcc::Options { value_cache_bytes: config.value_cache_bytes })?;
+        let mut machine =
+            Machine::load(engine, mvcc::Options { value_cache_bytes: config.value_cache_bytes })?;
+        machine.store_mut().set_piece_bytes(config.piece_bytes);
         let applied = machine.applied().clone();
         if applied.cluster_id != config.cluster_id {
             return Err(Fatal::Damaged(format!(
@@ -167,6 +173,7 @@ impl Node {
             next_tick: Instant64(0),
             next_second: Instant64(0),
             ready: Ready::default(),
+            applying: Applying::default(),
             proposals: Proposals::new(config.member_id, config.generation),
             forwarding: Forwarding::new(raft.term()),
             reads: Reads::default(),
@@ -262,7 +269,10 @@ impl Node {
             true => self.lessor.deadlines.next_wakeup(now),
             false => None,
         };
-        [expiry, self.reads.retry_at()].into_iter().flatten().fold(self.next_tick, Instant64::min)
+        [expiry, self.reads.retry_at(), self.resume_at(now)]
+            .into_iter()
+            .flatten()
+            .fold(self.next_tick, Instant64::min)
     }
 
     /// Takes one input. Its effects come out of the next [`Self::drain`].

@@ -93,9 +93,7 @@ impl Proposals {
         let mut entries = Vec::new();
         let mut builder = EntryBuilder::new(self.origin, self.generation);
         while let Some(waiting) = self.waiting.pop_front() {
-            let full = builder.count() >= limits::ENTRY_COMMANDS_MAX
-                || builder.size_bytes() + waiting.command.body.len() > limits::ENTRY_BYTES_TARGET;
-            if full && builder.count() > 0 {
+            if builder.is_full(&waiting.command) {
                 let next = EntryBuilder::new(self.origin, self.generation);
                 entries.push(std::mem::replace(&mut builder, next).finish());
             }
@@ -123,10 +121,7 @@ impl Proposals {
         for (position, request) in self.in_flight.iter_mut().enumerate() {
             let Some(request) = request.as_mut().filter(|request| request.term == term) else { continue };
             request.copies = true;
-            let bytes = builder.size_bytes() + request.waiting.command.body.len();
-            if builder.count() > 0
-                && (builder.count() >= limits::ENTRY_COMMANDS_MAX || bytes > limits::ENTRY_BYTES_TARGET)
-            {
+            if builder.is_full(&request.waiting.command) {
                 let next = EntryBuilder::new(self.origin, self.generation);
                 entries.push(std::mem::replace(&mut builder, next).finish());
             }

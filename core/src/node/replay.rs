@@ -38,14 +38,9 @@ pub struct Replayed {
 /// # Errors
 /// `Damaged` if engine and log do not match; `Entry` if a log entry cannot be decoded.
 pub fn replay(engine: Arc<dyn Engine>, log: &Recovered) -> Result<Replayed, Fatal> {
-    let entries = unapplied(&*engine, log)?;
-    let mut machine = Machine::load(engine, mvcc::Options::default())?;
-    for LogEntry { index, term, kind, data } in entries.iter().cloned() {
-        let entry = CommittedEntry { index, term, conf_change: kind == MEMBERSHIP_ENTRY, data };
-        machine.apply(entry, &|_, _, _| false, &mut Vec::new())?;
-    }
+    let mut machine = apply_log(engine, log)?;
     Ok(Replayed {
-        rows: machine.take_rows(),
+        rows: machine.take_rows().into_batch(machine.store().engine())?,
         applied: machine.applied().clone(),
         members: machine.members().list(),
         alarms: machine.alarms().list(None),
@@ -65,7 +60,17 @@ pub fn moved_members(engine: Arc<dyn Engine>, log: &Recovered) -> Result<Vec<Mem
         .filter_map(|entry| Entry::decode(entry.data.clone()).ok())
         .any(|entry| entry.commands.iter().any(|(_, command)| command.kind == Kind::MemberUpdate));
     // Only a replay shows whether the update is valid, and whether its caller has the permission.
-    Ok(if moves { replay(engine, log)?.members } else { Vec::new() })
+    Ok(if moves { apply_log(engine, log)?.members().list() } else { Vec::new() })
+}
+
+fn apply_log(engine: Arc<dyn Engine>, log: &Recovered) -> Result<Machine, Fatal> {
+    let entries = unapplied(&*engine, log)?;
+    let mut machine = Machine::load(engine, mvcc::Options::default())?;
+    for LogEntry { index, term, kind, data } in entries.iter().cloned() {
+        let entry = CommittedEntry { index, term, conf_change: kind == MEMBERSHIP_ENTRY, data };
+        machine.apply(entry, &|_, _, _| false, &mut Vec::new())?;
+    }
+    Ok(machine)
 }
 
 fn unapplied<'a>(engine: &dyn Engine, log: &'a Recovered) -> Result<&'a [LogEntry], Fatal> {

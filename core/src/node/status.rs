@@ -123,6 +123,8 @@ impl Node {
         let sole_leader = self.raft.is_sole_voter() && self.raft.has_committed_in_term()
             // Once an entry of this term is applied, so are all entries committed in earlier terms.
             && self.machine.applied().term == term
+            // A member that a waiting entry adds may already serve newer data.
+            && !self.ready.committed.iter().any(|entry| entry.conf_change)
             // An observer may acknowledge a write to its client before this member has applied the write, so a local
             // read here could be stale.
             && !self.machine.members().iter().any(|member| member.observer);

@@ -255,7 +255,7 @@ impl TestCluster {
                     node.step(now, Input::WalDone { number: write.number });
                 }
                 Output::Store(store) => {
-                    host.engine.write(&store.batch).unwrap();
+                    store.batch.write_to(&*host.engine).unwrap();
                     host.last_stored = store.index;
                     node.step(now, Input::Stored { index: store.index, revision: store.revision });
                 }

@@ -3,9 +3,12 @@
 use std::collections::VecDeque;
 
 use super::{NodeConfig, Output};
-use crate::limits;
 use crate::mutant::mutant;
 use crate::types::{Instant64, LogIndex};
+
+/// Rows make a flush due at this multiple of the log's limit, which ordinary puts reach first. Otherwise a short log
+/// could take very long to replay.
+const ROWS_PER_LOG_BYTE: u64 = 4;
 
 /// Progress of the engine and the log.
 pub struct Upkeep {
@@ -16,6 +19,8 @@ pub struct Upkeep {
     flushed: LogIndex,
     flushed_at: Instant64,
     logged_bytes: u64,
+    /// Size of the rows handed out since the last flush was requested.
+    row_bytes: u64,
     purge_to: Option<LogIndex>,
     /// Revision of the last [`Output::Store`].
     pub stored_revision: i64,
@@ -33,6 +38,7 @@ impl Upkeep {
             flushed,
             flushed_at: Instant64(0),
             logged_bytes: 0,
+            row_bytes: 0,
             purge_to: None,
             stored_revision: revision,
         }
@@ -47,6 +53,7 @@ impl Upkeep {
     pub fn handed_out(&mut self, index: LogIndex, bytes: usize) {
         self.handed_out = index;
         self.unstored_bytes += bytes;
+        self.row_bytes += bytes as u64;
         self.unstored.push_back((index, bytes));
     }
 
@@ -70,9 +77,9 @@ impl Upkeep {
         self.purge_to = Some(index);
     }
 
-    /// Whether the engine lags so far behind that new commands must wait.
-    pub fn is_behind(&self) -> bool {
-        self.unstored_bytes > limits::UNSTORED_BYTES_MAX
+    /// Returns the size of the rows that the engine has yet to write.
+    pub fn unstored_bytes(&self) -> usize {
+        self.unstored_bytes
     }
 
     /// Requests a flush when one is due. After a flush, requests a purge of the log up to the flushed index, but not
@@ -93,11 +100,12 @@ impl Upkeep {
         if self.flushed_at == Instant64(0) {
             self.flushed_at = now;
         }
-        let due = self.logged_bytes >= config.log_bytes_between_flushes
+        let due = self.logged_bytes.max(self.row_bytes / ROWS_PER_LOG_BYTE)
+            >= config.log_bytes_between_flushes
             || now.since(self.flushed_at) >= config.time_between_flushes;
         if due && !self.flush_running && self.handed_out > self.flushed {
             self.flush_running = true;
-            self.logged_bytes = 0;
+            (self.logged_bytes, self.row_bytes) = (0, 0);
             out.push(Output::Flush);
         }
     }

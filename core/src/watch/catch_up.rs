@@ -7,25 +7,30 @@
 //!
 //! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
 //! stream, the cursors are served round-robin, too.
+//!
+//! A revision that is larger than a piece takes several turns if the client accepts fragments. Otherwise it waits until
+//! the outboxes are below their total limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::{Error, Failure, Fatal};
-use crate::event::EventBatch;
+use crate::event::{Event, EventBatch};
 use crate::mutant::mutant;
+use crate::types::Revision;
 
 use super::frame::{EventSet, WatchFrame};
 use super::groups::{Group, Groups};
-use super::hub::{Hub, SelectError};
-use super::streams::StreamIndex;
+use super::hub::Hub;
+use super::select::{SelectError, Selection};
+use super::streams::{Partial, StreamIndex};
 use super::watchers::{State, WatcherIndex};
 
 /// Bytes that one stream may get before the next stream is served.
 const STREAM_SHARE_BYTES: usize = 64 * 1024;
 /// Fixed cost in bytes that is charged each time a cursor is served, in addition to the events that it reads.
 const CURSOR_COST_BYTES: usize = 256;
-/// Maximum number of chunks kept. Enough for a few clusters of cursors at different revisions.
+/// Maximum number of ordinary chunks kept. Enough for a few clusters of cursors at different revisions.
 const CHUNKS_MAX: usize = 4;
 /// With at least this many cursors, a chunk is matched against all groups in one pass.
 const TABLE_CURSORS_MIN: usize = if cfg!(test) { 4 } else { 16 };
@@ -33,6 +38,15 @@ const TABLE_CURSORS_MIN: usize = if cfg!(test) { 4 } else { 16 };
 const TABLE_MATCHES_MAX: usize = 200_000;
 /// Maximum number of event sets that a chunk keeps for other cursors.
 const SHARED_SETS_MAX: usize = 1_024;
+/// Size of all chunks except the newest, in pieces. Reading a large revision again for each fragment would be slow.
+const CHUNKS_PIECES_MAX: usize = 16;
+/// Size of the event sets of all chunks, in pieces.
+const SETS_PIECES_MAX: usize = 8;
+/// A response without fragments may have this many pieces, or twice the total limit of the outboxes if that is more.
+const RESPONSE_PIECES_MIN: usize = 16;
+/// Cancel reason for a larger response.
+pub(super) const TOO_LARGE: &str =
+    "folkmoot: the events of one revision are too large for one response, watch with the option fragment";
 
 /// Position of an event in a chunk: index of the batch, index of the event in it.
 type Position = (u32, u32);
@@ -44,8 +58,10 @@ struct Chunk {
     to: i64,
     batches: Vec<Arc<EventBatch>>,
     table: Option<Table>,
-    /// Cached event sets, keyed by group serial number, watch options (variant) and first revision.
-    sets: BTreeMap<(u64, usize, i64), Option<Arc<EventSet>>>,
+    /// Size of the batches.
+    bytes: usize,
+    /// Cached event sets, keyed by group serial number, watch options (variant), first position and size limit.
+    sets: BTreeMap<(u64, usize, Revision, usize), Selection>,
 }
 
 /// The events of a chunk that belong to each group.
@@ -79,38 +95,57 @@ impl Table {
 }
 
 impl Chunk {
-    /// Returns the positions of a group's events from revision `next` on.
-    fn positions(&self, group: &Group, next: i64) -> Vec<Position> {
-        let is_wanted = |position: &Position| self.batches[position.0 as usize].revision >= next;
+    /// Returns a group's events, starting at `from`.
+    fn events<'a>(&'a self, group: &'a Group, from: Revision) -> Box<dyn Iterator<Item = &'a Event> + 'a> {
+        let is_before = move |event: &Event| (event.kv.mod_revision, event.sub) < (from.main, from.sub);
         match &self.table {
             Some(table) if group.serial < table.serials_end => {
+                let event = |at: &Position| &self.batches[at.0 as usize].events[at.1 as usize];
                 let all = table.by_group.get(&group.serial).map_or(&[][..], Vec::as_slice);
-                all.iter().copied().filter(is_wanted).collect()
+                Box::new(all[all.partition_point(|at| is_before(event(at)))..].iter().map(event))
             }
             _ => {
-                let first = self.batches.partition_point(|batch| batch.revision < next);
-                let mut positions = Vec::new();
-                for (batch_at, batch) in self.batches.iter().enumerate().skip(first) {
-                    for (event_at, event) in batch.events.iter().enumerate() {
-                        if group.range.contains(&event.kv.key) {
-                            positions.push((batch_at as u32, event_at as u32));
-                        }
-                    }
-                }
-                positions
+                let first = self.batches.partition_point(|batch| batch.revision < from.main);
+                let batches = self.batches[first..].iter();
+                let all =
+                    batches.flat_map(move |batch| &batch.events[batch.events.partition_point(is_before)..]);
+                Box::new(all.filter(|event| group.range.contains(&event.kv.key)))
             }
         }
     }
 }
 
-/// The most recently used chunks, newest last.
+/// The most recently used chunks.
 #[derive(Default)]
-pub(super) struct Chunks(Vec<Chunk>);
+pub(super) struct Chunks {
+    /// The chunks, newest last.
+    recent: Vec<Chunk>,
+    /// Upper bound for the size of their event sets.
+    sets_bytes: usize,
+}
 
 impl Chunks {
     /// Drops all chunks, because a compaction changes which old records may be sent.
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        *self = Self::default();
+    }
+
+    /// Adds a chunk, and drops the chunks and event sets that exceed the limits.
+    fn keep(&mut self, chunk: Chunk, piece_bytes: usize) {
+        let is_ordinary = |chunk: &Chunk| chunk.bytes < piece_bytes;
+        if self.recent.iter().filter(|chunk| is_ordinary(chunk)).count() >= CHUNKS_MAX
+            && let Some(oldest) = self.recent.iter().position(is_ordinary)
+        {
+            self.recent.remove(oldest);
+        }
+        while self.recent.iter().map(|chunk| chunk.bytes).sum::<usize>() > CHUNKS_PIECES_MAX * piece_bytes {
+            self.recent.remove(0);
+        }
+        self.recent.push(chunk);
+        if self.sets_bytes > SETS_PIECES_MAX * piece_bytes {
+            self.recent.iter_mut().for_each(|chunk| chunk.sets.clear());
+            self.sets_bytes = 0;
+        }
     }
 }
 
@@ -130,12 +165,21 @@ impl Hub {
     pub fn work(&mut self, budget_bytes: usize) -> Result<bool, Fatal> {
         let mut left = budget_bytes.max(1);
         while left > 0 {
-            let Some(stream) = self.streams.next_running() else { return Ok(false) };
+            if self.admits_oversized()
+                && let Some(at) = self.oversized.pop_front().and_then(|cursor| self.watchers.resolve(cursor))
+            {
+                self.queue_cursor(at);
+            }
+            let Some(stream) = self.streams.next_running() else { break };
             let spent = self.catch_up_stream(stream, left.min(STREAM_SHARE_BYTES))?;
             self.streams.schedule(stream);
             left = left.saturating_sub(spent);
         }
-        Ok(self.streams.has_running())
+        Ok(self.streams.has_running() || self.admits_oversized())
+    }
+
+    fn admits_oversized(&self) -> bool {
+        !self.oversized.is_empty() && !self.streams.are_full()
     }
 
     /// Serves the cursors of one stream, for about `share_bytes`. Returns the cost in bytes.
@@ -144,7 +188,10 @@ impl Hub {
         while spent < share_bytes && self.streams.has_capacity(stream) {
             let Some(reference) = self.streams.get_mut(stream).lagging.pop_front() else { break };
             let Some(at) = self.watchers.resolve(reference) else { continue };
-            spent += CURSOR_COST_BYTES + self.advance(at)?;
+            match &mut self.streams.get_mut(stream).partial {
+                Some(partial) if partial.watcher != at => partial.cursors.push(reference),
+                _ => spent += CURSOR_COST_BYTES + self.advance(at)?,
+            }
         }
         Ok(spent)
     }
@@ -152,7 +199,7 @@ impl Hub {
     /// Advances one cursor through the history. Returns the number of bytes read and queued.
     fn advance(&mut self, at: WatcherIndex) -> Result<usize, Fatal> {
         let watcher = self.watchers.get(at);
-        let (next, stream, variant) = (watcher.next, watcher.stream, watcher.variant);
+        let (next, stream) = (watcher.next, watcher.stream);
         if next < self.compact_revision {
             let skips = mutant!("a_slow_watch_skips_what_was_compacted");
             #[cfg(test)]
@@ -162,7 +209,7 @@ impl Hub {
                 self.queue_cursor(at);
                 return Ok(0);
             }
-            self.cancel_compacted(at);
+            self.cancel_compacted(at, self.compact_revision, "");
             return Ok(0);
         }
         if next > self.revision {
@@ -170,9 +217,9 @@ impl Hub {
             return Ok(0);
         }
         let mut spent = 0;
-        let known = self.chunks.0.iter().position(|chunk| chunk.from <= next && next < chunk.to);
+        let known = self.chunks.recent.iter().position(|chunk| chunk.from <= next && next < chunk.to);
         let mut chunk = match known {
-            Some(place) => self.chunks.0.remove(place),
+            Some(place) => self.chunks.recent.remove(place),
             None => match self.read(next)? {
                 Read::Chunk(batches, to) => {
                     spent += batches.iter().map(|batch| batch.size_bytes()).sum::<usize>();
@@ -181,7 +228,7 @@ impl Hub {
                     } else {
                         None
                     };
-                    Chunk { from: next, to, batches, table, sets: BTreeMap::new() }
+                    Chunk { from: next, to, batches, table, bytes: spent, sets: BTreeMap::new() }
                 }
                 Read::Later => {
                     self.parked.push(self.watchers.reference(at));
@@ -189,38 +236,36 @@ impl Hub {
                 }
             },
         };
-        let group = self.groups.get(self.watchers.get(at).group);
-        let key = (group.serial, variant.number(), next);
-        let set = match chunk.sets.get(&key) {
-            Some(set) => set.clone(),
-            None => {
-                let positions = chunk.positions(group, next);
-                let events = positions.iter().map(|(batch, event)| (&chunk.batches[*batch as usize], *event));
-                let set = match self.select(events, variant) {
-                    Ok(set) => set,
-                    Err(SelectError::Fatal(fatal)) => return Err(fatal),
-                    Err(SelectError::Busy) => {
-                        self.parked.push(self.watchers.reference(at));
-                        return Ok(0);
-                    }
-                };
-                if chunk.sets.len() >= SHARED_SETS_MAX {
-                    chunk.sets.clear();
-                }
-                chunk.sets.insert(key, set.clone());
-                set
+        let partial = self.streams.get(stream).partial.as_deref();
+        // As in etcd, the response header has the current revision of the store, not that of the last event.
+        let (sub, revision) = partial.map_or((0, self.revision), |partial| (partial.sub, partial.revision));
+        let selected = self.next_response(at, &mut chunk, Revision { main: next, sub });
+        let Selection { set, rest, .. } = match selected {
+            Ok(selection) => selection,
+            Err(SelectError::Fatal(fatal)) => return Err(fatal),
+            Err(SelectError::Busy) => {
+                self.parked.push(self.watchers.reference(at));
+                return Ok(0);
             }
         };
-        let to = chunk.to;
-        if self.chunks.0.len() >= CHUNKS_MAX {
-            self.chunks.0.remove(0);
+        let to = rest.unwrap_or(Revision::start_of(chunk.to));
+        self.chunks.keep(chunk, self.config.piece_bytes);
+        spent += set.as_ref().map_or(0, |set| set.wire_bytes());
+        match set {
+            Some(set) if to.sub > 0 => {
+                self.stop_within_revision(at, &set, to, revision);
+                return Ok(spent);
+            }
+            Some(set) => self.push_events(at, &set, revision, false),
+            // A compaction at this revision has removed the events of the last fragment.
+            None if sub > 0 => {
+                self.cancel_compacted(at, next + 1, "");
+                return Ok(spent);
+            }
+            None => {}
         }
-        self.chunks.0.push(chunk);
-        if let Some(set) = set {
-            spent += set.wire_bytes();
-            // As in etcd, the response header has the current revision of the store, not that of the last event.
-            self.push_events(at, &set, self.revision);
-        }
+        self.streams.end_partial(stream);
+        let to = to.main;
         let repeats = mutant!("a_watch_that_catches_up_repeats_events");
         #[cfg(test)]
         let repeats = repeats || self.faults.cursor_repeats;
@@ -235,13 +280,81 @@ impl Hub {
         Ok(spent)
     }
 
+    /// Selects a cursor's next piece. For a watcher without fragments, it tries to complete a larger revision.
+    fn next_response(
+        &mut self,
+        at: WatcherIndex,
+        chunk: &mut Chunk,
+        from: Revision,
+    ) -> Result<Selection, SelectError> {
+        let piece = self.select_shared(at, chunk, from, from.sub > 0, self.piece_bytes())?;
+        match piece.rest {
+            Some(rest) if rest.sub > 0 && !self.watchers.get(at).fragment => {
+                let bytes_max = match self.streams.are_full() {
+                    true => self.config.piece_bytes,
+                    false => (RESPONSE_PIECES_MIN * self.config.piece_bytes)
+                        .max(self.config.outboxes_bytes.saturating_mul(2)),
+                };
+                self.select_shared(at, chunk, Revision::start_of(rest.main), true, bytes_max)
+            }
+            _ => Ok(piece),
+        }
+    }
+
+    /// Selects events of a chunk, or reuses those of another cursor.
+    fn select_shared(
+        &mut self,
+        at: WatcherIndex,
+        chunk: &mut Chunk,
+        from: Revision,
+        one_revision: bool,
+        bytes_max: usize,
+    ) -> Result<Selection, SelectError> {
+        let watcher = self.watchers.get(at);
+        let group = self.groups.get(watcher.group);
+        let key = (group.serial, watcher.variant.number(), from, bytes_max);
+        if let Some(selection) = chunk.sets.get(&key) {
+            return Ok(selection.clone());
+        }
+        let to = if one_revision { from.main + 1 } else { chunk.to };
+        let events = chunk.events(group, from).take_while(|event| event.kv.mod_revision < to);
+        let mut selection = self.select(events, watcher.variant, bytes_max)?;
+        selection.rest.get_or_insert(Revision::start_of(to));
+        if chunk.sets.len() >= SHARED_SETS_MAX {
+            chunk.sets.clear();
+        }
+        self.chunks.sets_bytes += selection.bytes;
+        chunk.sets.insert(key, selection.clone());
+        Ok(selection)
+    }
+
+    /// Handles a cursor whose selected events end at `to`, within a revision. `revision` is for the header.
+    fn stop_within_revision(&mut self, at: WatcherIndex, set: &Arc<EventSet>, to: Revision, revision: i64) {
+        let reference = self.watchers.reference(at);
+        let watcher = self.watchers.get_mut(at);
+        watcher.next = to.main;
+        if watcher.fragment {
+            let stream = self.streams.get_mut(watcher.stream);
+            let start = || {
+                Box::new(Partial { watcher: at, sub: 0, revision, frames: Vec::new(), cursors: Vec::new() })
+            };
+            stream.partial.get_or_insert_with(start).sub = to.sub;
+            stream.lagging.push_front(reference);
+            self.push_events(at, set, revision, true);
+        } else if self.streams.are_full() {
+            self.oversized.push_back(reference);
+        } else {
+            // Clients reload their keys after a compaction. After any other error, they would request the revision again.
+            self.cancel_compacted(at, to.main + 1, TOO_LARGE);
+        }
+    }
+
     /// Reads revisions from `next` on, from the in-memory ring of recent events if it has them.
     fn read(&self, next: i64) -> Result<Read, Fatal> {
         let revisions_max = self.config.catch_up_revisions.max(1);
         // Read smaller chunks once the total outbox limit is reached, because every stream with an empty outbox may
         // still queue one chunk.
-        let are_full = self.streams.bytes() >= self.config.outboxes_bytes;
-        let bytes_max = self.config.outbox_bytes.div_ceil(if are_full { 16 } else { 1 });
+        let bytes_max = self.config.outbox_bytes.div_ceil(if self.streams.are_full() { 16 } else { 1 });
         if next >= self.ring.first() {
             let batches = self.ring.read(next, revisions_max as usize, bytes_max);
             let to = next + batches.len() as i64;
@@ -262,7 +375,7 @@ impl Hub {
         }
     }
 
-    fn cancel_compacted(&mut self, at: WatcherIndex) {
+    fn cancel_compacted(&mut self, at: WatcherIndex, compact_revision: i64, reason: &str) {
         let watcher = self.watchers.get_mut(at);
         watcher.state = State::Compacted;
         let (watch_id, stream, group) = (watcher.id, watcher.stream, watcher.group);
@@ -271,10 +384,12 @@ impl Hub {
         let frame = WatchFrame {
             watch_id,
             canceled: true,
-            compact_revision: self.compact_revision,
+            compact_revision,
+            cancel_reason: reason.to_owned(),
             ..WatchFrame::default()
         };
-        self.streams.push(stream, frame);
+        self.streams.push_now(stream, frame);
+        self.streams.end_partial(stream);
     }
 }
 

@@ -34,7 +34,8 @@ impl Watch {
 
     fn wanted(&self, store: &Store, to: i64) -> Vec<Event> {
         let batches = store.truth(self.cursor, to);
-        batches.iter().flat_map(|batch| &batch.events).filter(|event| self.wants(event)).cloned().collect()
+        let events = batches.iter().flat_map(|batch| &batch.events).filter(|event| self.wants(event));
+        events.map(|event| Event { prev: None, ..event.clone() }).collect()
     }
 }
 
@@ -79,6 +80,8 @@ impl Client {
         }
         if let Some((id, _)) = self.watches.iter().find(|(_, watch)| !watch.partial.is_empty())
             && *id != frame.watch_id
+            // The client's cancel request ends a response. The responses to its earlier requests come first.
+            && !(self.cancels.contains(id) && (frame.created || frame.canceled))
         {
             return fail("fragments interrupted");
         }
@@ -117,6 +120,7 @@ impl Client {
                 return fail("cancelled though nothing was lost");
             }
             watch.compacted = true;
+            watch.partial.clear();
             return Ok(());
         }
         if frame.canceled {

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::event::{Event, EventBatch, EventKind};
+use crate::event::{Event, EventKind};
 use crate::types::{KeyValue, LeaseId};
 
 /// Fixed per-frame cost in bytes, counted against the stream's outbox limit on top of the frame's events.
@@ -29,7 +29,7 @@ pub struct WatchFrame {
     pub canceled: bool,
     /// The smallest revision that can still be read, if compaction cancelled the watcher; otherwise 0.
     pub compact_revision: i64,
-    /// Reason why a create was rejected.
+    /// Reason why a create was rejected, or why the hub cancelled the watcher.
     pub cancel_reason: String,
     /// Whether another fragment of the same response follows.
     pub fragment: bool,
@@ -65,21 +65,23 @@ pub struct EventSet {
     fragments: OnceLock<Vec<Arc<EventSet>>>,
 }
 
-/// One event of a batch, with the record that it superseded if that was requested and still exists.
+/// One event, with the record that it superseded if that was requested and still exists. It does not refer to its
+/// batch: a small frame would keep a large revision in memory.
 #[derive(Clone, Debug)]
 pub(super) struct SelectedEvent {
-    pub(super) batch: Arc<EventBatch>,
-    pub(super) index: u32,
+    /// The event with its value, and without `prev`.
+    pub(super) event: Event,
     pub(super) prev: Option<Box<KeyValue>>,
 }
 
 impl SelectedEvent {
-    fn event(&self) -> &Event {
-        &self.batch.events[self.index as usize]
+    fn wire_bytes(&self) -> usize {
+        event_wire_bytes(&self.event, self.prev.as_deref())
     }
 
-    fn wire_bytes(&self) -> usize {
-        event_wire_bytes(self.event(), self.prev.as_deref())
+    /// Returns the approximate size in memory.
+    pub(super) fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.wire_bytes()
     }
 }
 
@@ -101,7 +103,7 @@ impl EventSet {
 
     /// Returns the events in order, each with the record that it superseded.
     pub fn iter(&self) -> impl Iterator<Item = (&Event, Option<&KeyValue>)> {
-        self.picks.iter().map(|pick| (pick.event(), pick.prev.as_deref()))
+        self.picks.iter().map(|pick| (&pick.event, pick.prev.as_deref()))
     }
 
     /// Returns the size of the response's `events` field on the wire, in bytes.
@@ -197,16 +199,11 @@ mod tests {
             version: 1,
             lease: None,
         };
-        Event { kind: EventKind::Put, sub: 0, kv, prev: None }
+        Event { kind: EventKind::Put, sub: 0, kv, omitted_bytes: 0, prev: None }
     }
 
     fn set(sizes: &[usize]) -> EventSet {
-        let events = sizes.iter().map(|bytes| put(*bytes)).collect();
-        let batch = Arc::new(EventBatch { revision: 300, events });
-        let picks = (0..sizes.len() as u32)
-            .map(|index| SelectedEvent { batch: batch.clone(), index, prev: None })
-            .collect();
-        EventSet::new(picks)
+        EventSet::new(sizes.iter().map(|bytes| SelectedEvent { event: put(*bytes), prev: None }).collect())
     }
 
     #[test]
@@ -216,7 +213,7 @@ mod tests {
         assert_eq!(event_wire_bytes(&put(10), None), 26);
         // Absent fields cost nothing: a delete has key and mod_revision only.
         let kv = KeyValue { key: Bytes::from_static(b"k"), mod_revision: 300, ..KeyValue::default() };
-        let delete = Event { kind: EventKind::Delete, sub: 0, kv, prev: None };
+        let delete = Event { kind: EventKind::Delete, sub: 0, kv, omitted_bytes: 0, prev: None };
         assert_eq!(event_wire_bytes(&delete, None), 2 + 2 + 2 + 6);
         // A negative lease takes ten bytes.
         let mut leased = put(10);

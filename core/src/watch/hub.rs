@@ -1,21 +1,23 @@
 //! The watch hub turns store events into responses (frames) and queues them in each stream's outbox. A watcher is
 //! either *live* (caught up) or a *cursor* (still reading older revisions).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::error::{Error, Failure, Fatal};
-use crate::event::{Event, EventBatch, EventKind, History};
+use crate::error::{Error, Fatal};
+use crate::event::{EventBatch, History};
 use crate::mutant::mutant;
-use crate::types::{Instant64, KeyRange, KeyValue};
+use crate::types::{Instant64, KeyRange};
 
 use super::catch_up::Chunks;
-use super::frame::{EventSet, SelectedEvent, WatchFrame};
+use super::frame::{EventSet, WatchFrame};
 use super::groups::{GroupIndex, Groups};
 use super::ring::Ring;
+use super::select::{SelectError, Selection};
 use super::streams::{StreamIndex, Streams};
 use super::watchers::{State, Variant, Watcher, WatcherIndex, WatcherRef, Watchers};
 use super::{CreateRequest, HubConfig, StreamId};
@@ -27,6 +29,9 @@ const FILTER_NO_PUT: i32 = 0;
 const FILTER_NO_DELETE: i32 = 1;
 /// Minimum progress interval, as in etcd. Shorter ones are raised to it.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// A revision may match watched ranges this many times, plus twice for each event and each range. Beyond that, all
+/// watchers read it as cursors, one after the other.
+const MATCHES_MAX: usize = 1 << 20;
 
 /// Distributes the events of the store to watchers; see the module [`watch`](super).
 pub struct Hub {
@@ -46,6 +51,9 @@ pub struct Hub {
     /// Cursors whose history read failed because of a compaction or snapshot install that the hub has not been notified
     /// of yet. While parked, they are not in their stream's queue.
     pub(super) parked: Vec<WatcherRef>,
+    /// Cursors without fragments whose next response is larger than a piece. They wait here, and not in their stream's
+    /// queue, while the outboxes are full.
+    pub(super) oversized: VecDeque<WatcherRef>,
     #[cfg(test)]
     pub(super) faults: super::model::Faults,
 }
@@ -67,14 +75,6 @@ pub struct HubStats {
     pub outbox_bytes: usize,
 }
 
-/// Reason why events could not be selected.
-pub(super) enum SelectError {
-    /// The engine's rows are being replaced by those of a snapshot.
-    Busy,
-    /// The member must stop.
-    Fatal(Fatal),
-}
-
 impl Hub {
     /// Creates a hub without streams for a store at `revision`. The engine must hold all changes up to it.
     /// `compact_revision` is the smallest revision that can be read, -1 or 0 if nothing was compacted.
@@ -90,6 +90,7 @@ impl Hub {
             chunks: Chunks::default(),
             cursor_count: 0,
             parked: Vec::new(),
+            oversized: VecDeque::new(),
             #[cfg(test)]
             faults: super::model::Faults::default(),
             config,
@@ -191,6 +192,9 @@ impl Hub {
             owner.unsynced_count -= 1;
         }
         self.forget(at);
+        if self.streams.get(stream).partial.as_ref().is_some_and(|partial| partial.watcher == at) {
+            self.streams.end_partial(stream);
+        }
         // Prune references to cancelled cursors. They would otherwise pile up in a stream that never gets to catch up.
         let owner = self.streams.get_mut(stream);
         if owner.lagging.len() > 2 * owner.watchers.len() + 16 {
@@ -232,9 +236,20 @@ impl Hub {
         let mut matches: Vec<(GroupIndex, u32)> = Vec::new();
         let mut found = Vec::new();
         if self.watchers.count() > self.cursor_count {
+            let matches_max = MATCHES_MAX + 2 * (batch.events.len() + self.groups.count());
             for (index, event) in batch.events.iter().enumerate() {
                 self.groups.watching(&event.kv.key, &mut found);
                 matches.extend(found.drain(..).map(|group| (group, index as u32)));
+                if matches.len() > matches_max {
+                    matches.clear();
+                    for at in self.watchers.indexes() {
+                        let watcher = self.watchers.get(at);
+                        if matches!(watcher.state, State::Live(_)) && watcher.next <= batch.revision {
+                            self.make_cursor(at, batch.revision);
+                        }
+                    }
+                    break;
+                }
             }
             // Sorts by group. The events of each group stay in order.
             matches.sort_unstable();
@@ -250,9 +265,12 @@ impl Hub {
     fn deliver(
         &mut self,
         group: GroupIndex,
-        batch: &Arc<EventBatch>,
+        batch: &EventBatch,
         matches: &[(GroupIndex, u32)],
     ) -> Result<(), Fatal> {
+        let events = || matches.iter().map(|(_, index)| &batch.events[*index as usize]);
+        let mut wanted = [None; Variant::COUNT];
+        // `Some(None)` if the events are more than a piece, or cannot be read now. Cursors handle both cases.
         let mut sets: [Option<Option<Arc<EventSet>>>; Variant::COUNT] = Default::default();
         let mut position = 0;
         while let Some(at) = self.groups.get(group).live.get(position).copied() {
@@ -266,27 +284,22 @@ impl Hub {
             if not_started {
                 continue;
             }
-            let set = match &mut sets[variant.number()] {
-                Some(known) => known.clone(),
-                unknown => {
-                    let picks = matches.iter().map(|(_, index)| (batch, *index));
-                    match self.select(picks, variant) {
-                        Ok(set) => unknown.insert(set).clone(),
-                        Err(SelectError::Fatal(fatal)) => return Err(fatal),
-                        Err(SelectError::Busy) => {
-                            // As a cursor, the watcher reads the event again once the snapshot is installed.
-                            self.make_cursor(at, batch.revision);
-                            position -= 1;
-                            continue;
-                        }
-                    }
-                }
-            };
-            // The filters of the watcher exclude all events.
-            let Some(set) = set else { continue };
-            if self.streams.has_capacity(stream) {
-                self.push_events(at, &set, batch.revision);
+            if !*wanted[variant.number()].get_or_insert_with(|| events().any(|event| variant.wants(event))) {
                 continue;
+            }
+            if self.streams.accepts_response(stream) {
+                let set = match &mut sets[variant.number()] {
+                    Some(known) => known,
+                    unknown => unknown.insert(match self.select(events(), variant, self.piece_bytes()) {
+                        Ok(Selection { set, rest: None, .. }) => set,
+                        Ok(_) | Err(SelectError::Busy) => None,
+                        Err(SelectError::Fatal(fatal)) => return Err(fatal),
+                    }),
+                };
+                if let Some(set) = set {
+                    self.push_events(at, set, batch.revision, false);
+                    continue;
+                }
             }
             let drops = mutant!("a_full_outbox_drops_events");
             #[cfg(test)]
@@ -301,59 +314,15 @@ impl Hub {
         Ok(())
     }
 
-    /// Returns the events that pass a watcher's filters, or `None` if there are none.
-    pub(super) fn select<'a>(
-        &self,
-        events: impl Iterator<Item = (&'a Arc<EventBatch>, u32)>,
-        variant: Variant,
-    ) -> Result<Option<Arc<EventSet>>, SelectError> {
-        let mut picks = Vec::new();
-        for (batch, index) in events {
-            let event = &batch.events[index as usize];
-            let unwanted = match event.kind {
-                EventKind::Put => variant.no_put,
-                EventKind::Delete => variant.no_delete,
-            };
-            if unwanted {
-                continue;
-            }
-            let prev = if variant.prev_kv { self.superseded(event)?.map(Box::new) } else { None };
-            picks.push(SelectedEvent { batch: batch.clone(), index, prev });
-        }
-        Ok(if picks.is_empty() { None } else { Some(Arc::new(EventSet::new(picks))) })
-    }
-
-    /// Returns the key as it was before the event. `None` if the key did not exist, or if that
-    /// revision can no longer be read.
-    fn superseded(&self, event: &Event) -> Result<Option<KeyValue>, SelectError> {
-        let Some(prev) = &event.prev else { return Ok(None) };
-        // etcd reads the key at the revision before the event, which may be compacted.
-        if event.kv.mod_revision - 1 < self.compact_revision {
-            return Ok(None);
-        }
-        // Ignore a previous version that the same command wrote, because it was never visible at any revision.
-        if let Some(value) = &prev.value
-            && prev.revision.main < event.kv.mod_revision
-        {
-            return Ok(Some(KeyValue {
-                key: event.kv.key.clone(),
-                value: value.clone(),
-                create_revision: prev.create_revision,
-                mod_revision: prev.revision.main,
-                version: prev.version,
-                lease: prev.lease,
-            }));
-        }
-        match self.history.prev_kv(event) {
-            Ok(prev) => Ok(prev),
-            Err(Failure::Request(Error::Timeout)) => Err(SelectError::Busy),
-            Err(Failure::Request(_)) => Ok(None),
-            Err(Failure::Fatal(fatal)) => Err(SelectError::Fatal(fatal)),
-        }
-    }
-
-    /// Queues events for a watcher, in fragments if the client requested them.
-    pub(super) fn push_events(&mut self, at: WatcherIndex, set: &Arc<EventSet>, revision: i64) {
+    /// Queues events for a watcher, in fragments if the client requested them. `continues` says that the response
+    /// has further events.
+    pub(super) fn push_events(
+        &mut self,
+        at: WatcherIndex,
+        set: &Arc<EventSet>,
+        revision: i64,
+        continues: bool,
+    ) {
         let watcher = self.watchers.get_mut(at);
         watcher.active = true;
         let (watch_id, stream) = (watcher.id, watcher.stream);
@@ -365,11 +334,11 @@ impl Hub {
             let frame = WatchFrame {
                 watch_id,
                 revision,
-                fragment: number + 1 < pieces.len(),
+                fragment: continues || number + 1 < pieces.len(),
                 events: Some(piece.clone()),
                 ..WatchFrame::default()
             };
-            self.streams.push(stream, frame);
+            self.streams.push_now(stream, frame);
         }
     }
 
@@ -377,6 +346,7 @@ impl Hub {
     pub fn compacted(&mut self, revision: i64) {
         self.compact_revision = self.compact_revision.max(revision);
         self.chunks.clear();
+        self.parked.extend(self.oversized.drain(..));
         self.unpark();
     }
 
@@ -425,7 +395,7 @@ impl Hub {
                 let in_sync =
                     matches!(watcher.state, State::Live(_)) && watcher.start_revision <= self.revision;
                 let watch_id = watcher.id;
-                if in_sync && self.streams.has_capacity(stream) {
+                if in_sync && self.streams.accepts_response(stream) {
                     let frame = WatchFrame { watch_id, revision: self.revision, ..WatchFrame::default() };
                     self.streams.push(stream, frame);
                 }
@@ -531,6 +501,9 @@ impl Hub {
     fn forget(&mut self, at: WatcherIndex) {
         self.leave_live(at);
         let watcher = self.watchers.remove(at);
+        if self.oversized.len() > 2 * self.cursor_count {
+            self.oversized.retain(|reference| self.watchers.resolve(*reference).is_some());
+        }
         match watcher.state {
             State::Live(_) => self.groups.leave(watcher.group),
             State::Cursor => {

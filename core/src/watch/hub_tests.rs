@@ -229,8 +229,8 @@ fn prev_kv_is_never_a_version_from_the_same_revision() {
         value: Some(Bytes::new()),
     };
     let events = vec![
-        Event { kind: EventKind::Put, sub: 0, kv, prev: None },
-        Event { kind: EventKind::Delete, sub: 1, kv: deleted, prev: Some(prev) },
+        Event { kind: EventKind::Put, sub: 0, kv, omitted_bytes: 0, prev: None },
+        Event { kind: EventKind::Delete, sub: 1, kv: deleted, omitted_bytes: 0, prev: Some(prev) },
     ];
     bench.hub.publish(Arc::new(EventBatch { revision: 2, events })).unwrap();
     let frames = bench.drain(1);

@@ -18,7 +18,8 @@
 //! - all events of one revision that a watcher wants are in one frame, or in consecutive fragments
 //!   if the client requested them;
 //! - memory is bounded. The ring has a byte limit, exceeded only by events that the engine has not stored yet. Outboxes
-//!   have both a per-stream and a total byte limit. Each watcher has a small fixed size.
+//!   have both a per-stream and a total byte limit. Each watcher has a small fixed size. Values are read in pieces,
+//!   as the client receives them. A watcher without fragments is cancelled if one revision is too large for it.
 //!
 //! The module does not check permissions and does not build wire messages. It gets the time as an argument.
 
@@ -28,6 +29,7 @@ mod groups;
 mod hub;
 mod intervals;
 mod ring;
+mod select;
 mod streams;
 mod watchers;
 
@@ -69,6 +71,8 @@ pub struct HubConfig {
     pub catch_up_revisions: i64,
     /// Responses of at least this many bytes are split, if the client requested fragments.
     pub fragment_bytes: usize,
+    /// Memory for the events that are read for a watcher at once, in bytes. One event may exceed it.
+    pub piece_bytes: usize,
     /// Time between progress notifications. Each stream adds up to 10% of jitter, to spread the notifications.
     pub progress_interval: Duration,
     /// Random seed that keeps clients from choosing keys that collide in the hub's tables. Does not
@@ -84,6 +88,7 @@ impl Default for HubConfig {
             outboxes_bytes: 256 << 20,
             catch_up_revisions: limits::WATCH_CATCH_UP_REVISIONS,
             fragment_bytes: limits::REQUEST_BYTES_MAX_DEFAULT + limits::REQUEST_OVERHEAD_BYTES,
+            piece_bytes: limits::PIECE_BYTES,
             progress_interval: Duration::from_secs(600),
             hash_seed: 0,
         }

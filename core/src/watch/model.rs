@@ -99,7 +99,7 @@ impl Store {
                     value: (!evicted).then_some(kv.value),
                 }
             });
-            events.push(Event { kind, sub, kv, prev });
+            events.push(Event { kind, sub, kv, omitted_bytes: 0, prev });
         }
         if events.is_empty() {
             return None;
@@ -168,6 +168,14 @@ impl History for Store {
                 fits
             })
             .collect())
+    }
+
+    fn value(&self, event: &Event) -> Result<Option<Bytes>, Failure> {
+        let state = self.0.lock();
+        if event.kv.mod_revision < state.compact_revision {
+            return Err(Error::Compacted.into());
+        }
+        Ok(Some(state.log[&event.kv.mod_revision].events[event.sub as usize].kv.value.clone()))
     }
 
     fn prev_kv(&self, event: &Event) -> Result<Option<KeyValue>, Failure> {

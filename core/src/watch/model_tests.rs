@@ -23,6 +23,7 @@ fn config() -> HubConfig {
         fragment_bytes: 400,
         progress_interval: Duration::from_secs(10),
         hash_seed: 5,
+        ..HubConfig::default()
     }
 }
 
@@ -38,6 +39,8 @@ struct HubFixture {
     in_flight: Vec<(StreamId, usize)>,
     /// True until the hub is notified of the latest compaction.
     compaction_unreported: bool,
+    /// Whether some published events omit their values.
+    omits_values: bool,
     /// All frames that clients received.
     trace: Vec<String>,
 }
@@ -57,6 +60,7 @@ impl HubFixture {
             ready: BTreeSet::new(),
             in_flight: Vec::new(),
             compaction_unreported: false,
+            omits_values: false,
             trace: Vec::new(),
         }
     }
@@ -154,7 +158,12 @@ impl HubFixture {
             0..35 => {
                 let changes = self.changes();
                 let evicted = self.rng.random_bool(0.5);
-                if let Some(batch) = self.store.apply(changes, evicted) {
+                if let Some(mut batch) = self.store.apply(changes, evicted) {
+                    if evicted && self.omits_values {
+                        for event in &mut Arc::make_mut(&mut batch).events {
+                            event.omitted_bytes = std::mem::take(&mut event.kv.value).len() as u32;
+                        }
+                    }
                     self.hub.publish(batch).map_err(|fatal| fatal.to_string())?;
                 }
             }
@@ -309,7 +318,10 @@ impl HubFixture {
 
 /// Runs one random test. Returns all frames, or the error that the checker found.
 fn run(seed: u64, faults: Faults) -> Result<Vec<String>, String> {
-    let mut fixture = HubFixture::new(seed, faults);
+    run_fixture(HubFixture::new(seed, faults))
+}
+
+fn run_fixture(mut fixture: HubFixture) -> Result<Vec<String>, String> {
     for part in 0..4 {
         for _ in 0..300 {
             fixture.step()?;
@@ -352,6 +364,73 @@ fn every_watcher_gets_exactly_the_history_of_its_keys() {
         let count = trace.iter().filter(|frame| frame.contains(sign)).count();
         assert!(count >= at_least, "{sign} was seen only {count} times");
     }
+}
+
+#[test]
+fn small_pieces_and_omitted_values_keep_the_guarantees() {
+    for seed in 0..150 {
+        let mut fixture = HubFixture::new(seed, Faults::default());
+        fixture.hub.config.piece_bytes = [1, 300, 1_000][seed as usize % 3];
+        fixture.omits_values = true;
+        run_fixture(fixture).unwrap_or_else(|error| panic!("seed={seed} {error}"));
+    }
+}
+
+#[test]
+fn a_large_revision_is_read_as_the_client_receives_it() {
+    for case in 0..16 {
+        let [fragment, resumes, deletes, fits] = [1, 2, 4, 8].map(|bit| case & bit != 0);
+        let (store, stream, count) = (Arc::new(Store::default()), StreamId(0), if fits { 20u8 } else { 200 });
+        let keys = || (1..=count).map(|key| Bytes::from(vec![key]));
+        let put = |key| Change::Put(key, vec![7; 500].into(), None);
+        store.apply(keys().map(put).collect(), true);
+        let change = |key| if deletes { Change::Delete(key) } else { put(key) };
+        let batch = store.apply(keys().map(change).collect(), true).unwrap();
+        store.set_stored(3);
+        let config = HubConfig { piece_bytes: 2_000, ..config() };
+        let mut hub = Hub::new(config, store, 2 + i64::from(resumes), -1);
+        hub.open_stream(stream, 0, Instant64(0));
+        let all = CreateRequest { range_end: "\0".into(), ..CreateRequest::default() };
+        hub.create(stream, CreateRequest { start_revision: 3, prev_kv: true, fragment, ..all }, None);
+        if !resumes {
+            hub.publish(batch).unwrap();
+        }
+        let mut frames = Vec::new();
+        while hub.work(usize::MAX).unwrap() || hub.has_frames(stream) {
+            let bytes = hub.stats().outbox_bytes;
+            assert!(bytes < if fragment { 5_000 } else { 32_000 }, "case={case} bytes={bytes}");
+            frames.extend(hub.next_frames(stream, usize::MAX));
+            hub.sent(stream, bytes);
+        }
+        let received =
+            frames.iter().flat_map(|frame| frame.events()).map(|(_, prev)| prev.unwrap().key.clone());
+        if fragment || fits {
+            assert!(received.eq(keys()), "case={case}");
+        } else {
+            let cancel = (frames[1].compact_revision, frames[1].cancel_reason.as_str());
+            assert_eq!((received.count(), cancel), (0, (4, super::catch_up::TOO_LARGE)));
+        }
+    }
+}
+
+#[test]
+fn a_revision_with_too_many_matches_reaches_every_watcher() {
+    let (store, stream) = (Arc::new(Store::default()), StreamId(0));
+    let mut hub = Hub::new(HubConfig::default(), store.clone(), 1, -1);
+    hub.open_stream(stream, 0, Instant64(0));
+    let keys = |prefix: &'static str| (0..1_100).map(move |number| Bytes::from(format!("{prefix}{number}")));
+    for range_end in keys("z") {
+        hub.create(stream, CreateRequest { range_end, ..CreateRequest::default() }, None);
+    }
+    let puts = keys("k").map(|key| Change::Put(key, Bytes::new(), None));
+    hub.publish(store.apply(puts.collect(), false).unwrap()).unwrap();
+    assert_eq!(hub.stats().cursor_count, 1_100);
+    let mut events = 0;
+    while hub.work(usize::MAX).unwrap() || hub.has_frames(stream) {
+        events += hub.next_frames(stream, usize::MAX).iter().map(|frame| frame.event_count()).sum::<usize>();
+        hub.sent(stream, usize::MAX);
+    }
+    assert_eq!(events, 1_100 * 1_100);
 }
 
 #[test]

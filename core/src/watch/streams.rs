@@ -17,6 +17,20 @@ use super::watchers::{WatcherIndex, WatcherRef};
 /// Index of a stream; reused after the stream is closed.
 pub(super) type StreamIndex = u32;
 
+/// A response whose last fragment is not queued yet. Clients join consecutive fragments, so the rest of the stream
+/// waits.
+pub(super) struct Partial {
+    pub(super) watcher: WatcherIndex,
+    /// Sub revision at which the next fragment starts, within the watcher's next revision.
+    pub(super) sub: u32,
+    /// Revision in the header of all fragments.
+    pub(super) revision: i64,
+    /// Responses to requests that arrived meanwhile.
+    pub(super) frames: Vec<WatchFrame>,
+    /// Other cursors whose turn came meanwhile.
+    pub(super) cursors: Vec<WatcherRef>,
+}
+
 pub(super) struct Stream {
     id: StreamId,
     /// Watchers by watch id.
@@ -33,6 +47,7 @@ pub(super) struct Stream {
     in_flight_bytes: usize,
     /// Cursors in the order in which they are served. May contain watchers that were removed.
     pub(super) lagging: VecDeque<WatcherRef>,
+    pub(super) partial: Option<Box<Partial>>,
     /// Whether the stream is in the list of streams with frames.
     listed: bool,
     running: bool,
@@ -99,6 +114,7 @@ impl Streams {
             queued_bytes: 0,
             in_flight_bytes: 0,
             lagging: VecDeque::new(),
+            partial: None,
             listed: false,
             running: false,
             progress_interval,
@@ -157,10 +173,39 @@ impl Streams {
     /// Returns whether events may be queued for the stream.
     pub(super) fn has_capacity(&self, at: StreamIndex) -> bool {
         let bytes = self.get(at).bytes();
-        bytes == 0 || (bytes < self.outbox_bytes_max && self.bytes < self.bytes_max)
+        bytes == 0 || (bytes < self.outbox_bytes_max && !self.are_full())
     }
 
+    /// Returns whether all outboxes together have reached their limit.
+    pub(super) fn are_full(&self) -> bool {
+        self.bytes >= self.bytes_max.max(1)
+    }
+
+    /// Returns whether a new response with events or progress may be queued for the stream.
+    pub(super) fn accepts_response(&self, at: StreamIndex) -> bool {
+        self.has_capacity(at) && self.get(at).partial.is_none()
+    }
+
+    /// Ends the partial response, if there is one, and releases the frames and cursors that waited for it.
+    pub(super) fn end_partial(&mut self, at: StreamIndex) {
+        let Some(partial) = self.get_mut(at).partial.take() else { return };
+        self.get_mut(at).lagging.extend(partial.cursors);
+        for frame in partial.frames {
+            self.push_now(at, frame);
+        }
+        self.schedule(at);
+    }
+
+    /// Queues a frame, after the end of the partial response if there is one.
     pub(super) fn push(&mut self, at: StreamIndex, frame: WatchFrame) {
+        match &mut self.get_mut(at).partial {
+            Some(partial) => partial.frames.push(frame),
+            None => self.push_now(at, frame),
+        }
+    }
+
+    /// Queues a frame, even during a partial response.
+    pub(super) fn push_now(&mut self, at: StreamIndex, frame: WatchFrame) {
         let bytes = frame.size_bytes();
         self.bytes += bytes;
         let stream = self.get_mut(at);
@@ -174,7 +219,7 @@ impl Streams {
 
     /// Queues a frame before the events in the outbox. This is a deliberate bug, which tests must detect.
     pub(super) fn push_before_events(&mut self, at: StreamIndex, frame: WatchFrame) {
-        self.push(at, frame);
+        self.push_now(at, frame);
         let outbox = &mut self.get_mut(at).outbox;
         outbox.rotate_right(1);
     }

@@ -2,6 +2,7 @@
 
 use super::groups::GroupIndex;
 use super::streams::StreamIndex;
+use crate::event::{Event, EventKind};
 
 /// Index of a watcher; reused after the watcher is removed.
 pub(super) type WatcherIndex = u32;
@@ -54,6 +55,14 @@ pub(super) struct Variant {
 impl Variant {
     /// Number of different variants.
     pub(super) const COUNT: usize = 8;
+
+    /// Returns whether an event passes the filters.
+    pub(super) fn wants(self, event: &Event) -> bool {
+        match event.kind {
+            EventKind::Put => !self.no_put,
+            EventKind::Delete => !self.no_delete,
+        }
+    }
 
     /// Returns the number of the variant, below [`Variant::COUNT`].
     pub(super) fn number(self) -> usize {

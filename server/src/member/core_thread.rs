@@ -4,7 +4,7 @@
 //! value. It leaves WAL and engine writes and network I/O to other threads.
 //!
 //! Its channels to other threads are unbounded, because the core limits how much it sends
-//! (`limits::PENDING_BYTES_MAX`, `limits::UNSTORED_BYTES_MAX`).
+//! (`limits::PENDING_BYTES_MAX`, `limits::BACKLOG_BYTES_MAX`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -91,6 +91,7 @@ impl CoreThread {
                 for input in rest.by_ref().take(INPUTS_PER_ITERATION_MAX) {
                     self.node.step(now, input);
                 }
+                self.node.set_watch_backlog(self.hub.backlog_bytes());
                 self.node.drain(now, &mut outputs);
                 while let Some(change) = self.node.take_role_change() {
                     log_role_change(self.member_id, change);

@@ -357,7 +357,7 @@ impl StorageThread {
         while batch.size_bytes() < GATHER_BYTES {
             match self.jobs.try_recv() {
                 Ok(Job::Store(more)) => {
-                    batch.append(&more.batch);
+                    batch.append(more.batch);
                     (index, revision) = (more.index, more.revision);
                 }
                 Ok(other) => {
@@ -372,7 +372,7 @@ impl StorageThread {
             }
         }
         let start = Instant::now();
-        if !self.write_rows(&batch)? {
+        if !batch.for_each_piece(&*self.engine, |piece| self.write_rows(piece))? {
             return Ok(Some(Job::Stop));
         }
         self.flags.backlog.remove(batch.size_bytes());

@@ -65,7 +65,7 @@ impl Member {
 
     /// Writes all rows to the engine, and removes the compacted ones.
     pub fn store(&mut self) {
-        self.engine.write(&self.machine.take_rows()).unwrap();
+        self.machine.take_rows().write_to(&*self.engine).unwrap();
         let revision = self.revision();
         self.machine.store_mut().stored(revision);
         let mut scan = gc::plan(gc::load(&*self.engine).unwrap(), self.compact_revision(), revision);

@@ -63,6 +63,7 @@ mutants! {
     "the_log_is_purged_before_the_engine_is_durable": "log entries are purged before the engine has made them durable";
     "the_log_is_reset_before_the_rows_are_installed": "the log is reset before a snapshot's rows are installed, and the member crashes in between (etcd #10219 family)";
     "an_old_database_resets_the_log": "a member that starts with an old or recreated database discards its log";
+    "applying_does_not_wait_for_the_engine": "a replay or a burst of entries queues rows for the engine without a bound";
     "revision_is_derived_from_the_rows_left": "the revision decreases after a compaction and a restart (etcd #17780)";
     "compaction_takes_the_tombstone_at_its_revision": "a watch from the compacted revision misses a delete (etcd #19179)";
     "a_full_outbox_drops_events": "a slow watch loses events (etcd #17529)";
@@ -116,6 +117,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
         let mut killer = None;
         let profiles: &[Profile] = match known.name {
             "an_old_database_resets_the_log" => &[Profile::Volumes],
+            "applying_does_not_wait_for_the_engine" => &[Profile::Pieces],
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,
         };

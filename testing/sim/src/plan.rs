@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use folkmoot_core::limits;
 use folkmoot_core::node::NodeConfig;
 
 use crate::faults::{Episode, FaultKind, draw_episodes};
@@ -31,13 +32,15 @@ pub enum Profile {
     Observers,
     /// One or three members that crash, and sometimes start without their current database.
     Volumes,
+    /// Tiny pieces and backlogs, so that applying often pauses, under the faults of [`Self::Default`].
+    Pieces,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 10] = [
+    pub const NAMES: [&'static str; 11] = [
         "default",
         "quick",
         "hostile",
@@ -47,6 +50,7 @@ impl Profile {
         "users",
         "observers",
         "volumes",
+        "pieces",
         "calm",
     ];
 
@@ -62,6 +66,7 @@ impl Profile {
             "users" => Self::Users,
             "observers" => Self::Observers,
             "volumes" => Self::Volumes,
+            "pieces" => Self::Pieces,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -79,6 +84,7 @@ impl Profile {
             Self::Users => "users",
             Self::Observers => "observers",
             Self::Volumes => "volumes",
+            Self::Pieces => "pieces",
             Self::Calm => "calm",
         }
     }
@@ -125,6 +131,10 @@ pub struct Plan {
     pub segment_bytes: usize,
     /// Size of each member's value cache in bytes.
     pub value_cache_bytes: usize,
+    /// Bytes of rows or events that a member builds at once.
+    pub piece_bytes: usize,
+    /// Bytes of rows or events at which a member pauses applying.
+    pub backlog_bytes_max: usize,
     /// Longest time between two engine flushes while there are writes.
     pub flush_every: Nanos,
     /// Log entries that a member keeps in memory for lagging followers.
@@ -204,6 +214,8 @@ impl Plan {
             store_time: if random.one_in(2) { (100 * US, 2 * MS) } else { (MS, 50 * MS) },
             segment_bytes: *random.pick(&[16 << 10, 64 << 10, 256 << 10]),
             value_cache_bytes: *random.pick(&[0, 2048, 32 << 20]),
+            piece_bytes: limits::PIECE_BYTES,
+            backlog_bytes_max: limits::BACKLOG_BYTES_MAX,
             flush_every: *random.pick(&[2 * SEC, 10 * SEC, 60 * SEC]),
             kept_entries: *random.pick(&[1, 20, 5_000]),
             auto_repair: random.one_in(2),
@@ -237,6 +249,10 @@ impl Plan {
         if profile == Profile::Quick {
             plan.think_time *= 2;
         }
+        if profile == Profile::Pieces {
+            plan.piece_bytes = *random.pick(&[1, 300]);
+            plan.backlog_bytes_max = 2_000 + 4 * plan.value_bytes as usize;
+        }
         if profile == Profile::Leases {
             plan.lease_clients = 10;
             plan.kv_clients = 3;
@@ -259,6 +275,8 @@ impl Plan {
     /// Applies the plan to the configuration of a member.
     pub fn tune(&self, config: &mut NodeConfig) {
         config.value_cache_bytes = self.value_cache_bytes;
+        config.piece_bytes = self.piece_bytes;
+        config.backlog_bytes_max = self.backlog_bytes_max;
         config.kept_entries = self.kept_entries;
         config.time_between_flushes = std::time::Duration::from_nanos(self.flush_every);
         config.auto_repair = self.auto_repair;
@@ -337,7 +355,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             rest.truncate(6);
             kinds = [AddLearner, PowerCut, CrashMidOutputs, SlowDisk].into_iter().chain(rest).collect();
         }
-        Profile::Default | Profile::Quick | Profile::Users | Profile::Observers => {
+        Profile::Default | Profile::Quick | Profile::Users | Profile::Observers | Profile::Pieces => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));
         }

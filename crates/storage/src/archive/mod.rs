@@ -105,15 +105,29 @@ pub trait RowSource {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError>;
 
-    /// Returns the position of the last log entry that the rows include.
-    fn applied(&self) -> Result<Applied, Fatal> {
+    /// Returns a copy of the family `meta`.
+    fn meta(&self) -> Result<MemoryEngine, EngineError> {
         let (meta, mut rows) = (MemoryEngine::new(), WriteBatch::new());
         self.visit_rows(Family::Meta, &mut |key, value| {
             rows.put(Family::Meta, key, value);
             ScanStep::Next
         })?;
         meta.write(&rows)?;
-        Applied::load(&meta)?.ok_or_else(|| Fatal::Damaged("no applied position in the database".into()))
+        Ok(meta)
+    }
+
+    /// Returns the applied revision if there are rows above it, because a large log entry is only partly written.
+    fn early_after(&self) -> Result<Option<i64>, Fatal> {
+        match folkmoot_core::mvcc::early_revision(&self.meta()?)? {
+            0 => Ok(None),
+            early => Ok(Some(self.applied()?.revision).filter(|revision| *revision < early)),
+        }
+    }
+
+    /// Returns the position of the last log entry that the rows include.
+    fn applied(&self) -> Result<Applied, Fatal> {
+        Applied::load(&self.meta()?)?
+            .ok_or_else(|| Fatal::Damaged("no applied position in the database".into()))
     }
 }
 

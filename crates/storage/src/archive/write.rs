@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use folkmoot_core::env::{Family, ScanStep};
+use folkmoot_core::mvcc::is_early_row;
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -12,12 +13,15 @@ use super::{
 };
 use crate::error::StorageError;
 
-/// Writes all rows of `rows` to `out`. Does not append the digest; see [`ArchiveSummary::sha256`].
+/// Writes `rows` to `out`, except those of a log entry that is only partly written. Does not append the digest; see
+/// [`ArchiveSummary::sha256`].
 pub fn write_archive(
     rows: &dyn RowSource,
     out: &mut impl Write,
     header: &ArchiveHeader,
 ) -> Result<ArchiveSummary, StorageError> {
+    let unreadable = |reason| StorageError::Engine { path: Path::new("db").to_owned(), reason };
+    let early_after = rows.early_after().map_err(|fatal| unreadable(fatal.to_string()))?;
     let encoded = encode_header(header);
     let mut writer = Writer {
         out,
@@ -34,6 +38,9 @@ pub fn write_archive(
         let count = &mut family_rows[usize::from(family.number())];
         let mut failed = None;
         let mut visit = |key: &[u8], value: &[u8]| {
+            if early_after.is_some_and(|revision| is_early_row(family, key, value, revision)) {
+                return ScanStep::Next;
+            }
             *count += 1;
             match writer.push(family, key, value) {
                 Ok(()) => ScanStep::Next,
@@ -43,10 +50,7 @@ pub fn write_archive(
                 }
             }
         };
-        rows.visit_rows(family, &mut visit).map_err(|error| StorageError::Engine {
-            path: Path::new("db").to_owned(),
-            reason: error.to_string(),
-        })?;
+        rows.visit_rows(family, &mut visit).map_err(|error| unreadable(error.to_string()))?;
         if let Some(error) = failed {
             return Err(write_error(error));
         }

@@ -36,9 +36,10 @@ const SMALL: EngineOptions = EngineOptions {
 };
 
 /// Creates a checkpoint in `dir`, with everything written so far, and returns its applied log position. Returns `None`
-/// if the engine does not support checkpoints. `dir` must not exist and should be on the engine's file system.
+/// if the engine does not support checkpoints, or has early rows, which only an archive leaves out. `dir` must not
+/// exist and should be on the engine's file system.
 pub fn make_checkpoint(engine: &dyn Database, dir: &Path) -> Result<Option<Applied>, StorageError> {
-    if !engine.checkpoint(dir)? {
+    if matches!(engine.view().early_after(), Ok(Some(_))) || !engine.checkpoint(dir)? {
         return Ok(None);
     }
     or_remove(dir, open_checkpoint(dir).and_then(|copy| applied(&*copy.view(), dir)).map(Some))

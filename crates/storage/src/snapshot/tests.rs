@@ -293,3 +293,22 @@ fn an_empty_directory_is_refused_as_a_snapshot_and_stays_empty() {
     mark_installed(dir.path(), LogIndex(1), 7).expect_err("nothing to mark");
     assert!(files_of(dir.path()).is_empty());
 }
+
+#[test]
+fn a_snapshot_leaves_out_the_rows_of_a_partly_written_entry() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (engine, copy) = (open(&dir.path().join("db")), dir.path().join("copy"));
+    let mut batch = WriteBatch::new();
+    applied(1).write(&mut batch);
+    batch.put(Family::Meta, b"early", &10i64.to_le_bytes());
+    for revision in [9u64, 10] {
+        batch.put(Family::Rev, &[&revision.to_be_bytes()[..], &[0; 4]].concat(), b"");
+        batch.put(Family::Idx, &[&b"k\0\x01"[..], &(!revision).to_be_bytes(), &[0xff; 4]].concat(), b"");
+    }
+    engine.write(&batch).expect("write");
+    assert_eq!(make_checkpoint(&engine, &copy).expect("no error"), None);
+    make_archive(&*engine.view(), &copy, Ok).expect("archive");
+    receive(&copy, CLUSTER, EngineKind::RocksDb).expect("receive");
+    let copy = open(&copy);
+    assert_eq!([Family::Rev, Family::Idx, Family::Meta].map(|family| count(&copy, family)), [1; 3]);
+}

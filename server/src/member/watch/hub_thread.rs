@@ -21,8 +21,7 @@ use crate::member::{FatalHandler, clock};
 const UNWATCHED_BATCHES_MAX: usize = 1024;
 /// With no watchers, the thread is woken once this many bytes of events are queued.
 const UNWATCHED_BYTES_MAX: usize = 8 << 20;
-/// New writes wait while more than this many bytes of events are queued. This backpressure is needed because the hub
-/// never drops events and the core thread never waits for the hub.
+/// New writes wait while more than this many bytes of events are queued. At a higher limit, the core pauses applying.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The thread reads this many bytes of events for lagging watchers before it checks its queue again.
 const WORK_BYTES: usize = 1 << 20;
@@ -210,7 +209,6 @@ impl HubHandle {
             }
         }
         queue.urgent = false;
-        self.shared.backlog_bytes.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queue.inputs, inputs);
         *stored = queue.stored;
         !queue.closed
@@ -271,10 +269,15 @@ impl HubThread {
             if !self.handle.take(until, &mut inputs, &mut stored) {
                 return Ok(());
             }
+            let mut published_bytes = 0;
             for input in inputs.drain(..) {
+                if let Input::Publish(batch) = &input {
+                    published_bytes += batch.size_bytes();
+                }
                 follow(hub, frame_queues, input)?;
             }
             hub.stored(stored);
+            self.handle.shared.backlog_bytes.fetch_sub(published_bytes, Ordering::Relaxed);
             hub.tick(clock::now());
             deliver(hub, frame_queues);
             while hub.work(WORK_BYTES)? {

@@ -54,12 +54,15 @@ impl WatchStream {
 
     /// Polls for the next frame; `None` once the hub has stopped.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<WatchFrame>> {
+        // A large frame stays in the transport's memory, and so counts as unsent, until the transport polls again.
+        if self.unreported_bytes >= REPORT_BYTES {
+            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), true);
+        }
         let Poll::Ready((found, last)) = self.frame_queue.poll(cx) else { return Poll::Pending };
         let Polled::Frame(frame) = found else { return Poll::Ready(None) };
         self.unreported_bytes += frame.size_bytes();
-        let wake_now = self.unreported_bytes >= REPORT_BYTES;
-        if last || wake_now {
-            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), wake_now);
+        if last && self.unreported_bytes < REPORT_BYTES {
+            self.hub.sent(self.id, std::mem::take(&mut self.unreported_bytes), false);
         }
         Poll::Ready(Some(frame))
     }

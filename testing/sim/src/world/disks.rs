@@ -1,7 +1,7 @@
 //! The log thread and the storage thread of a member. As in the server, each does one job at a time.
 
-use folkmoot_core::env::{Engine, WriteBatch};
-use folkmoot_core::mvcc::gc;
+use folkmoot_core::env::Engine;
+use folkmoot_core::mvcc::{Rows, gc};
 use folkmoot_core::node::{Input, SnapshotId, StoreWrite, WalWrite};
 use folkmoot_core::types::LogIndex;
 
@@ -57,7 +57,7 @@ pub enum StorageJob {
 #[derive(Debug)]
 pub enum StorageBusy {
     /// Writing rows up to this index and revision.
-    Write(WriteBatch, LogIndex, i64),
+    Write(Rows, LogIndex, i64),
     /// Flushing.
     Flush,
     /// Copying rows for a snapshot.
@@ -187,7 +187,7 @@ impl World {
                 while let Some(StorageJob::Store(_)) = running.storage_jobs.front()
                     && let Some(StorageJob::Store(more)) = running.storage_jobs.pop_front()
                 {
-                    batch.append(&more.batch);
+                    batch.append(more.batch);
                     (index, revision) = (more.index, more.revision);
                 }
                 StorageBusy::Write(batch, index, revision)
@@ -214,7 +214,9 @@ impl World {
         let Some(running) = &mut host.running else { return };
         match busy {
             StorageBusy::Write(batch, index, revision) => {
-                host.engine.write(&batch).expect("the model's engine does not fail");
+                if let Err(fatal) = batch.write_to(host.engine.as_ref()) {
+                    return self.stops(at, "storage", &fatal);
+                }
                 running.stored = (index, revision);
                 running.hub_inputs.push(HubInput::Stored(revision));
                 if flushes {

@@ -267,6 +267,7 @@ impl World {
             ring_bytes: self.plan.ring_bytes,
             outbox_bytes: self.plan.outbox_bytes,
             catch_up_revisions: 100,
+            piece_bytes: self.plan.piece_bytes,
             progress_interval: std::time::Duration::from_secs(2),
             ..HubConfig::default()
         };

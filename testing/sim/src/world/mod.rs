@@ -7,6 +7,7 @@ mod disks;
 mod host;
 mod hub;
 mod members;
+mod memory;
 mod node_step;
 mod serve;
 mod snapshots;

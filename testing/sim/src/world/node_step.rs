@@ -71,7 +71,11 @@ impl World {
             running.node.step(local, input);
         }
         let mut out = Vec::new();
+        let applied = running.node.applied_index();
+        running.node.set_watch_backlog(running.watch_backlog_bytes());
         running.node.drain(local, &mut out);
+        let bounded = running.check_backlogs(self.plan.backlog_bytes_max, applied, &out);
+        self.check("memory", bounded);
         self.observe(at, &out);
         self.carry_out(at, out);
         let host = &mut self.hosts[at];

@@ -1,0 +1,222 @@
+//! Applies generated entries that cause far more rows than their size. The twin is a machine that defers nothing.
+
+use std::collections::VecDeque;
+
+use folkmoot_proto::etcdserverpb as pb;
+use pb::request_op::Request;
+use prost::Message as _;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::test_cluster::{CLUSTER, TestCluster};
+use super::*;
+use crate::apply::Effect;
+use crate::command::{Command, EntryBuilder, Kind};
+use crate::env::MemoryEngine;
+use crate::event::{Event, History as _};
+use crate::mvcc::{RangeRequest, Rows, gc};
+use crate::raft::CommittedEntry;
+use crate::types::Term;
+use crate::{codec, limits};
+
+const KEYS: u8 = 6;
+const VALUE_BYTES: usize = 500;
+
+fn key(number: u8) -> Bytes {
+    vec![number; 1 + 40 * usize::from(number)].into()
+}
+
+fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
+    let success = requests.map(|request| pb::RequestOp { request: Some(request) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+fn command(rng: &mut ChaCha8Rng, revision: i64) -> Command {
+    let (first, lease) = (rng.random_range(0..KEYS), rng.random_range(0..2));
+    let put = |number| pb::PutRequest { key: key(number), lease, ..Default::default() };
+    let inner = match rng.random_range(0..24) {
+        0..2 => return codec::lease::grant(1, 60),
+        2 => return codec::lease::revoke(1),
+        3 => return codec::kv::compact(&pb::CompactionRequest { revision, physical: false }),
+        4 => {
+            let delete =
+                pb::DeleteRangeRequest { key: key(first), range_end: key(KEYS), ..Default::default() };
+            return Command::new(Kind::DeleteRange, delete.encode_to_vec());
+        }
+        5..8 => txn((first..KEYS).map(|number| {
+            Request::RequestPut(pb::PutRequest {
+                value: vec![rng.random(); VALUE_BYTES].into(),
+                ..put(number)
+            })
+        })),
+        _ => txn((first..KEYS)
+            .map(|number| Request::RequestPut(pb::PutRequest { ignore_value: true, ..put(number) }))),
+    };
+    Command::new(Kind::Txn, txn(std::iter::once(Request::RequestTxn(inner))).encode_to_vec())
+}
+
+/// A machine with a lagging engine and no value cache.
+struct Replica {
+    engine: Arc<MemoryEngine>,
+    machine: Machine,
+    queue: VecDeque<Rows>,
+}
+
+impl Replica {
+    fn new(piece_bytes: usize) -> Self {
+        let engine = Arc::new(MemoryEngine::new());
+        bootstrap(&*engine, &Bootstrap { cluster_id: CLUSTER, members: Vec::new() }).unwrap();
+        Self::load(engine, piece_bytes)
+    }
+
+    fn load(engine: Arc<MemoryEngine>, piece_bytes: usize) -> Self {
+        let mut machine = Machine::load(engine.clone(), mvcc::Options { value_cache_bytes: 0 }).unwrap();
+        machine.store_mut().set_piece_bytes(piece_bytes);
+        Self { engine, machine, queue: VecDeque::new() }
+    }
+
+    /// Applies the entries that the machine lacks, and returns the events of the last one.
+    fn apply(&mut self, log: &[CommittedEntry]) -> Vec<Event> {
+        let (applied, mut effects) = (self.machine.applied().index, Vec::new());
+        for entry in log.iter().filter(|entry| entry.index > applied) {
+            effects.clear();
+            self.machine.apply(entry.clone(), &|_, _, _| false, &mut effects).unwrap();
+            self.queue.push_back(self.machine.take_rows());
+        }
+        let events =
+            |effect| if let Effect::Events(batch) = effect { batch.events.clone() } else { Vec::new() };
+        effects.into_iter().flat_map(events).collect()
+    }
+
+    /// Removes the compacted rows, and returns the stored revision.
+    fn collect_garbage(&self) -> i64 {
+        let engine = &*self.engine;
+        let stored = Applied::load(engine).unwrap().unwrap();
+        if let Some(scan) = gc::plan(gc::load(engine).unwrap(), stored.compact_revision, stored.revision) {
+            engine.write(&gc::step(engine, scan, usize::MAX, usize::MAX).unwrap().batch).unwrap();
+        }
+        stored.revision
+    }
+}
+
+#[test]
+fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
+    let (mut omitted, mut torn) = (0, 0);
+    for seed in 0..40 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let piece_bytes = rng.random_range(0..3) * 700;
+        let (mut twin, mut replica, mut log) =
+            (Replica::new(usize::MAX), Replica::new(piece_bytes), Vec::new());
+        for _ in 0..50 {
+            let Applied { index, revision, .. } = *twin.machine.applied();
+            let mut entry = EntryBuilder::new(MemberId(1), 1);
+            for request in 0..rng.random_range(1..8) {
+                entry.push(request, &command(&mut rng, revision));
+            }
+            let (index, data) = (LogIndex(index.0 + 1), entry.finish().into());
+            log.push(CommittedEntry { index, term: Term(1), conf_change: false, data });
+            let (expected, events) = (twin.apply(&log), replica.apply(&log));
+            assert_eq!(replica.machine.applied(), twin.machine.applied(), "seed={seed}");
+            let [reader, model] = [&replica, &twin].map(|one| one.machine.store().reader());
+            for (event, expected) in events.iter().zip(&expected) {
+                omitted += usize::from(event.omitted_bytes > 0);
+                assert_eq!(reader.value(event), Ok(Some(expected.kv.value.clone())), "seed={seed}");
+                assert_eq!(reader.prev_kv(event), model.prev_kv(expected), "seed={seed}");
+            }
+            for revision in [0, revision, revision + 1] {
+                let all = RangeRequest { key: key(0), range_end: key(KEYS), revision, ..Default::default() };
+                assert_eq!(reader.range(&all), model.range(&all), "seed={seed}");
+            }
+            assert_eq!(reader.hash_kv(0), model.hash_kv(0), "seed={seed}");
+            while rng.random_bool(0.7)
+                && let Some(rows) = replica.queue.pop_front()
+            {
+                let written = rows.for_each_piece(&*replica.engine, |piece| {
+                    assert!(piece.size_bytes() < piece_bytes + 3 * VALUE_BYTES, "seed={seed}");
+                    replica.engine.write(piece)?;
+                    Ok(rng.random_bool(0.97))
+                });
+                let stored = replica.collect_garbage();
+                if !written.unwrap() {
+                    torn += usize::from(mvcc::early_revision(&*replica.engine).unwrap() > stored);
+                    replica = Replica::load(replica.engine, piece_bytes);
+                } else if rng.random_bool(0.7) {
+                    replica.machine.store_mut().stored(stored);
+                }
+            }
+        }
+        let [rows, expected] = [replica, twin].map(|mut one| {
+            one.apply(&log);
+            one.queue.iter().for_each(|rows| rows.write_to(&*one.engine).unwrap());
+            one.collect_garbage();
+            one.machine.store().reader().hash_all()
+        });
+        assert_eq!(rows, expected, "seed={seed}");
+    }
+    assert!(omitted > 500 && torn > 20, "omitted={omitted} torn={torn}");
+}
+
+#[test]
+fn a_replay_waits_for_the_engine_and_for_the_watch_hub() {
+    let (mut cluster, mut rng) = (TestCluster::new(1), ChaCha8Rng::seed_from_u64(1));
+    for _ in 0..300 {
+        cluster.command(0, command(&mut rng, 1));
+    }
+    let revision = cluster.hosts[0].node().chain_hash().0;
+    for engine_lags in [true, false] {
+        cluster.crash(0);
+        let (host, now) = (&cluster.hosts[0], cluster.now);
+        let config = NodeConfig {
+            piece_bytes: 1_000,
+            backlog_bytes_max: 10_000,
+            ..NodeConfig::new(CLUSTER, host.id, 2, 0)
+        };
+        let mut node = Node::new(config, host.engine.clone(), host.log.recovered()).unwrap();
+        let (mut rows, mut events_bytes, mut out) = (Vec::new(), 0, Vec::new());
+        for round in 1..2_000 {
+            node.set_watch_backlog(events_bytes);
+            node.drain(now, &mut out);
+            for output in out.drain(..) {
+                match output {
+                    Output::Wal(write) => node.step(now, Input::WalDone { number: write.number }),
+                    Output::Store(write) => rows.push(write),
+                    Output::Events(batch) => events_bytes += batch.size_bytes(),
+                    _ => {}
+                }
+            }
+            let rows_bytes: usize = rows.iter().map(|write| write.batch.size_bytes()).sum();
+            assert!(rows_bytes.max(events_bytes) < 20_000, "rows={rows_bytes} events={events_bytes}");
+            if engine_lags || round % 10 == 0 {
+                events_bytes = 0;
+            }
+            if !engine_lags || round % 10 == 0 {
+                for StoreWrite { index, revision, batch } in rows.drain(..) {
+                    batch.write_to(&*host.engine).unwrap();
+                    node.step(now, Input::Stored { index, revision });
+                }
+            }
+        }
+        assert_eq!(node.chain_hash().0, revision);
+    }
+}
+
+#[test]
+fn an_entry_has_few_puts_that_read_previous_values() {
+    for (prev_kv, count) in [(false, limits::ENTRY_COMMANDS_MAX), (true, limits::ENTRY_PREV_KVS_MAX)] {
+        let put = pb::PutRequest { key: key(0), value: key(1), lease: 4, prev_kv, ..Default::default() };
+        let (put, mut entry) =
+            (Command::new(Kind::Put, put.encode_to_vec()), EntryBuilder::new(MemberId(1), 1));
+        while !entry.is_full(&put) {
+            entry.push(1, &put);
+        }
+        assert_eq!(entry.count(), count);
+    }
+}
+
+#[test]
+fn many_rows_make_a_flush_due_although_the_log_is_short() {
+    let (mut upkeep, mut out) = (Upkeep::new(LogIndex(1), 1), Vec::new());
+    upkeep.handed_out(LogIndex(2), 1 << 30);
+    upkeep.plan(Instant64(1), &NodeConfig::new(CLUSTER, MemberId(1), 1, 0), LogIndex(1), &mut out);
+    assert!(matches!(out[..], [Output::Flush]));
+}
