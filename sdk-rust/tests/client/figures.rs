@@ -42,7 +42,10 @@ async fn sessions(client: &Client, count: usize) -> Vec<Session> {
 }
 
 /// Queues `count` sessions for one mutex. The channel receives the guard of each holder.
-async fn queue(client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> {
+///
+/// Each new waiter makes the store scan the whole queue. The waiters therefore join in small groups, each after the
+/// previous one has started its watches. Otherwise a hand-over would wait for thousands of scans.
+async fn queue(server: &Server, client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> {
     let (holders, next) = mpsc::unbounded_channel();
     let mut done = 0;
     while done < count {
@@ -55,6 +58,8 @@ async fn queue(client: &Client, count: usize) -> mpsc::UnboundedReceiver<Guard> 
                 drop(holders.send(guard));
             });
         }
+        // Each waiter but the holder watches its own key and that of its predecessor.
+        eventually("the watches", async || (watchers(server) >= 2 * (done - 1)).then_some(())).await;
     }
     eventually("the queue", async || {
         let keys = client.get(Get::prefix("queue/").count_only()).await.ok()?.count;
@@ -83,13 +88,24 @@ async fn hand_over(proxy: &Proxy, next: &mut mpsc::UnboundedReceiver<Guard>) -> 
     (least, turns)
 }
 
-/// Returns the unary calls that etcd has received, by method. Counting handled calls would be racy, because etcd can
-/// increment that metric after the client already has the response.
-fn calls_by_method(server: &Server) -> BTreeMap<String, u64> {
+fn metrics(server: &Server) -> String {
     let mut stream = std::net::TcpStream::connect(server.process.settings.client).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+fn watchers(server: &Server) -> usize {
+    let text = metrics(server);
+    let count = text.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_watcher_total "));
+    count.expect("the store counts its watchers").parse().unwrap()
+}
+
+/// Returns the unary calls that etcd has received, by method. Counting handled calls would be racy, because etcd can
+/// increment that metric after the client already has the response.
+fn calls_by_method(server: &Server) -> BTreeMap<String, u64> {
+    let text = metrics(server);
     let mut counts = BTreeMap::new();
     for line in text.lines().filter(|line| line.contains("grpc_type=\"unary\"")) {
         let Some(labels) = line.strip_prefix("grpc_server_started_total") else { continue };
@@ -158,7 +174,7 @@ on_each! {
         for waiters in [100, longest] {
             let proxy = server.proxy().await;
             let client = support::client(&proxy.endpoint()).await;
-            let mut next = queue(&client, waiters).await;
+            let mut next = queue(&server, &client, waiters).await;
             // A store with ten thousand new watches may need a while to answer.
             let keys = eventually("the keys", async || direct.get(Get::prefix("queue/")).await.ok()).await;
             let mut queued: Vec<i64> = keys.kvs.iter().map(|kv| kv.create_revision).collect();
