@@ -36,14 +36,21 @@ fn newest_etcd() -> String {
     format!("etcd:{}", String::from_utf8_lossy(&output.stdout).trim())
 }
 
-#[test]
-fn two_etcds_do_not_differ_with_users_and_through_the_gateway() {
+fn assert_two_etcds_do_not_differ(profile: &str) {
     let etcd = newest_etcd();
-    for profile in ["auth", "gateway"] {
-        let (output, text) =
-            oracle(&["diff", "--profile", profile, "--left", &etcd, "--right", &etcd, "--seeds", "60"]);
-        assert!(output.status.success(), "{profile}: {text}");
-    }
+    let (output, text) =
+        oracle(&["diff", "--profile", profile, "--left", &etcd, "--right", &etcd, "--seeds", "60"]);
+    assert!(output.status.success(), "{text}");
+}
+
+#[test]
+fn two_etcds_do_not_differ_with_users() {
+    assert_two_etcds_do_not_differ("auth");
+}
+
+#[test]
+fn two_etcds_do_not_differ_through_the_gateway() {
+    assert_two_etcds_do_not_differ("gateway");
 }
 
 #[test]

@@ -65,16 +65,36 @@ class KotlinTest : WithStore() {
         }
     }
 
-    @Test
-    fun `random cancellations leak nothing`(): Unit = runBlocking {
+    private fun assertCancellationsLeakNothing(call: suspend (Session) -> Unit): Unit = runBlocking {
         client.session(5.minutes).use { session ->
-            cancelAtRandom { session.mutex("m").withLock {} }
-            cancelAtRandom { session.mutex("m${random.nextLong()}").tryLock().use {} }
-            cancelAtRandom { session.election("e").withLeadership("v") {} }
-            cancelAtRandom { client.registry("r").register("s", "h:1", ttl = 5.seconds, drain = Duration.ZERO).use {} }
-            cancelAtRandom { client.session(5.seconds).use {} }
+            cancelAtRandom { call(session) }
             eventually { keyCount() == 0L && store.leases().size == 1 }
         }
+    }
+
+    @Test
+    fun `cancelled locks leak nothing`() = assertCancellationsLeakNothing {
+        it.mutex("m").withLock {}
+    }
+
+    @Test
+    fun `cancelled attempts to lock leak nothing`() = assertCancellationsLeakNothing {
+        it.mutex("m${random.nextLong()}").tryLock().use {}
+    }
+
+    @Test
+    fun `cancelled campaigns leak nothing`() = assertCancellationsLeakNothing {
+        it.election("e").withLeadership("v") {}
+    }
+
+    @Test
+    fun `cancelled registrations leak nothing`() = assertCancellationsLeakNothing {
+        client.registry("r").register("s", "h:1", ttl = 5.seconds, drain = Duration.ZERO).use {}
+    }
+
+    @Test
+    fun `cancelled sessions leak nothing`() = assertCancellationsLeakNothing {
+        client.session(5.seconds).use {}
     }
 
     @Test
