@@ -159,6 +159,11 @@ impl Proxy {
         let send = async {
             tokio::io::copy(&mut requests, &mut member).await?;
             member.shutdown().await?;
+            // A frozen member must not keep the permit of a client that has given up.
+            tokio::time::sleep(self.connections.limits.idle_timeout).await;
+            if usage.open_calls() == 0 {
+                return Ok(());
+            }
             std::future::pending::<io::Result<()>>().await
         };
         let receive = async {

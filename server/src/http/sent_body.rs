@@ -39,7 +39,9 @@ impl SentBody {
         }
         let (report, messages) = (response.extensions_mut().remove(), has_grpc_path.then(Messages::default));
         let purpose = match response.body() {
-            ResponseBody::Message(_) | ResponseBody::Plain(_) if call.permit.is_none() => Purpose::Response,
+            // Permits bound these. In the total of unread bytes, one of them would throttle all other clients.
+            _ if call.permit.is_some() => Purpose::Work,
+            ResponseBody::Message(_) | ResponseBody::Plain(_) => Purpose::Response,
             _ => Purpose::Stream,
         };
         response.map(|body| Self { body, call, purpose, messages, report, sent_bytes: 0 })

@@ -285,7 +285,9 @@ mod tests {
 
     #[tokio::test]
     async fn unread_responses_block_further_responses_on_their_connection() {
-        let client = Client::new(None);
+        // With this total, the connection's limit does not depend on the unread bytes of other tests.
+        let client =
+            Client::with_identity(Arc::default(), 4 * limits::UNSENT_BYTES_PER_CONNECTION_MIN, None, false);
         let response = || client.usage.charge_for(Purpose::Response, client.unsent_bytes_max() / 2);
         let one = response();
         client.wait_for_response_capacity().await;

@@ -35,16 +35,15 @@ pub fn unread_bytes() -> usize {
 /// The use of charged memory. Each byte has one purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Requests, watches and work in progress.
+    /// Requests, watches, work in progress, and the responses of long calls.
     Work,
     /// Unread responses, for which further reads of the connection wait.
     Response,
-    /// Unread parts of streams and long responses. They delay no call, because the client may be waiting for that call
-    /// before it reads on.
+    /// Unread parts of streams. They delay no call, because the client may wait for that call before it reads on.
     Stream,
 }
 
-/// The account of one connection. Its runtime writes them, and any thread may read them.
+/// The account of one connection. Its runtime writes it, and any thread may read it.
 #[derive(Debug, Default)]
 pub struct Usage {
     /// Address of the client; `None` on a Unix socket.

@@ -249,7 +249,12 @@ impl NodeHandle {
         // Commands without a key share placeholder prefixes.
         let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
         let key: &[u8] = if is_lease { b"\0leases/" } else { b"\0others/" };
-        self.propose_for_key(caller, key, command).await
+        let is_revoke = command.kind == Kind::LeaseRevoke;
+        let reply = self.propose_for_key(caller, key, command).await?;
+        if is_revoke {
+            self.shared.budgets.leases.lock().release(&Owner::current());
+        }
+        Ok(reply)
     }
 
     /// Like [`Self::propose`]. In the write queue, the command counts against the share of the prefix of `key`.

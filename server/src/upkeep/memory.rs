@@ -49,6 +49,7 @@ pub fn watch_the_memory(table: &Weak<ConnectionTable>, release_memory: fn()) {
         let pause_ms = (limit.saturating_sub(resident) / GROWTH_BYTES_PER_MS).clamp(10, 1000);
         std::thread::sleep(Duration::from_millis(pause_ms));
     }
+    IS_RECLAIMING.store(false, Relaxed);
 }
 
 /// Periodically releases this runtime thread's unused memory to the OS; never returns. The allocator does this on its
