@@ -8,8 +8,8 @@
 //! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
 //! stream, the cursors are served round-robin, too.
 //!
-//! A revision that is larger than a piece takes several turns if the client accepts fragments. Otherwise it waits until
-//! the outboxes are below their total limit.
+//! A revision that is larger than a piece takes several turns if the client accepts fragments. Otherwise it waits for
+//! room among the [large responses](super::large).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -130,6 +130,13 @@ impl Chunks {
         *self = Self::default();
     }
 
+    /// Drops the oldest chunks until the others are within the limit.
+    fn trim(&mut self, piece_bytes: usize) {
+        while self.recent.iter().map(|chunk| chunk.bytes).sum::<usize>() > CHUNKS_PIECES_MAX * piece_bytes {
+            self.recent.remove(0);
+        }
+    }
+
     /// Adds a chunk, and drops the chunks and event sets that exceed the limits.
     fn keep(&mut self, chunk: Chunk, piece_bytes: usize) {
         let is_ordinary = |chunk: &Chunk| chunk.bytes < piece_bytes;
@@ -138,9 +145,7 @@ impl Chunks {
         {
             self.recent.remove(oldest);
         }
-        while self.recent.iter().map(|chunk| chunk.bytes).sum::<usize>() > CHUNKS_PIECES_MAX * piece_bytes {
-            self.recent.remove(0);
-        }
+        self.trim(piece_bytes);
         self.recent.push(chunk);
         if self.sets_bytes > SETS_PIECES_MAX * piece_bytes {
             self.recent.iter_mut().for_each(|chunk| chunk.sets.clear());
@@ -165,21 +170,40 @@ impl Hub {
     pub fn work(&mut self, budget_bytes: usize) -> Result<bool, Fatal> {
         let mut left = budget_bytes.max(1);
         while left > 0 {
-            if self.admits_oversized()
-                && let Some(at) = self.oversized.pop_front().and_then(|cursor| self.watchers.resolve(cursor))
-            {
-                self.queue_cursor(at);
+            // Waiting cursors come first, so that no other cursor takes the room.
+            if self.admits_oversized() {
+                left = left.saturating_sub(self.advance_oversized()?);
+                continue;
             }
             let Some(stream) = self.streams.next_running() else { break };
             let spent = self.catch_up_stream(stream, left.min(STREAM_SHARE_BYTES))?;
             self.streams.schedule(stream);
             left = left.saturating_sub(spent);
         }
+        if self.cursor_count == 0 {
+            self.chunks.trim(self.config.piece_bytes);
+        }
         Ok(self.streams.has_running() || self.admits_oversized())
     }
 
     fn admits_oversized(&self) -> bool {
-        !self.oversized.is_empty() && !self.streams.are_full()
+        !self.oversized.is_empty() && self.has_room_for_large()
+    }
+
+    /// Serves the cursor that has waited longest for room. Returns the cost in bytes.
+    fn advance_oversized(&mut self) -> Result<usize, Fatal> {
+        let Some(at) = self.oversized.pop_front().and_then(|cursor| self.watchers.resolve(cursor)) else {
+            return Ok(0);
+        };
+        let stream = self.watchers.get(at).stream;
+        // A full outbox is no obstacle: a busy stream would lose its turn again and again.
+        if self.streams.has_large(stream) || self.streams.get(stream).partial.is_some() {
+            self.queue_cursor(at);
+            return Ok(0);
+        }
+        let spent = self.advance(at)?;
+        self.streams.schedule(stream);
+        Ok(CURSOR_COST_BYTES + spent)
     }
 
     /// Serves the cursors of one stream, for about `share_bytes`. Returns the cost in bytes.
@@ -240,7 +264,7 @@ impl Hub {
         // As in etcd, the response header has the current revision of the store, not that of the last event.
         let (sub, revision) = partial.map_or((0, self.revision), |partial| (partial.sub, partial.revision));
         let selected = self.next_response(at, &mut chunk, Revision { main: next, sub });
-        let Selection { set, rest, .. } = match selected {
+        let Selection { set, rest, bytes } = match selected {
             Ok(selection) => selection,
             Err(SelectError::Fatal(fatal)) => return Err(fatal),
             Err(SelectError::Busy) => {
@@ -256,7 +280,15 @@ impl Hub {
                 self.stop_within_revision(at, &set, to, revision);
                 return Ok(spent);
             }
-            Some(set) => self.push_events(at, &set, revision, false),
+            Some(set) => {
+                self.push_events(at, &set, revision, false);
+                if bytes > self.config.piece_bytes
+                    && !self.watchers.get(at).fragment
+                    && self.has_room_for_large()
+                {
+                    self.streams.mark_large(stream, bytes);
+                }
+            }
             // A compaction at this revision has removed the events of the last fragment.
             None if sub > 0 => {
                 self.cancel_compacted(at, next + 1, "");
@@ -290,9 +322,9 @@ impl Hub {
         let piece = self.select_shared(at, chunk, from, from.sub > 0, self.piece_bytes())?;
         match piece.rest {
             Some(rest) if rest.sub > 0 && !self.watchers.get(at).fragment => {
-                let bytes_max = match self.streams.are_full() {
-                    true => self.config.piece_bytes,
-                    false => (RESPONSE_PIECES_MIN * self.config.piece_bytes)
+                let bytes_max = match self.has_room_for_large() {
+                    false => self.config.piece_bytes,
+                    true => (RESPONSE_PIECES_MIN * self.config.piece_bytes)
                         .max(self.config.outboxes_bytes.saturating_mul(2)),
                 };
                 self.select_shared(at, chunk, Revision::start_of(rest.main), true, bytes_max)
@@ -341,7 +373,7 @@ impl Hub {
             stream.partial.get_or_insert_with(start).sub = to.sub;
             stream.lagging.push_front(reference);
             self.push_events(at, set, revision, true);
-        } else if self.streams.are_full() {
+        } else if !self.has_room_for_large() {
             self.oversized.push_back(reference);
         } else {
             // Clients reload their keys after a compaction. After any other error, they would request the revision again.
@@ -350,7 +382,9 @@ impl Hub {
     }
 
     /// Reads revisions from `next` on, from the in-memory ring of recent events if it has them.
-    fn read(&self, next: i64) -> Result<Read, Fatal> {
+    fn read(&mut self, next: i64) -> Result<Read, Fatal> {
+        // Two huge revisions must not be in memory at once.
+        self.chunks.trim(self.config.piece_bytes);
         let revisions_max = self.config.catch_up_revisions.max(1);
         // Read smaller chunks once the total outbox limit is reached, because every stream with an empty outbox may
         // still queue one chunk.

@@ -46,6 +46,11 @@ impl WatchFrame {
             + self.events.as_ref().map_or(0, |events| events.wire_bytes())
     }
 
+    /// Returns the approximate memory that the frame keeps alive. Other frames may share it.
+    pub fn memory_bytes(&self) -> usize {
+        self.size_bytes() + self.event_count() * size_of::<SelectedEvent>()
+    }
+
     /// Returns the number of events.
     pub fn event_count(&self) -> usize {
         self.events.as_ref().map_or(0, |events| events.len())

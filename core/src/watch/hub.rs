@@ -52,7 +52,7 @@ pub struct Hub {
     /// of yet. While parked, they are not in their stream's queue.
     pub(super) parked: Vec<WatcherRef>,
     /// Cursors without fragments whose next response is larger than a piece. They wait here, and not in their stream's
-    /// queue, while the outboxes are full.
+    /// queue, until there is room for it.
     pub(super) oversized: VecDeque<WatcherRef>,
     #[cfg(test)]
     pub(super) faults: super::model::Faults,

@@ -270,3 +270,66 @@ fn a_stream_is_reported_ready_when_it_gets_frames() {
     assert_eq!(bench.take(2).len(), 2);
     assert!(!bench.hub.has_frames(StreamId(2)));
 }
+
+/// Returns a hub in which revision 2 has 3 MB of events, and which has room for one such response.
+fn with_large_revision() -> Bench {
+    let mut bench = Bench::new(HubConfig { outboxes_bytes: 4 << 20, ..HubConfig::default() });
+    let value = Bytes::from(vec![7; 100_000]);
+    let puts = (0..30).map(|number| Change::Put(format!("k{number}").into(), value.clone(), None));
+    bench.hub.publish(bench.store.apply(puts.collect(), false).unwrap()).unwrap();
+    bench
+}
+
+fn watch_large_revision(bench: &mut Bench, stream: u64) {
+    bench.open(stream);
+    let request =
+        CreateRequest { key: "k".into(), range_end: "l".into(), start_revision: 2, ..Default::default() };
+    bench.hub.create(StreamId(stream), request, None);
+    assert_eq!(bench.take(stream).len(), 1);
+    bench.hub.sent(StreamId(stream), usize::MAX);
+}
+
+#[test]
+fn full_outboxes_of_others_do_not_delay_a_large_response() {
+    let mut bench = with_large_revision();
+    for stream in 1..10 {
+        bench.open(stream);
+        bench.watch(stream, "a", 0);
+    }
+    bench.put("a", 1 << 20);
+    assert!(bench.hub.streams.are_full());
+    watch_large_revision(&mut bench, 0);
+    assert_eq!(bench.drain(0).iter().map(WatchFrame::event_count).sum::<usize>(), 30);
+}
+
+#[test]
+fn unread_large_responses_yield_to_waiting_watchers_in_order() {
+    // A connection that sends enough gets the time for its response, but no more.
+    for (bytes_per_second, turn_seconds) in [(0, 4), (100_000, 4), (300_000, 13), (1 << 30, 13)] {
+        for reader in 1..5 {
+            let mut bench = with_large_revision();
+            (0..=reader).for_each(|stream| watch_large_revision(&mut bench, stream));
+            let mut closed = Vec::new();
+            for second in 0..reader * turn_seconds {
+                assert!(bench.drain(reader).is_empty());
+                assert!(bench.hub.stats().outbox_bytes < 4 << 20);
+                let now = Instant64(0).after(Duration::from_secs(second));
+                closed.extend(bench.hub.close_stalled(now, |_| second * bytes_per_second));
+                watch_large_revision(&mut bench, 100 + second);
+            }
+            assert_eq!(closed, (0..reader).map(StreamId).collect::<Vec<_>>());
+            assert_eq!(bench.drain(reader).iter().map(WatchFrame::event_count).sum::<usize>(), 30);
+        }
+    }
+}
+
+#[test]
+fn an_unread_large_response_stays_while_no_watcher_waits() {
+    let mut bench = with_large_revision();
+    (0..2).for_each(|stream| watch_large_revision(&mut bench, stream));
+    assert!(bench.drain(1).is_empty() && bench.hub.is_contended());
+    bench.hub.close_stream(StreamId(1));
+    for second in 0..100 {
+        assert_eq!(bench.hub.close_stalled(Instant64(0).after(Duration::from_secs(second)), |_| 0), []);
+    }
+}

@@ -8,7 +8,7 @@
 //! it is a *cursor*: it only stores the next revision that it has to read. When the outbox has free space, the cursor
 //! resumes at that revision, reading either the in-memory ring of recent events or the stored
 //! [`History`](crate::event::History). A full outbox turns a live watcher into a cursor. So no event is dropped, and
-//! nothing waits for a slow client.
+//! applying never waits for a slow client.
 //!
 //! Invariants:
 //! - every frame of a stream goes through its one outbox, in order: `created`, events, progress, cancels. Progress is
@@ -19,7 +19,8 @@
 //!   if the client requested them;
 //! - memory is bounded. The ring has a byte limit, exceeded only by events that the engine has not stored yet. Outboxes
 //!   have both a per-stream and a total byte limit. Each watcher has a small fixed size. Values are read in pieces,
-//!   as the client receives them. A watcher without fragments is cancelled if one revision is too large for it.
+//!   as the client receives them. A watcher without fragments is cancelled if one revision is too large for it;
+//! - a client that does not read delays others only with a response above one piece, until [`Hub::close_stalled`].
 //!
 //! The module does not check permissions and does not build wire messages. It gets the time as an argument.
 
@@ -28,6 +29,7 @@ mod frame;
 mod groups;
 mod hub;
 mod intervals;
+mod large;
 mod ring;
 mod select;
 mod streams;

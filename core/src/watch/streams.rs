@@ -12,6 +12,7 @@ use crate::types::Instant64;
 
 use super::StreamId;
 use super::frame::WatchFrame;
+use super::large::LargeResponses;
 use super::watchers::{WatcherIndex, WatcherRef};
 
 /// Index of a stream; reused after the stream is closed.
@@ -81,6 +82,7 @@ pub(super) struct Streams {
     ready: Vec<StreamId>,
     run: VecDeque<StreamId>,
     progress_due: BTreeSet<(Instant64, StreamIndex)>,
+    pub(super) large: LargeResponses,
     bytes: usize,
     outbox_bytes_max: usize,
     bytes_max: usize,
@@ -95,6 +97,7 @@ impl Streams {
             ready: Vec::new(),
             run: VecDeque::new(),
             progress_due: BTreeSet::new(),
+            large: LargeResponses::default(),
             bytes: 0,
             outbox_bytes_max,
             bytes_max,
@@ -141,6 +144,7 @@ impl Streams {
         self.free.push(at);
         self.progress_due.remove(&(stream.next_progress, at));
         self.bytes -= stream.bytes();
+        self.large.sent(id, usize::MAX);
         stream.watchers.into_values().collect()
     }
 
@@ -173,7 +177,17 @@ impl Streams {
     /// Returns whether events may be queued for the stream.
     pub(super) fn has_capacity(&self, at: StreamIndex) -> bool {
         let bytes = self.get(at).bytes();
-        bytes == 0 || (bytes < self.outbox_bytes_max && !self.are_full())
+        bytes == 0 || (bytes < self.outbox_bytes_max && !self.are_full() && !self.has_large(at))
+    }
+
+    /// Returns whether the stream has an unsent response that is larger than a piece.
+    pub(super) fn has_large(&self, at: StreamIndex) -> bool {
+        self.large.contains(self.get(at).id)
+    }
+
+    /// Records that the stream's newest frame is larger than a piece.
+    pub(super) fn mark_large(&mut self, at: StreamIndex, memory_bytes: usize) {
+        self.large.insert(self.get(at).id, memory_bytes, self.bytes_of(at));
     }
 
     /// Returns whether all outboxes together have reached their limit.
@@ -270,6 +284,7 @@ impl Streams {
         stream.in_flight_bytes -= bytes;
         let low = stream.bytes() <= outbox_bytes_max / 2;
         self.bytes -= bytes;
+        self.large.sent(self.get(at).id, bytes);
         if low {
             self.schedule(at);
         }

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::response_stream::stream_status;
 use super::watch_access::WatchAccess;
 use super::watch_limits::WatchPermits;
+use crate::limits::{Charge, current_usage};
 use crate::member::NodeHandle;
 use crate::member::watch::WatchStream;
 use crate::wire::status;
@@ -59,6 +60,7 @@ impl StreamingService<pb::WatchRequest> for Watch {
             stream: self.node.watch(),
             access,
             permits: WatchPermits::new(),
+            buffer: current_usage().charge(0),
             node: self.node.clone(),
             requests: Some(request.into_inner()),
             ended: false,
@@ -78,6 +80,8 @@ pub struct Responses {
     stream: WatchStream,
     access: WatchAccess,
     permits: WatchPermits,
+    /// Memory of tonic's buffer, which can keep the size of the largest response until the stream ends.
+    buffer: Charge,
     node: NodeHandle,
     requests: Option<Streaming<pb::WatchRequest>>,
     ended: bool,
@@ -143,6 +147,7 @@ impl Responses {
             self.permits.follow(&frame);
             if let Some(frame) = self.access.pass(frame, &self.stream) {
                 self.node.metrics().events.add(frame.event_count() as u64);
+                self.buffer.raise_to(frame.size_bytes());
                 let header = self.node.header(frame.revision);
                 return Poll::Ready(Ok(Framed { frame, header }));
             }

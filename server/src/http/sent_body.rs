@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use folkmoot_core::limits::PIECE_BYTES;
 use http::Response;
 use hyper::body::{Body, Frame, SizeHint};
 use tonic::{Code, Status};
@@ -22,6 +23,9 @@ pub struct SentBody {
     purpose: Purpose,
     /// Bytes passed to the transport so far.
     sent_bytes: usize,
+    /// The last byte of a large part of a stream. hyper takes one part beyond those that it can send. Without this one,
+    /// it would poll the stream again at once, and the watch hub would count an unread response as sent.
+    tail: Option<Bytes>,
     /// The request's log and trace record. It is emitted once this body and all its bytes have been dropped.
     report: Option<Arc<RequestReport>>,
 }
@@ -44,7 +48,7 @@ impl SentBody {
             ResponseBody::Message(_) | ResponseBody::Plain(_) => Purpose::Response,
             _ => Purpose::Stream,
         };
-        response.map(|body| Self { body, call, purpose, messages, report, sent_bytes: 0 })
+        response.map(|body| Self { body, call, purpose, messages, report, sent_bytes: 0, tail: None })
     }
 
     fn track(&mut self, bytes: Bytes) -> Bytes {
@@ -60,12 +64,16 @@ impl SentBody {
         }
         // Small events stay out of the total of unread bytes, which all threads share.
         let purpose = if bytes.len() < SMALL_BYTES { Purpose::Work } else { self.purpose };
-        Bytes::from_owner(Unsent {
+        let mut bytes = Bytes::from_owner(Unsent {
             _charge: self.call.usage().charge_for(purpose, bytes.len()),
             _permit: permit,
             _report: self.report.clone(),
             bytes,
-        })
+        });
+        if purpose == Purpose::Stream && bytes.len() > PIECE_BYTES {
+            self.tail = Some(bytes.split_off(bytes.len() - 1));
+        }
+        bytes
     }
 }
 
@@ -92,6 +100,9 @@ impl Body for SentBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
+        if let Some(tail) = this.tail.take() {
+            return Poll::Ready(Some(Ok(Frame::data(tail))));
+        }
         let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
         match (&mut this.messages, &frame) {
             (None, _) => {}
@@ -110,7 +121,7 @@ impl Body for SentBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.tail.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -75,6 +75,8 @@ limits! {
     Watches = "watches" "--max-watches",
     /// Watches of one connection.
     WatchesPerConnection = "watches_per_connection" "--max-watches-per-connection",
+    /// Large watch responses that clients have not read.
+    WatchBuffers = "watch_buffers" "--max-watch-buffer-bytes",
     /// Leases in the store.
     Leases = "leases" "--max-leases",
     /// Users in the store.

@@ -137,7 +137,7 @@ impl Usage {
     }
 
     /// Signals the connection's task to close the connection.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closing.store(true, Relaxed);
         self.closing.notify_one();
     }

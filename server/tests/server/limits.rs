@@ -173,6 +173,39 @@ async fn a_stream_may_fill_its_window_with_tiny_frames() {
 }
 
 #[tokio::test]
+async fn an_unread_watch_response_does_not_hold_up_a_client_that_reads() {
+    let server = TestServer::start_with(|config| {
+        with_long_request_timeout(config);
+        (config.limits.watch_buffers_bytes, config.limits.header_timeout) =
+            (1 << 20, Duration::from_secs(3600));
+        config.keepalive_interval = Duration::ZERO;
+    });
+    let mut kv = server.kv().await;
+    for number in 0..6 {
+        kv.put(put_request(&format!("k{number}"), &"v".repeat(600_000))).await.unwrap();
+    }
+    let all = pb::DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: false };
+    let start_revision = kv.delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
+    let create =
+        pb::WatchCreateRequest { range_end: bytes("l"), start_revision, prev_kv: true, ..watch_key("k") };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
+    let message = [vec![0; 4], prost::Message::encode_length_delimited_to_vec(&request)].concat();
+    // This client receives the start of the response, and never extends its window.
+    let mut stalled = TcpStream::connect(server.addr()).await.unwrap();
+    stalled
+        .write_all(&[GREETING, &call(1, "Watch/Watch"), &frame(DATA, 0, 1, &message)].concat())
+        .await
+        .unwrap();
+    stalled.read_exact(&mut [0; 4096]).await.unwrap();
+    let mut watcher = server.watcher().await;
+    watcher.create(create).await;
+    assert_eq!(watcher.next().await.events.len(), 6);
+    assert_counted(&server, &["watch_buffers"]).await;
+    // The connection ends, possibly with a reset.
+    let _ = stalled.read_to_end(&mut Vec::new()).await;
+}
+
+#[tokio::test]
 async fn large_headers_are_rejected() {
     let server = with_limits(|limits| limits.header_bytes = 8192);
     let filler = "x".repeat(12_000);

@@ -10,6 +10,8 @@ use folkmoot_core::watch::WatchFrame;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::limits::{Charge, Usage};
+
 /// Maximum number of a stream's requests that may wait for the hub. At this limit, the stream stops reading from its
 /// client.
 pub const UNSEEN_REQUESTS_MAX: u32 = 256;
@@ -20,9 +22,10 @@ pub struct FrameQueue {
     wake_queue: Arc<WakeQueue>,
 }
 
-#[derive(Default)]
 struct State {
     frames: VecDeque<WatchFrame>,
+    /// Memory of `frames`. Shared events count for each stream, because each keeps them alive.
+    charge: Charge,
     waker: Option<Waker>,
     unseen_requests: u32,
     ended: bool,
@@ -38,14 +41,25 @@ pub enum Polled {
 
 impl FrameQueue {
     /// Creates an empty queue for a stream on the runtime of `wake_queue`.
-    pub fn new(wake_queue: Arc<WakeQueue>) -> Self {
-        Self { state: Mutex::default(), wake_queue }
+    pub fn new(wake_queue: Arc<WakeQueue>, usage: &Arc<Usage>) -> Self {
+        let charge = usage.charge(0);
+        let state = State { frames: VecDeque::new(), charge, waker: None, unseen_requests: 0, ended: false };
+        Self { state: Mutex::new(state), wake_queue }
+    }
+
+    /// Returns the account of the stream's connection.
+    pub fn usage(&self) -> Arc<Usage> {
+        Arc::clone(self.state.lock().charge.usage())
     }
 
     /// Adds frames and wakes the stream.
     pub fn put(self: &Arc<Self>, frames: Vec<WatchFrame>) {
         self.wake_queue.pending_events.fetch_add(event_count(&frames), Ordering::Relaxed);
-        self.state.lock().frames.extend(frames);
+        let mut state = self.state.lock();
+        let bytes = state.charge.bytes() + frames.iter().map(WatchFrame::memory_bytes).sum::<usize>();
+        state.charge.set(bytes);
+        state.frames.extend(frames);
+        drop(state);
         self.wake_queue.wake(self);
     }
 
@@ -80,6 +94,8 @@ impl FrameQueue {
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<(Polled, bool)> {
         let mut state = self.state.lock();
         if let Some(frame) = state.frames.pop_front() {
+            let bytes = state.charge.bytes() - frame.memory_bytes();
+            state.charge.set(bytes);
             self.wake_queue.pending_events.fetch_sub(frame.event_count() as u64, Ordering::Relaxed);
             return Poll::Ready((Polled::Frame(frame), state.frames.is_empty()));
         }
@@ -152,5 +168,22 @@ impl WakeQueue {
                 frame_queue.wake_stream();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queued_frames_are_charged_to_their_connection() {
+        let (usage, frame) = (Usage::new(None), WatchFrame::default());
+        let queue = Arc::new(FrameQueue::new(Arc::default(), &usage));
+        queue.put(vec![frame.clone(); 3]);
+        assert!(queue.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        assert_eq!(usage.memory_bytes(), 2 * frame.memory_bytes());
+        queue.wake_queue.frame_queues.lock().clear();
+        drop(queue);
+        assert_eq!(usage.memory_bytes(), 0);
     }
 }

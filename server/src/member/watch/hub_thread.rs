@@ -11,20 +11,22 @@ use std::time::{Duration, Instant};
 
 use folkmoot_core::error::Fatal;
 use folkmoot_core::event::EventBatch;
+use folkmoot_core::types::Instant64;
 use folkmoot_core::watch::{CreateRequest, Hub, HubStats, StreamId};
 use parking_lot::{Condvar, Mutex};
 
 use super::frame_queue::FrameQueue;
+use crate::limits::{Limit, limited_for};
 use crate::member::{FatalHandler, clock};
 
 /// With no watchers, the thread is woken once this many inputs are queued.
 const UNWATCHED_BATCHES_MAX: usize = 1024;
 /// With no watchers, the thread is woken once this many bytes of events are queued.
 const UNWATCHED_BYTES_MAX: usize = 8 << 20;
-/// New writes wait while more than this many bytes of events are queued. At a higher limit, the core pauses applying.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The thread reads this many bytes of events for lagging watchers before it checks its queue again.
 const WORK_BYTES: usize = 1 << 20;
+/// Sleep of the thread while a watcher waits for other clients to read.
+const CONTENDED_POLL: Duration = Duration::from_millis(100);
 /// Longest sleep of the thread.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
@@ -82,11 +84,6 @@ impl HubHandle {
             drop(queue);
             self.shared.filled.notify_one();
         }
-    }
-
-    /// Returns whether so many events are queued that new writes must wait.
-    pub fn is_behind(&self) -> bool {
-        self.shared.backlog_bytes.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX
     }
 
     /// Returns the bytes of queued events.
@@ -264,6 +261,7 @@ impl HubThread {
         loop {
             let until = match std::mem::take(&mut more) {
                 true => Instant::now(),
+                false if hub.is_contended() => Instant::now() + CONTENDED_POLL,
                 false => hub.next_tick().map_or_else(|| Instant::now() + IDLE_MAX, clock::to_instant),
             };
             if !self.handle.take(until, &mut inputs, &mut stored) {
@@ -278,7 +276,9 @@ impl HubThread {
             }
             hub.stored(stored);
             self.handle.shared.backlog_bytes.fetch_sub(published_bytes, Ordering::Relaxed);
-            hub.tick(clock::now());
+            let now = clock::now();
+            hub.tick(now);
+            close_stalled(hub, frame_queues, now);
             deliver(hub, frame_queues);
             while hub.work(WORK_BYTES)? {
                 deliver(hub, frame_queues);
@@ -338,6 +338,20 @@ fn follow(
         Input::Sent(stream, bytes) => hub.sent(stream, bytes),
     }
     Ok(())
+}
+
+/// Closes the connections whose unread responses delay other watchers. Ending only the stream would not free the bytes
+/// that the transport has taken.
+fn close_stalled(hub: &mut Hub, frame_queues: &mut HashMap<StreamId, Arc<FrameQueue>>, now: Instant64) {
+    let sent_bytes = |stream| {
+        frame_queues.get(&stream).map_or(0, |queue| queue.usage().sent_bytes.load(Ordering::Relaxed))
+    };
+    for stream in hub.close_stalled(now, sent_bytes) {
+        let Some(frame_queue) = frame_queues.remove(&stream) else { continue };
+        limited_for(Limit::WatchBuffers, frame_queue.usage().peer);
+        frame_queue.usage().close();
+        frame_queue.end();
+    }
 }
 
 /// Moves ready frames from the hub to each stream's queue. They still count against the stream's outbox limit until the

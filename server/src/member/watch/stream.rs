@@ -7,6 +7,7 @@ use folkmoot_core::watch::{CreateRequest, StreamId, WatchFrame};
 
 use super::frame_queue::{FrameQueue, Polled, WakeQueue};
 use super::hub_thread::HubHandle;
+use crate::limits::current_usage;
 
 /// Consumed frames are acknowledged to the hub in batches of about this many bytes, so that a fast client rarely wakes
 /// the hub. The value is far below the hub's per-stream limit on unacknowledged bytes.
@@ -21,9 +22,9 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream on the runtime of `wake_queue`.
+    /// Opens a stream on the runtime of `wake_queue`. Its frames are charged to the current call's connection.
     pub fn open(hub: HubHandle, wake_queue: Arc<WakeQueue>) -> Self {
-        let frame_queue = Arc::new(FrameQueue::new(wake_queue));
+        let frame_queue = Arc::new(FrameQueue::new(wake_queue, &current_usage()));
         let id = hub.open(Arc::clone(&frame_queue));
         Self { hub, id, frame_queue, unreported_bytes: 0 }
     }
