@@ -495,7 +495,7 @@ impl Machine {
     }
 
     /// Updates lease attachments and the revision after a change of the key store, and emits the events.
-    fn changed(&mut self, events: Option<EventBatch>, effects: &mut Vec<Effect>) -> Result<(), Fatal> {
+    fn changed(&mut self, events: Option<Arc<EventBatch>>, effects: &mut Vec<Effect>) -> Result<(), Fatal> {
         let Some(batch) = events else { return Ok(()) };
         assert_eq!(batch.revision, self.applied.revision + 1, "each change makes the next revision");
         for event in &batch.events {
@@ -513,7 +513,7 @@ impl Machine {
             }
         }
         self.applied.revision = batch.revision;
-        effects.push(Effect::Events(Arc::new(batch)));
+        effects.push(Effect::Events(batch));
         Ok(())
     }
 

@@ -13,7 +13,9 @@
 //! compact revision, so it includes rows that physical compaction deletes. [`gc`] adds each of these rows to a
 //! [`Checksum`] during its scan, and stores the checksum with the scan's position.
 
-use bytes::{BufMut, Bytes};
+use std::sync::Arc;
+
+use bytes::BufMut;
 use hashbrown::HashMap;
 
 use super::gc;
@@ -22,6 +24,7 @@ use super::rows::{self, Version};
 use crate::command::put_uv;
 use crate::env::{Engine, Family, ScanStep};
 use crate::error::{Error, Failure, Fatal};
+use crate::event::EventBatch;
 use crate::types::{LeaseId, Revision};
 
 /// A checksum of the history, with the revisions that it belongs to.
@@ -64,7 +67,7 @@ struct Span {
     revision: i64,
     /// The engine holds all changes up to this main revision.
     stored_revision: i64,
-    unstored: Vec<Version<Bytes>>,
+    unstored: Vec<Arc<EventBatch>>,
 }
 
 impl Span {
@@ -100,7 +103,7 @@ impl Span {
                 return Err(fatal);
             }
         }
-        for version in &self.unstored {
+        for version in self.unstored.iter().flat_map(|batch| &batch.events).map(Version::of) {
             // A version that was compacted meanwhile is skipped, like one in the engine.
             let Some(whole) = version.with_value(engine)? else { continue };
             let Version { revision, tombstone, create_revision, version, lease, prev, .. } = whole;
@@ -143,8 +146,7 @@ impl Reader {
                     false => state.compact_revision,
                 };
                 let revision = if revision == 0 { state.revision } else { revision };
-                let unstored =
-                    state.unstored.iter().take_while(|version| version.revision.main <= revision).cloned();
+                let unstored = state.unstored.iter().take_while(|batch| batch.revision <= revision).cloned();
                 let span =
                     Span { revision, stored_revision: state.stored_revision, unstored: unstored.collect() };
                 (span, state.compact_revision, hashed_from, state.revision, state.epoch)

@@ -101,13 +101,9 @@ impl History for Reader {
                 return Err(Error::Compacted.into());
             }
             let stored = state.stored_revision;
-            let start = state.unstored.partition_point(|version| version.revision.main < from);
-            let unstored: Vec<_> = state
-                .unstored
-                .range(start..)
-                .take_while(|version| version.revision.main < to)
-                .cloned()
-                .collect();
+            let start = state.unstored.partition_point(|batch| batch.revision < from);
+            let unstored: Vec<_> =
+                state.unstored.range(start..).take_while(|batch| batch.revision < to).cloned().collect();
             (stored, unstored, state.epoch)
         };
         let mut batches =
@@ -136,7 +132,10 @@ impl History for Reader {
             return Err(fatal.into());
         }
         if !full {
-            let _ = unstored.iter().all(|version| batches.push(version));
+            let _ = unstored
+                .iter()
+                .flat_map(|batch| &batch.events)
+                .all(|event| batches.push(&Version::of(event)));
         }
         batches.close();
         if self.epoch() != epoch {
@@ -221,10 +220,13 @@ impl Reader {
         {
             let state = self.state()?;
             if revision.main > state.stored_revision {
-                let at = state.unstored.partition_point(|version| version.revision < revision);
-                let found = state.unstored.get(at).filter(|version| version.revision == revision).cloned();
+                let at = state.unstored.partition_point(|batch| batch.revision < revision.main);
+                let batch = state.unstored.get(at).filter(|batch| batch.revision == revision.main);
+                let found = batch.and_then(|batch| batch.events.get(revision.sub as usize)).cloned();
                 drop(state);
-                return Ok(found.map_or(Ok(None), |version| version.with_value(self.engine.as_ref()))?);
+                return Ok(
+                    found.map_or(Ok(None), |event| Version::of(&event).with_value(self.engine.as_ref()))?
+                );
             }
         }
         let key = rows::rev_key(revision);

@@ -48,7 +48,7 @@ pub use gc::{GcState, GcStep};
 pub use hash::HashKv;
 pub use index::PREFETCH_KEYS_MAX;
 pub use listing::Listing;
-pub use pieces::{Rows, early_revision, is_early_row};
+pub use pieces::{Rows, early_revision, is_early_row, remove_early_rows};
 pub use reader::Reader;
 pub use request::{
     Compare, CompareOperand, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-
 use super::content::Content;
 use super::index::Live;
 use super::range::View;
 use super::rows::{self, IdxRow, Version};
 use crate::error::Fatal;
+use crate::event::Event;
 use crate::types::{KeyRange, LeaseId};
 
 /// The keys of a range at an earlier revision.
@@ -54,25 +53,27 @@ impl View<'_> {
     }
 
     /// Returns the newest unstored version of each key at or below main revision `at`.
-    fn unstored_versions(&self, keys: &KeyRange, at: i64) -> BTreeMap<&[u8], &Version<Bytes>> {
+    fn unstored_versions(&self, keys: &KeyRange, at: i64) -> BTreeMap<&[u8], &Event> {
         if at <= self.stored_revision {
             return BTreeMap::new();
         }
         self.unstored
             .iter()
-            .take_while(|version| version.revision.main <= at)
-            .filter(|version| keys.contains(&version.key))
-            .map(|version| (version.key.as_ref(), version))
+            .take_while(|batch| batch.revision <= at)
+            .flat_map(|batch| &batch.events)
+            .filter(|event| keys.contains(&event.kv.key))
+            .map(|event| (event.kv.key.as_ref(), event))
             .collect()
     }
 }
 
-fn push_unstored(past: &mut Past, wanted: usize, version: &Version<Bytes>) {
+fn push_unstored(past: &mut Past, wanted: usize, event: &Event) {
+    let version = Version::of(event);
     if version.tombstone {
         return;
     }
     past.push(wanted, || Live {
-        content: Content::new(&version.key, &version.value),
+        content: Content::new(version.key, version.value),
         create_revision: version.create_revision,
         mod_main: version.revision.main,
         version: version.version,

@@ -5,17 +5,19 @@
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::index::{Live, Tree};
 use super::pieces::kept_value;
 use super::request::{RangeRequest, RangeResponse, sort_order, sort_target};
-use super::rows::{self, Version};
+use super::rows;
 use super::store::Miss;
 use super::value_sort::sort_by_value;
 use crate::env::{Engine, Family};
 use crate::error::{Error, Fatal};
+use crate::event::EventBatch;
 use crate::limits::RESPONSE_KEY_BYTES;
 use crate::types::{KeyRange, KeyValue};
 
@@ -25,8 +27,8 @@ pub(super) struct View<'a> {
     pub engine: &'a dyn Engine,
     /// The live keys, including any changes that the running command has made so far.
     pub tree: &'a Tree,
-    /// The changes after `stored_revision`, including those of the running command.
-    pub unstored: &'a VecDeque<Version<Bytes>>,
+    /// The changes after `stored_revision`, without those of the running command.
+    pub unstored: &'a VecDeque<Arc<EventBatch>>,
     /// The revision before the running command.
     pub revision: i64,
     pub compact_revision: i64,
@@ -274,7 +276,16 @@ pub(super) fn fill(
     request: &RangeRequest,
     selected: Selected,
 ) -> Result<RangeResponse, Miss> {
-    let Selected { records, revision, count, more } = arrange_by_value(engine, request, selected)?;
+    fill_arranged(engine, request, arrange_by_value(engine, request, selected)?)
+}
+
+/// Like [`fill`], for the result of [`arrange_by_value`].
+pub(super) fn fill_arranged(
+    engine: &dyn Engine,
+    request: &RangeRequest,
+    selected: Selected,
+) -> Result<RangeResponse, Miss> {
+    let Selected { records, revision, count, more } = selected;
     let mut kvs = Vec::with_capacity(records.len());
     for live in records {
         kvs.push(if request.keys_only {

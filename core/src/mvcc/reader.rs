@@ -17,11 +17,13 @@ use super::range::{self, View};
 use super::request::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, sort_target,
 };
-use super::rows::{self, Version};
+use super::response::spend;
+use super::rows;
 use super::store::{Miss, Shared, State, StoreCounts};
 use super::txn::check_txn_range;
 use crate::env::Engine;
 use crate::error::{Error, Failure};
+use crate::event::EventBatch;
 use crate::types::KeyRange;
 
 /// Number of attempts to read without the lock. One last attempt follows, which holds the lock.
@@ -166,6 +168,11 @@ impl Reader {
     /// # Errors
     /// `FutureRev`, `Compacted`; `KeyNotFound` for an operation other than a range.
     pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, Failure> {
+        self.txn_read_within(request, usize::MAX)
+    }
+
+    /// Like [`Self::txn_read_only`], but fails with `ResponseTooLarge` before it loads more than `bytes_max`.
+    pub fn txn_read_within(&self, request: &TxnRequest, bytes_max: usize) -> Result<TxnResponse, Failure> {
         let engine = self.engine.as_ref();
         for _ in 0..FREE_ATTEMPTS {
             let state = self.state()?;
@@ -173,7 +180,7 @@ impl Reader {
             let oldest = oldest_revision(request).unwrap_or(state.revision);
             let snapshot = Snapshot::of(&state.view(engine), oldest);
             drop(state);
-            match run(&snapshot.view(engine), request) {
+            match run(&snapshot.view(engine), request, bytes_max) {
                 _ if self.epoch() != epoch => {}
                 Ok(response) => {
                     let compact_revision = self.compact_revision();
@@ -187,11 +194,11 @@ impl Reader {
             }
         }
         let state = self.state()?;
-        run(&state.view(engine), request).map_err(Miss::or_damaged)
+        run(&state.view(engine), request, bytes_max).map_err(Miss::or_damaged)
     }
 }
 
-fn run(view: &View<'_>, request: &TxnRequest) -> Result<TxnResponse, Miss> {
+fn run(view: &View<'_>, request: &TxnRequest, mut bytes_left: usize) -> Result<TxnResponse, Miss> {
     let path = compare::choose(view, request)?;
     let succeeded = path.first().copied().unwrap_or(true);
     let mut ranges = Vec::new();
@@ -200,10 +207,14 @@ fn run(view: &View<'_>, request: &TxnRequest) -> Result<TxnResponse, Miss> {
         check_txn_range(view, range)?;
         ranges.push(range);
     }
-    let responses = ranges
-        .into_iter()
-        .map(|range| Ok(ResponseOp::Range(view.range(range)?)))
-        .collect::<Result<_, Miss>>()?;
+    let mut responses = Vec::with_capacity(ranges.len());
+    for request in ranges {
+        let selected = range::arrange_by_value(view.engine, request, view.select(request)?)?;
+        if !spend(&mut bytes_left, selected.bytes(request)) {
+            return Err(Error::ResponseTooLarge.into());
+        }
+        responses.push(ResponseOp::Range(range::fill_arranged(view.engine, request, selected)?));
+    }
     Ok(TxnResponse { revision: view.current(), succeeded, responses })
 }
 
@@ -219,7 +230,7 @@ fn oldest_revision(request: &TxnRequest) -> Option<i64> {
 /// Immutable copy of the state, for reads without the lock.
 pub(super) struct Snapshot {
     tree: Tree,
-    unstored: VecDeque<Version<Bytes>>,
+    unstored: VecDeque<Arc<EventBatch>>,
     revision: i64,
     compact_revision: i64,
     stored_revision: i64,

@@ -69,8 +69,8 @@ pub(super) struct Picker {
     light: bool,
     /// Snapshot shared by all reads at past revisions.
     past: Option<Arc<Snapshot>>,
-    /// Snapshot shared by current-revision reads until the command's next write, with the number of writes it includes.
-    current: Option<(usize, Arc<Snapshot>)>,
+    /// Snapshot shared by current-revision reads until the command's next write.
+    current: Option<Arc<Snapshot>>,
 }
 
 impl Picker {
@@ -105,12 +105,14 @@ impl Picker {
         let snapshot: &Arc<Snapshot> = if at < view.current() {
             self.past.get_or_insert_with(|| Arc::new(Snapshot::of_past(view)))
         } else {
-            let changes = view.unstored.len();
-            let known = self.current.take().filter(|(then, _)| *then == changes);
-            let state = || (changes, Arc::new(Snapshot::of(view, at)));
-            &self.current.insert(known.unwrap_or_else(state)).1
+            self.current.get_or_insert_with(|| Arc::new(Snapshot::of(view, at)))
         };
         Read::State(request.clone(), Arc::clone(snapshot), view.written)
+    }
+
+    /// Records that the command has changed keys, so that later ranges need a new snapshot.
+    pub fn keys_changed(&mut self) {
+        self.current = None;
     }
 
     /// Picks the record that a put is about to replace, if the client requested it.

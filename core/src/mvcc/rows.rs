@@ -41,7 +41,7 @@ const HEAD_BYTES_MAX: usize = 64;
 /// Number of rows that a scan skips one by one before it seeks.
 const STEPS_BEFORE_SEEK: usize = 8;
 
-/// One version of a key. `B` is `Bytes` or `&[u8]`.
+/// One version of a key. `B` is `Bytes`, `&Bytes` or `&[u8]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Version<B> {
     pub revision: Revision,

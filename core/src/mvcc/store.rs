@@ -13,14 +13,14 @@ use super::load::{Loaded, load};
 use super::pieces::{Deferred, Rows};
 use super::range::View;
 use super::reader::Reader;
-use super::rows::Version;
 use super::txn::Txn;
 use super::values::Values;
 use crate::env::{Engine, EngineError, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
+use crate::event::EventBatch;
 use crate::limits::VALUE_CACHE_BYTES_DEFAULT;
 use crate::mutant::mutant;
-use crate::types::LeaseId;
+use crate::types::{LeaseId, Revision};
 
 /// Options of a store.
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +71,8 @@ pub(super) struct State {
     pub previous_compact_revision: i64,
     /// The engine holds all changes up to this main revision.
     pub stored_revision: i64,
-    /// The changes after `stored_revision`, oldest first.
-    pub unstored: VecDeque<Version<Bytes>>,
+    /// The changes after `stored_revision`, oldest first. Deferred rows and the watch hub share them.
+    pub unstored: VecDeque<Arc<EventBatch>>,
     pub values: Values,
     /// Whether an engine failure interrupted a command and left the state partly updated.
     pub broken: bool,
@@ -312,9 +312,13 @@ impl Store {
             state.revision
         );
         state.stored_revision = state.stored_revision.max(revision);
-        let count = state.unstored.partition_point(|change| change.revision.main <= revision);
-        let with_values = state.unstored.drain(..count).filter(|change| !change.value.is_empty());
-        state.values.stored(&mut state.tree, with_values.map(|change| (change.key, change.revision)));
+        let count = state.unstored.partition_point(|batch| batch.revision <= revision);
+        let events = state.unstored.range(..count).flat_map(|batch| &batch.events);
+        let with_values = events
+            .filter(|event| !event.kv.value.is_empty())
+            .map(|event| (event.kv.key.clone(), Revision { main: event.kv.mod_revision, sub: event.sub }));
+        state.values.stored(&mut state.tree, with_values);
+        state.unstored.drain(..count);
         // A log replay grows the queue far more than client writes do.
         if state.unstored.is_empty() {
             state.unstored.shrink_to(UNSTORED_CAPACITY_KEPT);

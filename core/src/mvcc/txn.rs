@@ -22,6 +22,9 @@ use crate::error::{Error, Failure};
 use crate::event::{Event, EventBatch, EventKind, PrevVersion};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
+/// Number of keys that a range deletion looks up at once.
+const DELETION_STEP: usize = if cfg!(test) { 3 } else { 1024 };
+
 /// A command that is being applied. All its changes get the same main revision.
 ///
 /// After a change, call [`commit`](Self::commit). If the `Txn` is dropped instead, the store
@@ -33,6 +36,8 @@ pub struct Txn<'a> {
     scratch: &'a mut Vec<u8>,
     deferred: &'a mut Deferred,
     events: Vec<Event>,
+    /// Number of events whose rows are in `rows`. The others are deferred.
+    encoded_count: usize,
     /// Number of operations, for metrics.
     ops: u64,
 }
@@ -54,6 +59,7 @@ impl<'a> Txn<'a> {
             scratch,
             deferred,
             events: Vec::new(),
+            encoded_count: 0,
             ops: 0,
         }
     }
@@ -167,9 +173,23 @@ impl<'a> Txn<'a> {
         self.count_delete();
         let prev = picker.deleted(&self.view(), request);
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let doomed: Vec<Content> = self.state.tree.range(&keys).map(|live| live.content.clone()).collect();
-        let deleted = doomed.iter().filter(|content| self.delete(content.key())).count();
-        let deleted = i64::try_from(deleted).unwrap_or(i64::MAX);
+        let before = self.events.len();
+        loop {
+            let doomed: Vec<Content> =
+                self.state.tree.range(&keys).take(DELETION_STEP).map(|live| live.content.clone()).collect();
+            for content in &doomed {
+                self.delete(content.key());
+            }
+            if doomed.len() < DELETION_STEP {
+                break;
+            }
+            // A vector that grows is in memory twice. The margin is for further operations of a transaction.
+            self.events.reserve(self.state.tree.count(&keys) + DELETION_STEP);
+        }
+        let deleted = i64::try_from(self.events.len() - before).unwrap_or(i64::MAX);
+        if deleted > 0 {
+            picker.keys_changed();
+        }
         PickedDeletion { revision: self.view().current(), deleted, prev }
     }
 
@@ -177,6 +197,7 @@ impl<'a> Txn<'a> {
     pub fn delete_keys(&mut self, keys: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
         let mut keys: Vec<Bytes> = keys.into_iter().collect();
         keys.sort_unstable();
+        self.events.reserve_exact(keys.len());
         for key in keys {
             self.count_delete();
             self.delete(&key);
@@ -189,11 +210,11 @@ impl<'a> Txn<'a> {
         self.state.operations.deletes += 1;
     }
 
-    /// Deletes a key. Returns whether it existed.
-    fn delete(&mut self, key: &[u8]) -> bool {
+    /// Deletes a key, if it exists.
+    fn delete(&mut self, key: &[u8]) {
         let revision = self.next_revision();
         let state = &mut *self.state;
-        let Some(live) = state.tree.remove(key) else { return false };
+        let Some(live) = state.tree.remove(key) else { return };
         state.values.removed(live.content.value());
         state.key_bytes -= key.len();
         state.ages.remove(live.mod_main);
@@ -213,43 +234,30 @@ impl<'a> Txn<'a> {
             omitted_bytes: 0,
             prev: Some(prev),
         });
-        true
     }
 
-    /// Adds a change to the rows, the unstored changes and the events of the command.
+    /// Adds a change to the events of the command, and to the rows unless it must be deferred.
     fn record(&mut self, event: Event) {
-        let tombstone = event.kind == EventKind::Delete;
-        let ended = event.prev.as_ref().filter(|_| tombstone);
-        let version = Version {
-            revision: Revision { main: event.kv.mod_revision, sub: event.sub },
-            tombstone,
-            create_revision: ended.map_or(event.kv.create_revision, |prev| prev.create_revision),
-            version: ended.map_or(event.kv.version, |prev| prev.version),
-            lease: ended.map_or(event.kv.lease, |prev| prev.lease),
-            prev: event.prev.as_ref().map(|prev| prev.revision),
-            key: event.kv.key.clone(),
-            value: event.kv.value.clone(),
-            omitted_bytes: event.omitted_bytes,
-        };
-        if self.deferred.is_due(self.rows) {
-            self.deferred.push(self.rows, version.clone());
-        } else {
-            rows::put_version(self.rows, self.scratch, &version);
+        if !self.deferred.is_due(self.rows) {
+            rows::put_version(self.rows, self.scratch, &Version::of(&event));
+            self.encoded_count += 1;
         }
-        self.state.unstored.push_back(version);
         self.events.push(event);
     }
 
     /// Ends the command. Readers see its changes from now on, under a new revision. Returns `None`
     /// if it changed nothing.
-    pub fn commit(mut self) -> Option<EventBatch> {
+    pub fn commit(mut self) -> Option<Arc<EventBatch>> {
         self.state.operations.txns += u64::from(self.ops > 1);
         let events = std::mem::take(&mut self.events);
         if events.is_empty() {
             return None;
         }
         self.state.revision += 1;
-        Some(EventBatch { revision: self.state.revision, events })
+        let batch = Arc::new(EventBatch { revision: self.state.revision, events });
+        self.deferred.push(self.rows, &batch, self.encoded_count);
+        self.state.unstored.push_back(Arc::clone(&batch));
+        Some(batch)
     }
 
     /// Checks that the lease of a put exists.
@@ -308,6 +316,7 @@ impl<'a> Txn<'a> {
                 RequestOp::Put(put) => {
                     let prev = picker.replaced(&self.view(), put);
                     self.put_ref(put, false)?;
+                    picker.keys_changed();
                     PickedOp::Put(self.state.revision + 1, prev)
                 }
                 RequestOp::DeleteRange(delete) => PickedOp::DeleteRange(self.delete_range(delete, picker)),
@@ -350,7 +359,7 @@ impl Store {
         request: PutRequest,
         lease_exists: &dyn Fn(LeaseId) -> bool,
         rows: &mut WriteBatch,
-    ) -> Result<(PutResponse, Option<EventBatch>), Failure> {
+    ) -> Result<(PutResponse, Option<Arc<EventBatch>>), Failure> {
         if request.key.is_empty() {
             return Err(Error::EmptyKey.into());
         }
@@ -372,7 +381,7 @@ impl Store {
         request: &DeleteRangeRequest,
         rows: &mut WriteBatch,
         awaited: bool,
-    ) -> Result<(LazyDeleteRange, Option<EventBatch>), Failure> {
+    ) -> Result<(LazyDeleteRange, Option<Arc<EventBatch>>), Failure> {
         if request.key.is_empty() {
             return Err(Error::EmptyKey.into());
         }
@@ -397,7 +406,7 @@ impl Store {
         lease_exists: &dyn Fn(LeaseId) -> bool,
         rows: &mut WriteBatch,
         awaited: bool,
-    ) -> Result<(LazyTxn, Option<EventBatch>), Failure> {
+    ) -> Result<(LazyTxn, Option<Arc<EventBatch>>), Failure> {
         let shared = Arc::clone(&self.shared);
         let mut txn = self.begin_whole(rows)?;
         let path = compare::choose(&txn.view(), request).map_err(Miss::or_damaged)?;

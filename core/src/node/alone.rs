@@ -1,7 +1,7 @@
 //! Implements `--force-new-cluster`: turns a surviving member into a single-member cluster after quorum is permanently
 //! lost.
 //!
-//! The member keeps its whole log, removes all other members and bumps the revision. The result is one batch of rows,
+//! The member keeps its whole log, removes all other members and bumps the revision. The result is one set of rows,
 //! marked as installed like a snapshot, so the next [`super::Node::new`] resets the log. Any write that never reached
 //! this member is lost.
 
@@ -10,13 +10,15 @@ use crate::apply::meta::mark_installed;
 use crate::cluster::{Member, rows};
 use crate::env::WriteBatch;
 use crate::limits::RECOVERY_REVISION_BUMP;
+use crate::mvcc::Rows;
 use crate::raft::ConfState;
 use crate::types::{LogIndex, MemberId, Term};
 
 /// Returns the rows that make `me` the only member. The caller must write them to the engine at once, and flush it.
 /// `None` if `me` is not a member, or if the revision would overflow.
-pub fn force_new_cluster(state: Replayed, me: MemberId) -> Option<WriteBatch> {
-    let Replayed { rows: mut batch, mut applied, members, alarms, term } = state;
+pub fn force_new_cluster(state: Replayed, me: MemberId) -> Option<Rows> {
+    let Replayed { rows: mut replayed, mut applied, members, alarms, term } = state;
+    let mut batch = WriteBatch::new();
     let own = members.iter().find(|member| member.id == me)?;
     rows::put_member(&mut batch, &Member { learner: false, observer: false, ..own.clone() });
     for other in members.iter().filter(|member| member.id != me) {
@@ -30,7 +32,8 @@ pub fn force_new_cluster(state: Replayed, me: MemberId) -> Option<WriteBatch> {
     applied.conf_state = ConfState { voters: vec![me], learners: Vec::new() };
     mark_installed(&mut batch, applied.index);
     applied.write(&mut batch);
-    Some(batch)
+    replayed.append(batch.into());
+    Some(replayed)
 }
 
 #[cfg(test)]
@@ -45,7 +48,7 @@ mod tests {
     fn force(cluster: &mut TestCluster, at: usize) {
         let host = &mut cluster.hosts[at];
         let state = replay(host.engine.clone(), &host.log.recovered()).unwrap();
-        host.engine.write(&force_new_cluster(state, host.id).unwrap()).unwrap();
+        force_new_cluster(state, host.id).unwrap().write_to(&*host.engine).unwrap();
         host.engine.flush().unwrap();
         cluster.start(at);
         cluster.pass(3 * SECOND);

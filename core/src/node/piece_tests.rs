@@ -8,11 +8,12 @@ use prost::Message as _;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::cluster_tests::{SECOND, add, named, same_everywhere, settled};
 use super::test_cluster::{CLUSTER, TestCluster};
 use super::*;
 use crate::apply::Effect;
 use crate::command::{Command, EntryBuilder, Kind};
-use crate::env::MemoryEngine;
+use crate::env::{Family, MemoryEngine, ScanStep};
 use crate::event::{Event, History as _};
 use crate::mvcc::{RangeRequest, Rows, gc};
 use crate::raft::CommittedEntry;
@@ -53,6 +54,28 @@ fn command(rng: &mut ChaCha8Rng, revision: i64) -> Command {
             .map(|number| Request::RequestPut(pb::PutRequest { ignore_value: true, ..put(number) }))),
     };
     Command::new(Kind::Txn, txn(std::iter::once(Request::RequestTxn(inner))).encode_to_vec())
+}
+
+type Row = (Family, Vec<u8>, Vec<u8>);
+
+/// Collects the rows that `scan` visits, without the mark of early rows.
+fn collect_rows(scan: impl Fn(Family, &mut dyn FnMut(&[u8], &[u8]) -> ScanStep)) -> Vec<Row> {
+    let mut all = Vec::new();
+    for family in Family::ALL {
+        scan(family, &mut |key, value| {
+            all.extend((key != b"early").then(|| (family, key.to_vec(), value.to_vec())));
+            ScanStep::Next
+        });
+    }
+    all
+}
+
+fn previewed(rows: &Rows, engine: &MemoryEngine) -> Vec<Row> {
+    collect_rows(|family, visit| rows.preview(engine, family, visit).unwrap())
+}
+
+fn stored_rows(engine: &MemoryEngine) -> Vec<Row> {
+    collect_rows(|family, visit| engine.scan(family, &[], None, visit).unwrap())
 }
 
 /// A machine with a lagging engine and no value cache.
@@ -131,14 +154,19 @@ fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
             while rng.random_bool(0.7)
                 && let Some(rows) = replica.queue.pop_front()
             {
+                let expected = previewed(&rows, &replica.engine);
                 let written = rows.for_each_piece(&*replica.engine, |piece| {
                     assert!(piece.size_bytes() < piece_bytes + 3 * VALUE_BYTES, "seed={seed}");
                     replica.engine.write(piece)?;
                     Ok(rng.random_bool(0.97))
                 });
+                assert!(written != Ok(true) || stored_rows(&replica.engine) == expected, "seed={seed}");
                 let stored = replica.collect_garbage();
                 if !written.unwrap() {
                     torn += usize::from(mvcc::early_revision(&*replica.engine).unwrap() > stored);
+                    if seed % 2 == 0 {
+                        mvcc::remove_early_rows(&*replica.engine, stored).unwrap();
+                    }
                     replica = Replica::load(replica.engine, piece_bytes);
                 } else if rng.random_bool(0.7) {
                     replica.machine.store_mut().stored(stored);
@@ -219,4 +247,91 @@ fn many_rows_make_a_flush_due_although_the_log_is_short() {
     upkeep.handed_out(LogIndex(2), 1 << 30);
     upkeep.plan(Instant64(1), &NodeConfig::new(CLUSTER, MemberId(1), 1, 0), LogIndex(1), &mut out);
     assert!(matches!(out[..], [Output::Flush]));
+}
+
+#[test]
+fn a_recovery_writes_pieces_and_an_interrupted_one_leaves_no_rows() {
+    let mut cluster = TestCluster::new(1);
+    // The keys are long, so that removing their rows takes several pieces, too.
+    let (keys, value) = (["a", "b", "c"].map(|key| key.repeat(100_000)), "v".repeat(100_000));
+    for key in &keys {
+        cluster.put(0, key, &value, 0);
+    }
+    let engine = Arc::new(cluster.hosts[0].engine.copy());
+    for key in keys.iter().cycle().take(36) {
+        let put = pb::PutRequest { key: key.clone().into(), ignore_value: true, ..Default::default() };
+        cluster.command(0, Command::new(Kind::Put, put.encode_to_vec()));
+    }
+    let (host, before) = (&cluster.hosts[0], stored_rows(&engine));
+    let state = replay(engine.clone(), &host.log.recovered()).unwrap();
+    assert!(previewed(&state.rows, &engine) == stored_rows(&host.engine));
+    let (rows, mut pieces) = (force_new_cluster(state, host.id).unwrap(), Vec::new());
+    let collected = rows.for_each_piece(&*engine, |piece| {
+        pieces.push(piece.clone());
+        Ok(true)
+    });
+    assert!(collected.unwrap() && pieces.iter().all(|piece| piece.size_bytes() < 3 << 20));
+    pieces[..pieces.len() - 1].iter().for_each(|piece| engine.write(piece).unwrap());
+    mvcc::remove_early_rows(&*engine, 4).unwrap();
+    assert!(stored_rows(&engine) == before);
+    rows.write_to(&*engine).unwrap();
+    let [forced, expected] = [&engine, &host.engine]
+        .map(|engine| stored_rows(engine).into_iter().filter(|row| row.0 <= Family::Idx));
+    assert!(forced.eq(expected));
+}
+
+#[test]
+fn a_deletion_keeps_one_small_record_for_each_key() {
+    let (mut replica, mut batch) = (Replica::new(0), crate::env::WriteBatch::new());
+    let store = replica.machine.store_mut();
+    for number in 0..600 {
+        let put = mvcc::PutRequest { key: format!("k{number}").into(), ..Default::default() };
+        store.apply_put(put, &|_| true, &mut batch).unwrap();
+    }
+    let all = mvcc::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let changes = store.apply_delete_range(&all, &mut batch, false).unwrap().1.unwrap();
+    assert_eq!(changes.events.len(), 600);
+    assert!(changes.events.capacity() * size_of::<Event>() <= 600 * 210, "see docs/limits.md");
+    assert!(changes.events.iter().all(|event| event.kv.key.is_unique()));
+}
+
+fn pause_applying(cluster: &mut TestCluster, at: usize, paused: bool) {
+    cluster.hosts[at].node.as_mut().unwrap().set_watch_backlog(if paused { 1 << 30 } else { 0 });
+}
+
+#[test]
+fn a_lone_leader_ends_its_read_shortcut_while_a_new_member_waits_to_be_applied() {
+    for (command, keeps_shortcut) in [(codec::lease::grant(1, 60), true), (add(2, false), false)] {
+        let mut cluster = TestCluster::new(1);
+        named(&mut cluster, 0);
+        cluster.pass(6 * SECOND);
+        pause_applying(&mut cluster, 0, true);
+        cluster.command(0, command);
+        let status = cluster.hosts[0].node().status();
+        assert!(status.applied < status.committed);
+        assert_eq!(status.sole_leader, keeps_shortcut);
+    }
+}
+
+#[test]
+fn a_snapshot_replaces_the_entries_that_wait_to_be_applied() {
+    let (mut cluster, leader) = settled();
+    let behind = (leader + 1) % 3;
+    pause_applying(&mut cluster, behind, true);
+    cluster.put(leader, "waiting", "v", 0);
+    cluster.pass(SECOND);
+    assert!(!cluster.hosts[behind].node().ready.committed.is_empty());
+    cluster.cut = vec![cluster.hosts[behind].id];
+    for number in 0..100 {
+        cluster.put(leader, &format!("k{number}"), "v", 0);
+    }
+    cluster.pass(3 * SECOND);
+    cluster.cut.clear();
+    cluster.pass(3 * SECOND);
+    assert_eq!(cluster.hosts[behind].installed, 1);
+    pause_applying(&mut cluster, behind, false);
+    cluster.put(leader, "after", "v", 0);
+    cluster.pass(SECOND);
+    same_everywhere(&cluster);
+    assert_eq!(cluster.get(behind, "waiting").as_deref(), Some("v"));
 }

@@ -10,9 +10,9 @@ use crate::apply::Machine;
 use crate::apply::meta::{Applied, load_installed};
 use crate::cluster::{Alarm, Member};
 use crate::command::{Entry, Kind};
-use crate::env::{Engine, WriteBatch};
+use crate::env::Engine;
 use crate::error::Fatal;
-use crate::mvcc;
+use crate::mvcc::{self, Rows};
 use crate::raft::CommittedEntry;
 use crate::types::Term;
 use crate::wal::{LogEntry, Recovered};
@@ -23,7 +23,7 @@ const MEMBERSHIP_ENTRY: u8 = 1;
 /// The state after the last entry of a log.
 pub struct Replayed {
     /// Changes that turn the engine's rows into this state.
-    pub rows: WriteBatch,
+    pub rows: Rows,
     /// Position of the last entry.
     pub applied: Applied,
     /// The members.
@@ -33,14 +33,14 @@ pub struct Replayed {
     pub(super) term: Term,
 }
 
-/// Applies all entries that the engine lacks, in memory.
+/// Applies all entries that the engine lacks, in memory. Beyond one piece, stored values stay in the engine.
 ///
 /// # Errors
 /// `Damaged` if engine and log do not match; `Entry` if a log entry cannot be decoded.
 pub fn replay(engine: Arc<dyn Engine>, log: &Recovered) -> Result<Replayed, Fatal> {
     let mut machine = apply_log(engine, log)?;
     Ok(Replayed {
-        rows: machine.take_rows().into_batch(machine.store().engine())?,
+        rows: machine.take_rows(),
         applied: machine.applied().clone(),
         members: machine.members().list(),
         alarms: machine.alarms().list(None),

@@ -1,10 +1,10 @@
 //! Writes a backup from the data directory of a stopped member.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use folkmoot_core::env::{EngineError, Family, RowChange, ScanStep, WriteBatch};
+use folkmoot_core::env::{Engine, EngineError, Family, ScanStep};
+use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::Replayed;
 use folkmoot_core::wal::LogPoint;
 use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, RowSource, write_archive};
@@ -43,13 +43,13 @@ fn write(
         revision: applied.revision,
         applied: LogPoint { index: applied.index, term: applied.term },
     };
-    write_archive(&Overlay { base: &*engine.view(), changes: &rows }, out, &header)
+    write_archive(&Overlay { base: engine, changes: &rows }, out, &header)
 }
 
 /// The rows that `base` would have after `changes`.
 struct Overlay<'a> {
-    base: &'a dyn RowSource,
-    changes: &'a WriteBatch,
+    base: &'a dyn Engine,
+    changes: &'a Rows,
 }
 
 impl RowSource for Overlay<'_> {
@@ -58,26 +58,6 @@ impl RowSource for Overlay<'_> {
         family: Family,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError> {
-        let mut changes = BTreeMap::new();
-        changes.extend(self.changes.iter().filter_map(|change| match change {
-            RowChange::Put(of, key, value) => (of == family).then_some((key, Some(value))),
-            RowChange::Delete(of, key) => (of == family).then_some((key, None)),
-        }));
-        let mut changes = changes.into_iter().peekable();
-        let mut stopped = false;
-        let mut emit = |key: &[u8], value: Option<&[u8]>| {
-            stopped = stopped || value.is_some_and(|value| matches!(visit(key, value), ScanStep::Stop));
-            if stopped { ScanStep::Stop } else { ScanStep::Next }
-        };
-        self.base.visit_rows(family, &mut |key, value| {
-            while let Some((key, value)) = changes.next_if(|(changed, _)| *changed < key) {
-                emit(key, value);
-            }
-            emit(key, changes.next_if(|(changed, _)| *changed == key).map_or(Some(value), |(_, new)| new))
-        })?;
-        for (key, value) in changes {
-            emit(key, value);
-        }
-        Ok(())
+        self.changes.preview(self.base, family, visit).map_err(|fatal| EngineError(fatal.to_string()))
     }
 }

@@ -8,6 +8,7 @@ use folkmoot_core::auth::rows::end_logins;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::{Engine, WriteBatch};
 use folkmoot_core::error::Fatal;
+use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
 use folkmoot_peer::{DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity};
@@ -28,7 +29,7 @@ pub fn plan(
     tls: &PeerTls,
     store: &CheckedStore,
     is_new: bool,
-) -> Result<Option<WriteBatch>, StartError> {
+) -> Result<Option<Rows>, StartError> {
     if !config.force_new_cluster {
         return Ok(None);
     }
@@ -46,8 +47,8 @@ pub fn plan(
 }
 
 /// Writes the rows of [`plan`] durably. All logins end, as after a restore: the lost entries may have ended some.
-pub fn write(engine: &dyn Engine, rows: &WriteBatch) -> Result<(), Fatal> {
-    engine.write(rows)?;
+pub fn write(engine: &dyn Engine, rows: &Rows) -> Result<(), Fatal> {
+    rows.write_to(engine)?;
     let mut logins = WriteBatch::new();
     end_logins(engine, &mut logins)?;
     engine.write(&logins)?;

@@ -91,6 +91,9 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<OpenedStore, StartErro
     disks.check_unknown(&checked, tls)?;
     let forced = super::force::plan(config, tls, &checked, beginner.is_some())?;
     let Store { dir, engine, wal, recovered } = checked.open()?;
+    if let Some(applied) = folkmoot_core::apply::meta::Applied::load(&*engine)? {
+        folkmoot_core::mvcc::remove_early_rows(&*engine, applied.revision)?;
+    }
     if let Some(rows) = forced {
         super::force::write(&*engine, &rows)?;
     }

@@ -123,6 +123,7 @@ impl StoreFixture {
         position.extend(self.store.compact_revision().to_le_bytes());
         rows.put(Family::Meta, b"position", &position);
         self.unwritten.push_back((rows, self.store.revision()));
+        let result = result.map(|(response, events)| (response, events.map(Arc::unwrap_or_clone)));
         result.map_err(|failure| match failure {
             Failure::Request(error) => error,
             Failure::Fatal(fatal) => panic!("{fatal}"),
