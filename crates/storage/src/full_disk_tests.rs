@@ -23,7 +23,8 @@ fn open(path: &Path) -> RocksEngine {
 fn make_engine(path: &Path, index: u64) -> RocksEngine {
     let engine = open(path);
     write_entry(&engine, index);
-    engine.flush().expect("flush");
+    // After a plain flush, RocksDB starts a compaction in the background, which would meet the full disk.
+    engine::Database::compact_all(&engine).expect("flush");
     engine
 }
 
