@@ -120,8 +120,9 @@ impl AccessRules {
         let page =
             origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !security.tls));
         // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
+        // TLS is no proof either: the user may have accepted a warning about the certificate.
         let is_own = page.is_some_and(|page| page.eq_ignore_ascii_case(authority))
-            && (security.tls || self.is_own_name(without_port(authority)));
+            && self.is_own_name(without_port(authority));
         is_own || allows(&self.origins, origin)
     }
 
@@ -300,7 +301,7 @@ mod tests {
                 hosts.iter().flat_map(|host| all_connections().map(move |security| (host, security)))
             {
                 let is_served = match security.tls {
-                    true => origin == format!("https://{host}"),
+                    true => *is_own && origin == format!("https://{host}"),
                     false => *is_own && origin.ends_with(&format!("//{host}")),
                 };
                 for (rules, is_grpc) in rules.iter().flat_map(|rules| [(rules, false), (rules, true)]) {

@@ -453,6 +453,7 @@ listen-client-urls: http://127.0.0.1:{client}
             config.quota_backend_bytes = 8_000_000_000;
             config.initial_cluster = "etcd01=http://127.0.0.1:2380".into();
             config.auto_compaction_retention = "1".into();
+            config.cors = list(&["*"]);
         },
         ..NONE
     },
