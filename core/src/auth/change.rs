@@ -225,8 +225,8 @@ impl Auth {
             self.users().filter(|(_, user)| user.has_role(name)).map(|(user, _)| Arc::clone(user)).collect();
         for holder in holders {
             self.user_mut(&holder)?.roles.retain(|known| known.as_ref() != name);
-            self.merge_ranges_of(&holder);
         }
+        self.merge_ranges(|_| true);
         Ok(true)
     }
 

@@ -196,17 +196,29 @@ impl Auth {
         user.since.max(self.logins_since)
     }
 
-    /// Recomputes one user's permitted key ranges from the user's roles.
-    pub(super) fn merge_ranges_of(&mut self, user: &str) {
-        if let Some(account) = self.accounts.get_mut(user) {
-            account.access = Arc::new(Access::of(&account.user, &self.roles));
-        }
+    /// Recomputes one user's permitted key ranges from the user's roles. Those of all other users must be current.
+    pub(super) fn merge_ranges_of(&mut self, name: &str) {
+        let Some(user) = self.user(name) else { return };
+        let same = self
+            .accounts
+            .iter()
+            .find(|(other, account)| ***other != *name && account.user.roles == user.roles);
+        let access = match same {
+            Some((_, account)) => Arc::clone(&account.access),
+            None => Arc::new(Access::of(user, &self.roles)),
+        };
+        self.accounts.get_mut(name).expect("found above").access = access;
     }
 
-    /// Recomputes the permitted key ranges of all users for which `is_affected` returns true.
+    /// Recomputes the permitted key ranges of all users for which `is_affected` returns true. Users with the same roles
+    /// share them, so that memory does not grow with the product of users and permissions.
     pub(super) fn merge_ranges(&mut self, is_affected: impl Fn(&User) -> bool) {
-        for account in self.accounts.values_mut().filter(|account| is_affected(&account.user)) {
-            account.access = Arc::new(Access::of(&account.user, &self.roles));
+        let mut merged = BTreeMap::new();
+        for Account { user, access } in
+            self.accounts.values_mut().filter(|account| is_affected(&account.user))
+        {
+            let shared = merged.entry(&user.roles).or_insert_with(|| Arc::new(Access::of(user, &self.roles)));
+            *access = Arc::clone(shared);
         }
     }
 }
