@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 const LISTED_MAX: usize = 16;
 
-/// A set of keys, ordered bytewise.
+/// A set of keys, ordered bytewise. Clones share a large set until it changes.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseKeys(Repr);
 
@@ -18,7 +19,7 @@ pub struct LeaseKeys(Repr);
 enum Repr {
     /// Sorted, with at most [`LISTED_MAX`] keys.
     List(Vec<Bytes>),
-    Tree(BTreeSet<Bytes>),
+    Tree(Arc<BTreeSet<Bytes>>),
 }
 
 impl Default for Repr {
@@ -43,11 +44,11 @@ impl LeaseKeys {
                 Err(_) => {
                     let mut tree: BTreeSet<Bytes> = std::mem::take(list).into_iter().collect();
                     tree.insert(key);
-                    self.0 = Repr::Tree(tree);
+                    self.0 = Repr::Tree(tree.into());
                     true
                 }
             },
-            Repr::Tree(tree) => tree.insert(key),
+            Repr::Tree(tree) => Arc::make_mut(tree).insert(key),
         }
     }
 
@@ -61,7 +62,7 @@ impl LeaseKeys {
                 }
                 Err(_) => false,
             },
-            Repr::Tree(tree) => tree.remove(key),
+            Repr::Tree(tree) => Arc::make_mut(tree).remove(key),
         }
     }
 
@@ -98,7 +99,7 @@ impl LeaseKeys {
     pub fn iter(&self) -> impl Iterator<Item = &Bytes> {
         let (list, tree) = match &self.0 {
             Repr::List(list) => (Some(list), None),
-            Repr::Tree(tree) => (None, Some(tree)),
+            Repr::Tree(tree) => (None, Some(&**tree)),
         };
         list.into_iter().flatten().chain(tree.into_iter().flatten())
     }
@@ -107,7 +108,7 @@ impl LeaseKeys {
     pub(super) fn into_sorted(self) -> Vec<Bytes> {
         match self.0 {
             Repr::List(list) => list,
-            Repr::Tree(tree) => tree.into_iter().collect(),
+            Repr::Tree(tree) => Arc::unwrap_or_clone(tree).into_iter().collect(),
         }
     }
 }

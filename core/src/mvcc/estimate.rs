@@ -6,11 +6,15 @@
 use super::compare::{self, branch};
 use super::range::View;
 use super::reader::{Reader, Snapshot};
-use super::request::{RangeRequest, RequestOp, TxnRequest, compare_target};
+use super::request::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare_target};
 use super::response::spend;
 use super::store::Miss;
 use crate::error::{Error, Failure};
-use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, TXN_DEPTH_MAX};
+use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES, RESPONSE_BYTES_MAX, TXN_DEPTH_MAX};
+use crate::types::KeyRange;
+
+/// Least work of a put with `ignore_value`, in bytes. The value can grow before the put is applied.
+const REWRITE_BYTES_MIN: usize = 32 << 10;
 
 /// Returns whether a transaction reads only single keys, and would stay within `bytes_max` even if every value were
 /// `value_bytes_max` bytes long. Nearly all transactions pass this check, which does not read the state.
@@ -41,6 +45,62 @@ fn single_reads(request: &TxnRequest) -> Option<usize> {
 }
 
 impl Reader {
+    /// Returns whether a key exists now.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.shared.state.read().tree.get(key).is_some()
+    }
+
+    /// Returns whether any branch of a transaction of bounded depth puts a key that does not exist now.
+    pub fn may_add_key(&self, txn: &TxnRequest) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::Put(put) => !self.has_key(&put.key),
+            RequestOp::Txn(inner) => self.may_add_key(inner),
+            _ => false,
+        })
+    }
+
+    /// Returns the bytes of stored data that applying a put would read or rewrite now.
+    pub fn put_work_bytes(&self, put: &PutRequest) -> usize {
+        if !put.ignore_value && !put.prev_kv {
+            return 0;
+        }
+        let stored = self.shared.state.read().tree.get(&put.key).map_or(0, |live| live.value_bytes as usize);
+        if put.ignore_value { stored.max(REWRITE_BYTES_MIN) } else { stored }
+    }
+
+    /// Like [`Self::put_work_bytes`], for a transaction of bounded depth. Both branches count, because the conditions
+    /// can change. Reads only the index, and stops counting at [`RESPONSE_BYTES_MAX`].
+    ///
+    /// Ranges are read after applying. A deletion costs no more than the puts that created its keys.
+    pub fn txn_work_bytes(&self, txn: &TxnRequest) -> usize {
+        let mut left = RESPONSE_BYTES_MAX;
+        self.spend_on_txn(txn, &mut left);
+        RESPONSE_BYTES_MAX - left
+    }
+
+    fn spend_on_txn(&self, txn: &TxnRequest, left: &mut usize) -> bool {
+        txn.compare.iter().all(|compare| self.spend_on_compare(compare, left))
+            && txn.success.iter().chain(&txn.failure).all(|op| match op {
+                RequestOp::Put(put) => spend(left, self.put_work_bytes(put)),
+                RequestOp::Txn(inner) => self.spend_on_txn(inner, left),
+                _ => true,
+            })
+    }
+
+    fn spend_on_compare(&self, compare: &Compare, left: &mut usize) -> bool {
+        let reads_values = compare.target == compare_target::VALUE;
+        if !reads_values && compare.range_end.is_empty() {
+            return true;
+        }
+        let keys = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
+        let tree = &self.shared.state.read().tree;
+        if !reads_values {
+            return spend(left, tree.count(&keys) * CONDITION_KEY_BYTES);
+        }
+        spend(left, tree.count(&keys) * CONDITION_VALUE_BYTES)
+            && spend(left, tree.range(&keys).map(|live| live.value_bytes as usize).sum())
+    }
+
     /// Rejects a transaction that would read more than `bytes_max` from this member's latest state. A read at a past
     /// revision is estimated as if it read the current revision.
     ///
@@ -104,7 +164,7 @@ fn read(view: &View<'_>, request: &RangeRequest, left: &mut usize) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::request::{DeleteRangeRequest, PutRequest};
+    use crate::mvcc::request::DeleteRangeRequest;
 
     #[test]
     fn reads_little_accepts_a_few_single_keys_but_no_range() {

@@ -130,7 +130,9 @@ impl Picker {
     pub fn finish<P>(self, shared: Arc<Shared>, epoch: u64, picked: P) -> LazyResponse<P> {
         let is_short = self.records <= 2 * RECORDS_UNDER_LOCK;
         let light = self.light && is_short && RESPONSE_BYTES_MAX - self.left <= RESPONSE_BYTES_LIGHT;
-        LazyResponse { shared, epoch, light, picked }
+        let picked_bytes =
+            if self.past.is_some() { RESPONSE_BYTES_MAX } else { RESPONSE_BYTES_MAX - self.left };
+        LazyResponse { shared, epoch, light, picked, picked_bytes, bytes_max: RESPONSE_BYTES_MAX }
     }
 }
 
@@ -141,6 +143,9 @@ pub struct LazyResponse<P> {
     epoch: u64,
     light: bool,
     picked: P,
+    /// Memory that selecting the records can take.
+    picked_bytes: usize,
+    bytes_max: usize,
 }
 
 impl<P> fmt::Debug for LazyResponse<P> {
@@ -163,8 +168,17 @@ impl<P> LazyResponse<P> {
         self.light
     }
 
+    /// Returns a copy whose completion fails with `AppliedWithoutResponse` above `bytes_max`. Returns `None` if it could
+    /// take more memory before it fails.
+    pub fn within(&self, bytes_max: usize) -> Option<Self>
+    where
+        P: Clone,
+    {
+        (self.picked_bytes <= bytes_max).then(|| Self { bytes_max, ..self.clone() })
+    }
+
     fn read<R>(self, read: impl FnOnce(P, &Shared, &mut usize) -> Result<R, Miss>) -> Result<R, Failure> {
-        let mut left = RESPONSE_BYTES_MAX;
+        let mut left = self.bytes_max;
         match read(self.picked, &self.shared, &mut left) {
             // Installing a Raft snapshot replaced the engine's rows during the read.
             Ok(_) if left < RESPONSE_BYTES_MAX && self.shared.state.read().epoch != self.epoch => {

@@ -36,7 +36,7 @@ impl Node {
 
     /// Returns whether new commands and log entries must wait.
     pub(super) fn is_behind(&self) -> bool {
-        self.applying.paused || self.upkeep.unstored_bytes() > limits::UNSTORED_BYTES_MAX
+        self.applying.paused || self.upkeep.unstored_bytes() > self.config.unstored_bytes_max
     }
 
     /// Returns the time at which paused applying tries again. Progress of the engine needs no timer: it is an input.

@@ -39,6 +39,8 @@ pub struct NodeConfig {
     pub log_bytes_between_flushes: u64,
     /// See [`limits::PIECE_BYTES`].
     pub piece_bytes: usize,
+    /// See [`limits::UNSTORED_BYTES_MAX`].
+    pub unstored_bytes_max: usize,
     /// See [`limits::BACKLOG_BYTES_MAX`].
     pub backlog_bytes_max: usize,
     /// Whether to reject membership changes that would risk the quorum (`--strict-reconfig-check`).
@@ -70,6 +72,7 @@ impl NodeConfig {
             time_between_flushes: limits::TIME_BETWEEN_FLUSHES,
             log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES,
             piece_bytes: limits::PIECE_BYTES,
+            unstored_bytes_max: limits::UNSTORED_BYTES_MAX,
             backlog_bytes_max: limits::BACKLOG_BYTES_MAX,
             strict_reconfig: true,
             max_learners: 1,

@@ -227,7 +227,7 @@ impl Node {
             LeaseOperation::Renew => Reply::LeaseRenewed { ttl, revision },
             LeaseOperation::TimeToLive { keys } => {
                 let lease = self.machine.leases().get(id).filter(|_| keys);
-                let keys = lease.map_or_else(Vec::new, |lease| lease.keys().iter().cloned().collect());
+                let keys = lease.map(|lease| lease.keys().clone()).unwrap_or_default();
                 Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision }
             }
         };

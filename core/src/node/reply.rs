@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::cluster::{Alarm, Member};
+use crate::lease::LeaseKeys;
 use crate::mvcc::{LazyDeleteRange, LazyTxn, PutResponse};
 use crate::types::{Instant64, LeaseId, LogIndex};
 
@@ -72,7 +71,7 @@ pub enum Reply {
         /// Granted time to live in seconds; 0 if the lease does not exist.
         granted_ttl: i64,
         /// Keys attached to the lease, if requested.
-        keys: Vec<Bytes>,
+        keys: LeaseKeys,
         /// Current revision.
         revision: i64,
     },

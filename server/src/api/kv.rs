@@ -5,7 +5,9 @@ use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits::{RESPONSE_BYTES_LIGHT, RESPONSE_BYTES_MAX};
-use folkmoot_core::mvcc::{self, RangeRequest, RequestOp, TxnRequest, validate};
+use folkmoot_core::mvcc::{
+    self, LazyDeleteRange, LazyResponse, LazyTxn, RangeRequest, RequestOp, TxnRequest, validate,
+};
 use folkmoot_core::node::Reply;
 use folkmoot_proto::etcdserverpb as pb;
 use tonic::Status;
@@ -109,7 +111,9 @@ impl Kv {
         let put = codec::kv::put_from_wire(request.message);
         check_quota(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
-        match self.propose(caller, Kind::Put, &put.key, request.encoded).await.map_err(status)? {
+        let (work_bytes, command) =
+            (self.node.reader().put_work_bytes(&put), Command::new(Kind::Put, request.encoded));
+        match self.node.propose_for_key(caller, &put.key, work_bytes, command).await? {
             Reply::Put(response) => Ok(codec::kv::put_to_wire(response, self.node.bare_header())),
             other => unreachable!("unexpected reply to a put: {other:?}"),
         }
@@ -129,15 +133,12 @@ impl Kv {
                 .await
                 .map_err(status)?;
         }
-        let reply = match self
-            .propose(caller, Kind::DeleteRange, &delete.key, request.encoded)
-            .await
-            .map_err(status)?
-        {
+        let command = Command::new(Kind::DeleteRange, request.encoded);
+        let reply = match self.node.propose_for_key(caller, &delete.key, 0, command).await? {
             Reply::DeleteRange(reply) => reply,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
         };
-        let response = self.complete(reply.is_light(), || reply.complete()).await.map_err(status)?;
+        let response = self.complete(reply, LazyDeleteRange::complete).await.map_err(status)?;
         Ok(codec::kv::delete_range_to_wire(response, self.node.bare_header()))
     }
 
@@ -151,8 +152,7 @@ impl Kv {
         check_quota(&self.node, caller, validate::quota_cost_txn(&txn)).await.map_err(status)?;
         self.check_txn(&txn).map_err(status)?;
         let read_only = validate::is_read_only(&txn);
-        // A read-only transaction with one range needs no size check: like a range request, it returns each key at most
-        // once. Several ranges can return many times the size of the store.
+        // A read-only transaction with one range has a higher limit, which `read::txn` checks.
         if !read_only || txn.success.len().max(txn.failure.len()) > 1 {
             self.check_reads(caller, &txn, RESPONSE_BYTES_MAX).await.map_err(status)?;
         }
@@ -167,13 +167,18 @@ impl Kv {
             response
         } else {
             let key = first_written_key(&txn).cloned().unwrap_or_default();
+            let command = Command::new(Kind::Txn, request.encoded);
+            let work_bytes = match self.node.reader().txn_work_bytes(&txn) {
+                bytes @ 1.. if self.node.authenticator().may_use_keys(caller, &txn) => bytes,
+                _ => 0,
+            };
             // Free the decoded transaction before waiting on Raft: it can be much larger than the encoded message.
             drop(txn);
-            let reply = match self.propose(caller, Kind::Txn, &key, request.encoded).await.map_err(status)? {
+            let reply = match self.node.propose_for_key(caller, &key, work_bytes, command).await? {
                 Reply::Txn(reply) => reply,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
             };
-            self.complete(reply.is_light(), || reply.complete()).await.map_err(status)?
+            self.complete(reply, LazyTxn::complete).await.map_err(status)?
         };
         Ok(codec::kv::txn_to_wire(response, self.node.bare_header()))
     }
@@ -264,23 +269,23 @@ impl Kv {
     }
 
     /// Completes the response to a write by loading the values that it returns.
-    async fn complete<R: Send + 'static>(
+    async fn complete<P: Clone + Send + 'static, R: Send + 'static>(
         &self,
-        is_light: bool,
-        complete: impl FnOnce() -> Result<R, Failure> + Send + 'static,
+        reply: LazyResponse<P>,
+        complete: fn(LazyResponse<P>) -> Result<R, Failure>,
     ) -> Result<R, CallError> {
-        let result = if is_light { complete() } else { in_background(WorkLength::Long, complete).await };
-        result.map_err(|failure| self.node.failed(failure))
-    }
-
-    async fn propose(
-        &self,
-        caller: &Caller,
-        kind: Kind,
-        key: &[u8],
-        body: bytes::Bytes,
-    ) -> Result<Reply, CallError> {
-        self.node.propose_for_key(caller, key, Command::new(kind, body)).await
+        let failed = |failure| self.node.failed(failure);
+        if reply.is_light() {
+            return complete(reply).map_err(failed);
+        }
+        if let Some(small) = reply.within(read::LIGHT_BYTES_MAX) {
+            match in_background(WorkLength::Long, move || complete(small)).await {
+                Err(Failure::Request(Error::AppliedWithoutResponse)) => {}
+                result => return result.map_err(failed),
+            }
+        }
+        self.node.budgets().large_response(RESPONSE_BYTES_MAX).await;
+        in_background(WorkLength::Long, move || complete(reply)).await.map_err(failed)
     }
 }
 

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 
 use super::checks::caller_of;
 use super::kv::Kv;
-use crate::limits::{Client, call_of_stream};
+use crate::limits::{Client, call_of_stream, despite_cancellation};
 use crate::member::NodeHandle;
 use crate::wire::{Received, without_code};
 
@@ -78,7 +78,7 @@ impl Recipe {
     }
 
     /// Adds a key to a queue using [`Self::if_created_at`], leaving an existing key unchanged. If this future is
-    /// dropped, the transaction still completes, and any key that it created is then deleted.
+    /// dropped, a proposed transaction still completes, and any key that it created is then deleted.
     pub async fn join_queue(
         &self,
         key: &Bytes,
@@ -91,8 +91,7 @@ impl Recipe {
             let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key));
             Ok((joined, entry))
         };
-        let step = tokio::spawn(call_of_stream(Client::current(), join));
-        step.await.map_err(|error| Status::unknown(format!("folkmoot: request aborted: {error}")))?
+        call_of_stream(Client::current(), async { despite_cancellation(join).await }).await
     }
 
     /// Reads a range, linearizably.

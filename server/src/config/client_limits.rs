@@ -96,6 +96,11 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
+    /// Returns how many bytes may wait for the engine, or for the watch hub, before new writes wait.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        (self.memory_bytes / 16).clamp(16 << 20, folkmoot_core::limits::UNSTORED_BYTES_MAX as u64) as usize
+    }
+
     /// Checks that each limit is in the range in which a member can work.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         const ANY: usize = usize::MAX;

@@ -5,23 +5,70 @@
 //!
 //! Even so, polling a thousand such connections in turn would take seconds. After an expensive poll, a connection
 //! therefore joins a queue, which releases only one connection per scheduler round.
+//!
+//! A [`Supervisor`] keeps the tasks of a connection from allocating faster than the memory is checked.
 
+use std::cell::Cell;
 use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crate::limits::IS_RECLAIMING;
+use crate::limits::{IS_RECLAIMING, MemoryMonitor, Usage};
 
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const POLL_BYTES_MAX: usize = 16 << 10;
 /// A poll that takes at least this long counts as expensive, however few bytes it read.
 const POLL_TIME_MAX: Duration = Duration::from_micros(500);
+/// Time for which the runtimes leave a due check to the memory thread.
+const CHECK_GRACE: Duration = Duration::from_millis(3);
 
 thread_local! {
+    /// Time until which this runtime may serve clients without a check of the memory.
+    static CHECKED_UNTIL: Cell<Instant> = Cell::new(Instant::now());
     /// Queue of this runtime's connections whose last poll was expensive. tokio's mutex serves waiters in order.
     static EXPENSIVE: Arc<tokio::sync::Mutex<()>> = Arc::default();
+}
+
+/// Runs the tasks of one connection. A task is polled only after a recent check of the memory, because the memory thread
+/// can fall behind. It ends as soon as its connection is selected for closing, ahead of the thousands that are ready.
+#[derive(Clone)]
+pub struct Supervisor(Arc<(Arc<Usage>, Arc<MemoryMonitor>)>);
+
+impl Supervisor {
+    /// Creates the supervisor of the connection with this account.
+    pub fn new(usage: &Arc<Usage>, monitor: &Arc<MemoryMonitor>) -> Self {
+        Self(Arc::new((Arc::clone(usage), Arc::clone(monitor))))
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Supervisor {
+    fn execute(&self, task: F) {
+        tokio::spawn(Supervised { task, supervisor: self.clone() });
+    }
+}
+
+pin_project_lite::pin_project! {
+    struct Supervised<F> {
+        #[pin]
+        task: F,
+        supervisor: Supervisor,
+    }
+}
+
+impl<F: Future<Output = ()>> Future for Supervised<F> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = self.project();
+        let (usage, monitor) = &*this.supervisor.0;
+        if CHECKED_UNTIL.get() <= Instant::now() {
+            CHECKED_UNTIL.set(monitor.check() + CHECK_GRACE);
+        }
+        if usage.is_closing() { Poll::Ready(()) } else { this.task.poll(cx) }
+    }
 }
 
 /// Bytes read from a connection during the current poll of its task.
@@ -97,15 +144,31 @@ pub fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unp
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::pin::pin;
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::sync::oneshot;
 
+    use hyper::rt::Executor as _;
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
+    use crate::config::ClientLimits;
     use crate::http::frames::FrameLimits;
+    use crate::limits::ConnectionTable;
+
+    #[tokio::test]
+    async fn above_the_memory_limit_a_heavy_connection_runs_no_task_even_without_the_memory_thread() {
+        let table =
+            ConnectionTable::new(ClientLimits { memory_bytes: 1, connections: 2, ..ClientLimits::default() });
+        let monitor = MemoryMonitor::new(Arc::clone(&table), || {});
+        for (charged_bytes, runs) in [(1000, false), (0, true)] {
+            let (connection, (sender, ran)) = (table.admit(None, 0).unwrap(), oneshot::channel());
+            let _charge = connection.usage.charge(charged_bytes);
+            Supervisor::new(&connection.usage, &monitor).execute(async { sender.send(()).unwrap() });
+            assert_eq!(ran.await.is_ok(), runs);
+        }
+        IS_RECLAIMING.store(false, Ordering::Relaxed);
+    }
 
     #[tokio::test]
     async fn a_long_read_yields_to_other_tasks() {

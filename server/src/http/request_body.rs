@@ -71,18 +71,13 @@ impl RequestBody {
             }
             _ => Source::Plain(body),
         };
-        let mut body = Self::new(source, idle_timeout);
-        if matches!(method, Some(Method::MemberAdd | Method::MemberUpdate)) {
-            // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
-            body.growth += size_of::<String>() / 2;
-        }
-        Request::from_parts(head, body)
+        Request::from_parts(head, Self::new(source, method, idle_timeout))
     }
 
     /// Wraps the body of a gateway call.
-    pub fn of_json(body: JsonRequest, idle_timeout: Duration) -> Self {
+    pub fn of_json(body: JsonRequest, method: Method, idle_timeout: Duration) -> Self {
         let idle_timeout = (!body.is_stream()).then_some(idle_timeout);
-        Self::new(Source::Json(Box::new(body)), idle_timeout)
+        Self::new(Source::Json(Box::new(body)), Some(method), idle_timeout)
     }
 
     /// Returns whether the call came through the gateway. Client certificates do not authenticate such a call.
@@ -90,8 +85,18 @@ impl RequestBody {
         matches!(self.source, Source::Json(_))
     }
 
-    fn new(source: Source, idle_timeout: Option<Duration>) -> Self {
-        Self { source, charge: current_usage().charge(0), growth: 1, idle_timeout, idle_until: None }
+    fn new(source: Source, method: Option<Method>, idle_timeout: Option<Duration>) -> Self {
+        let growth = match method {
+            // An empty URL has two bytes, and tonic keeps the decoded list until the body ends.
+            Some(Method::MemberAdd | Method::MemberUpdate) => 1 + size_of::<String>() / 2,
+            // These copy their name into keys, ranges and a transaction.
+            Some(Method::Lock) => 12,
+            Some(Method::Campaign | Method::Proclaim | Method::Resign | Method::Observe | Method::Leader) => {
+                6
+            }
+            _ => 1,
+        };
+        Self { source, charge: current_usage().charge(0), growth, idle_timeout, idle_until: None }
     }
 
     /// Returns the numbers of frames and bytes read so far, and how many bytes of the current message are in memory.

@@ -256,7 +256,9 @@ impl Services {
     /// Converts a gateway request to a gRPC request, or returns the response that refuses it.
     fn open_json(&self, request: Request<JsonBody>) -> OpenedJson {
         let (call, request) = gateway::open(request, self.receive_bytes_max)?;
-        Ok((call, Box::new(request.map(|body| RequestBody::of_json(body, self.node.limits().idle_timeout)))))
+        let request =
+            request.map(|body| RequestBody::of_json(body, call.method, self.node.limits().idle_timeout));
+        Ok((call, Box::new(request)))
     }
 
     /// Handles a gateway request.
@@ -442,10 +444,13 @@ async fn unary<Q: Message + Default, A: Message + 'static, F: Future<Output = Re
 }
 
 async fn frame<A: Message + 'static>(response: A) -> ResponseBody {
-    ResponseBody::Message(match response.encoded_len() < LARGE_RESPONSE_BYTES {
-        true => frame_message(&response),
-        false => in_background(WorkLength::Short, move || frame_message(&response)).await,
-    })
+    let bytes = response.encoded_len();
+    if bytes < LARGE_RESPONSE_BYTES {
+        return ResponseBody::Message(frame_message(&response));
+    }
+    // The response may wait for a permit, and is then in memory twice.
+    let _charge = current_usage().charge(2 * bytes);
+    ResponseBody::Message(in_background(WorkLength::Short, move || frame_message(&response)).await)
 }
 
 fn is_grpc(request: &Request<Incoming>) -> bool {

@@ -74,7 +74,7 @@ async fn serve(
     open_count: Arc<AtomicUsize>,
 ) {
     node.spawn_tasks();
-    tokio::spawn(crate::upkeep::release_memory_from_time_to_time(node.settings().config.release_memory));
+    tokio::spawn(Arc::clone(&node.budgets().memory).release_periodically());
     let mut stopping = node.stopping();
     let router = Router::new(node.clone());
     loop {

@@ -43,6 +43,7 @@ impl SentBody {
         }
         let (report, messages) = (response.extensions_mut().remove(), has_grpc_path.then(Messages::default));
         let purpose = match response.body() {
+            ResponseBody::Plain(text) if text.len() < 1 << 20 => Purpose::Response,
             // Permits bound these. In the total of unread bytes, one of them would throttle all other clients.
             _ if call.permit.is_some() => Purpose::Work,
             ResponseBody::Message(_) | ResponseBody::Plain(_) => Purpose::Response,

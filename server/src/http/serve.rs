@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use folkmoot_tls::{AcceptError, Socket, Stream};
 use futures_util::future::{Either, select};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::rt::Executor as _;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
-use super::fair::{PollBudget, when_woken};
+use super::fair::{PollBudget, Supervisor, when_woken};
 use super::frames::FrameLimits;
 use super::listener::Service;
 use super::router::Router;
@@ -37,10 +38,10 @@ pub fn spawn_connection(
     router: Router,
     guard: impl Send + 'static,
 ) {
+    let supervisor = Supervisor::new(&admitted.usage, &router.node().budgets().memory);
     let served = Box::pin(handshake_and_serve(socket, Arc::clone(&admitted.usage), service, router));
-    tokio::spawn(async move {
+    supervisor.execute(async move {
         tokio::select! {
-            // Check for a close request first: polling the connection once more could let it allocate more memory.
             biased;
             () = when_woken(admitted.usage.must_close()) => {}
             () = served => {}
@@ -73,7 +74,7 @@ async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Ser
 /// Errors are caused by the client and logged at debug level.
 async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<bool>) {
     let (config, limits, usage) = (&router.node().settings().config, *router.node().limits(), router.usage());
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(Supervisor::new(usage, &router.node().budgets().memory));
     builder
         .http2()
         .timer(TokioTimer::new())

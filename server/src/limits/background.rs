@@ -11,7 +11,7 @@ use folkmoot_core::mvcc::Reader;
 use tokio::task::JoinHandle;
 
 use super::client;
-use super::context::StageTimer;
+use super::context::{RequestContext, StageTimer};
 use super::fair_queue::FairQueue;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
@@ -51,10 +51,11 @@ pub async fn in_background<T: Send + 'static>(
             Some(turn)
         }
     };
+    let turn = RequestContext::with(|call| call.turn.clone());
     let _timer = StageTimer::start(|stages| &mut stages.read);
     let mut task = Task(tokio::task::spawn_blocking(move || {
-        // Hold both permits until the work finishes, even if the caller is dropped first.
-        let _held = (call_permit, permit);
+        // Hold the permits until the work finishes, even if the caller is dropped first.
+        let _held = (call_permit, permit, turn);
         work()
     }));
     match (&mut task.0).await {

@@ -1,6 +1,6 @@
 //! Per-connection accounting: permits for long-running calls, and bytes of unread responses.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -169,29 +169,36 @@ pub async fn call_of_stream<F: Future>(client: Option<Arc<Client>>, work: F) -> 
     }
 }
 
-/// Runs `work` as part of the current call. If the call is cancelled, the work continues in a separate task.
+/// Runs `work` as part of the current call. If the call is cancelled after it has proposed a command, the work continues
+/// in a separate task. Earlier it is dropped, so that a client cannot leave memory behind in the write queue.
 pub fn despite_cancellation<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> {
-    struct Unfinished<T: Send + 'static>(
-        Option<Pin<Box<dyn Future<Output = T> + Send>>>,
-        Option<Arc<Client>>,
-    );
+    struct Unfinished<T: Send + 'static> {
+        work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+        client: Option<Arc<Client>>,
+        must_finish: bool,
+    }
 
     impl<T: Send + 'static> Drop for Unfinished<T> {
         fn drop(&mut self) {
-            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-                runtime.spawn(call_of_stream(self.1.take(), work));
+            if self.must_finish
+                && let (Some(work), Ok(runtime)) = (self.work.take(), tokio::runtime::Handle::try_current())
+            {
+                runtime.spawn(call_of_stream(self.client.take(), work));
             }
         }
     }
 
-    let mut unfinished = Unfinished(Some(Box::pin(work)), Client::current());
-    async move {
-        let result = unfinished.0.as_mut().expect("set above").await;
-        unfinished.0.take();
+    let mut guard = Unfinished { work: Some(Box::pin(work)), client: Client::current(), must_finish: false };
+    poll_fn(move |cx| {
+        // Without this line, the closure would capture single fields.
+        let guard = &mut guard;
+        let result = guard.work.as_mut().expect("taken only on drop").as_mut().poll(cx);
+        guard.must_finish =
+            result.is_pending() && RequestContext::with(|call| call.has_proposed) != Some(false);
         result
-    }
+    })
 }
 
 /// Like [`call_of_stream`], for synchronous work.
@@ -272,15 +279,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_must_finish_outlives_its_call_and_keeps_its_client() {
+    async fn only_work_that_has_proposed_outlives_its_call_and_keeps_its_client() {
         let peer = Some(([10, 0, 0, 1], 1).into());
-        let (sender, finished) = tokio::sync::oneshot::channel();
-        let work = async move {
-            tokio::task::yield_now().await;
-            sender.send(current_usage().peer)
-        };
-        assert!(call(Client::new(peer), async { despite_cancellation(work).await }).now_or_never().is_none());
-        assert_eq!(finished.await, Ok(peer));
+        for proposes in [true, false] {
+            let (sender, finished) = tokio::sync::oneshot::channel();
+            let work = async move {
+                RequestContext::with(|call| call.has_proposed = proposes);
+                tokio::task::yield_now().await;
+                sender.send(current_usage().peer)
+            };
+            assert!(
+                call(Client::new(peer), async { despite_cancellation(work).await }).now_or_never().is_none()
+            );
+            assert_eq!(finished.await.ok(), proposes.then_some(peer));
+        }
     }
 
     #[tokio::test]

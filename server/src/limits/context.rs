@@ -14,6 +14,7 @@ use tonic::Code;
 use tracing::Level;
 
 use super::client::{CallPermit, Client};
+use super::fair_queue::Turn;
 use super::report::RequestReport;
 use super::usage::{Charge, Usage};
 use crate::counters::{BusyClock, Metrics, RequestSpan, RuntimeMetrics, Stages, Traces};
@@ -32,6 +33,8 @@ pub struct RequestContext {
     pub(super) client: Arc<Client>,
     /// Taken when the call first runs background work.
     pub permit: Option<CallPermit>,
+    /// Held while a large response is built.
+    pub(super) turn: Option<Arc<Turn>>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
     /// The encoded request, for log lines; empty unless it belongs to the `KV` service.
@@ -40,6 +43,8 @@ pub struct RequestContext {
     pub charge: Option<Charge>,
     /// Memory of large headers, until the call ends.
     pub headers_charge: Option<Charge>,
+    /// Whether a command was passed to the core, and may take effect.
+    pub(super) has_proposed: bool,
     stages: Stages,
     /// Counters of the runtime; `None` for work on a part of a response, which is not a request of its own.
     metrics: Option<Arc<RuntimeMetrics>>,
@@ -66,10 +71,12 @@ impl RequestContext {
         Self {
             client,
             permit,
+            turn: None,
             user: None,
             request: Bytes::new(),
             charge: None,
             headers_charge: None,
+            has_proposed: false,
             stages: Stages::default(),
             metrics: None,
             method: None,
@@ -117,6 +124,11 @@ impl RequestContext {
         (self.method, self.arrived) = (Some(method), metrics.calls.handling.is_some().then(Instant::now));
     }
 
+    /// Records that the call passes a command to the core.
+    pub fn propose(&mut self) {
+        self.has_proposed = true;
+    }
+
     /// Counts sent messages and their bytes.
     pub fn sent(&self, (count, bytes): (u64, u64)) {
         let (Some(method), Some(metrics)) = (self.method, &self.metrics) else { return };
@@ -143,6 +155,7 @@ impl RequestContext {
     /// logged once the response has been sent. For a watch or keepalive stream, the report covers only the stream's
     /// setup.
     pub fn answered(&mut self, response: &mut Response<ResponseBody>) {
+        self.turn = None;
         if !matches!(response.body(), ResponseBody::Message(_) | ResponseBody::Pieces(_)) {
             // A stream may stay open indefinitely.
             self.permit = None;

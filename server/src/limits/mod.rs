@@ -16,6 +16,7 @@ mod copy_writer;
 mod decoding;
 mod fair_queue;
 mod limit;
+mod memory;
 mod report;
 mod shares;
 mod usage;
@@ -37,6 +38,7 @@ pub use copy_writer::CopyWriter;
 pub use decoding::{Decoding, HEAVY_BYTES};
 pub use fair_queue::{FairQueue, Turn, WriteCounts};
 pub use limit::{Limit, exceeded, limited, limited_count, limited_for, too_large};
+pub use memory::MemoryMonitor;
 pub use report::RequestReport;
 pub use shares::{Owner, Shares, network_of};
 pub use usage::{Charge, IS_RECLAIMING, Purpose, SMALL_BYTES, Usage, unread_bytes};
@@ -47,8 +49,11 @@ pub struct Budgets {
     pub leases: parking_lot::Mutex<Shares>,
     /// Fair queue in which client writes wait when too many bytes are already in flight.
     pub writes: Arc<FairQueue>,
+    responses: Arc<FairQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
+    /// The memory of the process.
+    pub memory: Arc<MemoryMonitor>,
     /// Copies of the store for `Maintenance.Snapshot`.
     pub copies: Copies,
     /// Held while a call reads or rewrites the whole store.
@@ -58,16 +63,32 @@ pub struct Budgets {
 impl Budgets {
     /// Creates the budgets that `config` sets.
     pub fn new(config: &Config) -> Self {
+        let connections = ConnectionTable::new(config.limits);
+        let window_bytes = usize::try_from(connections.limits.memory_bytes / 16).unwrap_or(usize::MAX);
         Self {
+            responses: FairQueue::new(window_bytes, usize::MAX, Vec::new()),
             leases: parking_lot::Mutex::default(),
             writes: FairQueue::new(
                 config.limits.write_window_bytes,
                 config.limits.pending_proposals,
                 config.write_prefixes.clone(),
             ),
-            connections: ConnectionTable::new(config.limits),
+            memory: MemoryMonitor::new(Arc::clone(&connections), config.release_memory),
+            connections,
             copies: Copies::default(),
             whole_store: Arc::default(),
         }
+    }
+
+    /// Waits until the current call may build a response that takes up to `bytes` of memory. Closing a connection does
+    /// not stop that work at once, so only a few such responses are built at a time. The turn ends with the handler,
+    /// which must not wait for a client meanwhile.
+    pub async fn large_response(&self, bytes: usize) {
+        RequestContext::with(|call| call.turn = None);
+        // With the turn first, a call could hold it while unread responses keep all permits of its connection.
+        let permit = client::permit(WorkLength::Long).await;
+        let mut turn = self.responses.enter(&[], bytes).expect("only the call permits bound it");
+        turn.started().await;
+        RequestContext::with(|call| (call.permit, call.turn) = (permit, Some(Arc::new(turn))));
     }
 }

@@ -24,7 +24,7 @@ const FRAME_BUFFER_BYTES: usize = 32 << 10;
 /// Sum of [`Purpose::Response`] and [`Purpose::Stream`] over all accounts.
 static UNREAD_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Set by the memory thread while the process is above its limit and closing connections have yet to free their memory.
+/// Set while the process is above its limit and closing connections have yet to free their memory.
 pub static IS_RECLAIMING: AtomicBool = AtomicBool::new(false);
 
 /// Returns the number of response bytes that clients have not read yet.
@@ -142,7 +142,7 @@ impl Usage {
         self.closing.notify_one();
     }
 
-    pub(super) fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_closing.load(Relaxed)
     }
 

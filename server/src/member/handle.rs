@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use folkmoot_core::auth::Caller;
+use folkmoot_core::codec::kv::{decode_put, decode_txn};
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
+use folkmoot_core::limits::RESPONSE_BYTES_MAX;
 use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
@@ -24,14 +27,17 @@ use crate::auth::{Authenticator, Decision, revision_of};
 use crate::config::{ClientLimits, Settings};
 use crate::counters::{Metrics, RuntimeMetrics};
 use crate::limits::{
-    Budgets, CommitTimer, Limit, Owner, StageTimer, Turn, despite_cancellation, exceeded, limited,
+    Budgets, CommitTimer, Limit, Owner, RequestContext, StageTimer, Turn, current_usage,
+    despite_cancellation, exceeded, limited,
 };
 use crate::member::peer::Peers;
 use crate::member::watch::{HubHandle, WakeQueue, WatchStream};
 use crate::wire::CallError;
 
-/// A command up to this size leaves the write queue when its call is cancelled. This saves an allocation per write.
+/// A command up to this cost leaves the write queue when its call is cancelled. This saves an allocation per write.
 const SMALL_COMMAND_BYTES: usize = 4096;
+/// Number of keys of a lease above which their list is a large response.
+const LIGHT_LEASE_KEYS_MAX: usize = 1000;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
 
@@ -250,29 +256,31 @@ impl NodeHandle {
         let is_lease = matches!(command.kind, Kind::LeaseGrant | Kind::LeaseRevoke);
         let key: &[u8] = if is_lease { b"\0leases/" } else { b"\0others/" };
         let is_revoke = command.kind == Kind::LeaseRevoke;
-        let reply = self.propose_for_key(caller, key, command).await?;
+        let reply = self.propose_for_key(caller, key, 0, command).await?;
         if is_revoke {
             self.shared.budgets.leases.lock().release(&Owner::current());
         }
         Ok(reply)
     }
 
-    /// Like [`Self::propose`]. In the write queue, the command counts against the share of the prefix of `key`.
+    /// Like [`Self::propose`]. In the write queue, the command counts against the share of the prefix of `key`, with
+    /// its size and the `work_bytes` of stored data that applying it reads.
     pub async fn propose_for_key(
         &self,
         caller: &Caller,
         key: &[u8],
+        work_bytes: usize,
         command: Command,
     ) -> Result<Reply, CallError> {
         // Skip logins: `Authenticate` audits them itself, including those that fail before they are proposed.
         let audit = self.authenticator().audit().filter(|_| command.kind != Kind::Login);
         let decision = audit.map(|_| Decision::of_command(&command));
-        let arrived = Instant::now();
-        let turn = match self.admit(caller, key, &command, arrived).await {
+        let (arrived, cost_bytes) = (Instant::now(), command.body.len() + work_bytes);
+        let turn = match self.admit(caller, key, cost_bytes, &command, arrived).await {
             Ok(turn) => turn,
             Err(error) => return self.audited(caller, decision, Err(error)),
         };
-        if decision.is_none() && command.body.len() <= SMALL_COMMAND_BYTES {
+        if decision.is_none() && cost_bytes <= SMALL_COMMAND_BYTES {
             return self.replicate(caller, command, arrived).await;
         }
         // The command takes effect even if its call is cancelled, so it must keep its turn and be audited.
@@ -311,6 +319,7 @@ impl NodeHandle {
         &self,
         caller: &Caller,
         key: &[u8],
+        cost_bytes: usize,
         command: &Command,
         arrived: Instant,
     ) -> Result<Option<Turn>, CallError> {
@@ -328,14 +337,15 @@ impl NodeHandle {
             self.authenticator().check_user(caller)?;
         }
         self.check_count(command.kind)?;
-        let Some(mut turn) = self.shared.budgets.writes.enter(key, command.body.len()) else {
+        let Some(mut turn) = self.shared.budgets.writes.enter(key, cost_bytes) else {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests.into());
         };
-        if turn.is_queued() || self.shared.hub.is_behind() {
+        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.limits().backlog_bytes();
+        if turn.is_queued() || hub_is_behind() {
             let started = async {
                 turn.started().await;
-                while self.shared.hub.is_behind() {
+                while hub_is_behind() {
                     tokio::time::sleep(HUB_PAUSE).await;
                 }
             };
@@ -346,7 +356,21 @@ impl NodeHandle {
                 return Err(Error::TooManyRequests.into());
             }
         }
+        if self.status().memory_low() && self.adds_key_or_lease(command) {
+            return Err(exceeded(
+                Limit::Memory,
+                usize::try_from(self.limits().memory_bytes).unwrap_or(usize::MAX),
+            ));
+        }
         Ok(Some(turn))
+    }
+
+    fn adds_key_or_lease(&self, command: &Command) -> bool {
+        match command.kind {
+            Kind::Put => decode_put(command.body.clone()).is_ok_and(|put| !self.reader().has_key(&put.key)),
+            Kind::Txn => decode_txn(command.body.clone()).is_ok_and(|txn| self.reader().may_add_key(&txn)),
+            kind => kind == Kind::LeaseGrant,
+        }
     }
 
     async fn replicate(
@@ -360,6 +384,7 @@ impl NodeHandle {
             true => command.by(caller.clone()),
             false => command,
         };
+        RequestContext::with(RequestContext::propose);
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);
@@ -436,13 +461,21 @@ impl NodeHandle {
     ) -> Result<LeaseTimeToLiveResponse, CallError> {
         let caller = caller.clone();
         match self.submit_to_lessor(|slot| Input::LeaseTimeToLive { slot, id, keys, caller }).await? {
-            Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => Ok(LeaseTimeToLiveResponse {
-                header: self.header(revision),
-                id: id.get(),
-                ttl,
-                granted_ttl,
-                keys,
-            }),
+            Reply::LeaseTimeToLive { ttl, granted_ttl, keys, revision } => {
+                if keys.len() > LIGHT_LEASE_KEYS_MAX {
+                    // The set is shared with the state only until that changes.
+                    let _charge = current_usage().charge(keys.len() * size_of::<Bytes>());
+                    self.budgets().large_response(RESPONSE_BYTES_MAX).await;
+                }
+                let keys = keys.iter().cloned().collect();
+                Ok(LeaseTimeToLiveResponse {
+                    header: self.header(revision),
+                    id: id.get(),
+                    ttl,
+                    granted_ttl,
+                    keys,
+                })
+            }
             other => unreachable!("unexpected reply to a lease time-to-live request: {other:?}"),
         }
     }

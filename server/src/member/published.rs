@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// The member's status. The core thread writes most fields, the storage thread sets the engine size, and the disk
-/// monitor sets `disk_low`. Fields are updated individually, so a reader may see a mix of two consecutive updates.
+/// monitor sets `disk_low` and `memory_low`. Fields are updated individually, so a reader may see a mix of two updates.
 pub struct Published {
     term: AtomicU64,
     leader: AtomicU64,
@@ -26,6 +26,7 @@ pub struct Published {
     leader_since: RwLock<Instant>,
     growths: AtomicU64,
     disk_low: AtomicBool,
+    memory_low: AtomicBool,
     lists: RwLock<Lists>,
     engine_total_bytes: AtomicU64,
     engine_live_bytes: AtomicU64,
@@ -91,6 +92,7 @@ impl Published {
             accepts_clients: AtomicBool::new(false),
             leader_since: RwLock::new(Instant::now()),
             growths: AtomicU64::new(0),
+            memory_low: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
             lists: RwLock::new(lists),
             engine_total_bytes: AtomicU64::new(0),
@@ -249,6 +251,16 @@ impl Published {
     /// Returns whether free space on the data disk has dropped to the reserve kept for the WAL and the engine.
     pub fn disk_low(&self) -> bool {
         self.disk_low.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the keys and leases have used up their part of the memory.
+    pub fn memory_low(&self) -> bool {
+        self.memory_low.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::memory_low`].
+    pub fn set_memory_low(&self, low: bool) {
+        self.memory_low.store(low, Ordering::Relaxed);
     }
 
     /// Sets whether the disk is low on space; see [`Self::disk_low`].

@@ -52,6 +52,7 @@ struct Entry {
     state: State,
 }
 
+#[expect(clippy::large_enum_variant, reason = "slots are reused, and a box would allocate for each reply")]
 enum State {
     Free,
     Waiting(Option<Waker>),

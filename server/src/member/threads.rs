@@ -132,7 +132,11 @@ pub fn start_member(
         .transpose()
         .map_err(StartError::Traces)?;
     let step_bytes = DiskSpace::step_bytes(dir.path()).min(DiskSpace::step_bytes(&dir.wal_dir()));
+    let budgets = Budgets::new(config);
+    let backlog_bytes = budgets.connections.limits.backlog_bytes();
     let node_config = NodeConfig {
+        unstored_bytes_max: backlog_bytes,
+        backlog_bytes_max: backlog_bytes / 2 * 3,
         tick: Duration::from_millis(config.heartbeat_ms),
         election_ticks: usize::try_from(config.election_ms / config.heartbeat_ms).unwrap_or(usize::MAX),
         value_cache_bytes: config.value_cache_bytes,
@@ -156,7 +160,6 @@ pub fn start_member(
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
     let reader = node.reader();
-    let budgets = Budgets::new(config);
     let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
     let published = Arc::new(Published::new(node.status()));
     if node.status().removed.contains(&identity.member_id) {

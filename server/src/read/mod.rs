@@ -10,11 +10,12 @@ mod stream;
 use std::time::Instant;
 
 use folkmoot_core::error::{Error, Failure};
+use folkmoot_core::limits::{RESPONSE_BYTES_MAX, RESPONSE_KEY_BYTES};
 use folkmoot_core::mvcc::request::sort_target;
 use folkmoot_core::mvcc::{Compare, RangeRequest, RangeResponse, Reader, RequestOp, TxnRequest, TxnResponse};
 use tonic::Status;
 
-use crate::limits::{Client, WorkLength, read_in_background};
+use crate::limits::{Client, Limit, WorkLength, exceeded, read_in_background};
 use crate::member::NodeHandle;
 use crate::wire::{CallError, Pieces, status};
 
@@ -24,8 +25,8 @@ pub use stream::range_stream;
 /// Maximum number of keys in a read that runs directly on the runtime. Such a read takes at most a few hundred
 /// microseconds.
 const LIGHT_KEYS_MAX: usize = 256;
-/// Maximum total value size, in bytes, of a read that runs directly on the runtime.
-const LIGHT_BYTES_MAX: usize = 4 << 20;
+/// Maximum total value size, in bytes, of a read that runs directly on the runtime, or without a turn for memory.
+pub const LIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// Reads a range.
 pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResponse, CallError> {
@@ -33,20 +34,37 @@ pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResp
     if is_light(node, &request) {
         return node.reader().range(&request).map_err(|failure| node.failed(failure));
     }
-    let length = length(node, &request);
+    let length = admit(node, &request).await;
     let result = read_in_background(length, node.reader(), move |reader| reader.range(&request)).await;
     result.map_err(|failure| node.failed(failure))
 }
 
-/// Estimates how long a range takes.
-fn length(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
-    let reader = node.reader();
-    // An old revision may have had far more keys, and sorting by value reads all values.
-    let is_past = request.revision > 0 && request.revision < reader.revision();
-    if is_past || request.sort_target == sort_target::VALUE {
-        return WorkLength::Long;
+fn is_past(node: &NodeHandle, request: &RangeRequest) -> bool {
+    request.revision > 0 && request.revision < node.reader().revision()
+}
+
+/// Waits until there is memory for the keys that a range lists. Returns how long the range takes.
+async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
+    let (is_past, in_key_order) = (is_past(node, request), request.is_in_key_order());
+    let key_count = node.reader().records_examined(request);
+    let listed_count = match usize::try_from(request.limit) {
+        _ if request.count_only || (in_key_order && !is_past) => 0,
+        Ok(limit @ 1..) if in_key_order => limit,
+        // An old revision may have had far more keys.
+        _ if is_past => usize::MAX,
+        _ => key_count,
+    };
+    if WorkLength::of_walk(listed_count) == WorkLength::Long {
+        node.budgets()
+            .large_response(listed_count.saturating_mul(RESPONSE_KEY_BYTES).min(RESPONSE_BYTES_MAX))
+            .await;
     }
-    WorkLength::of_walk(reader.records_examined(request))
+    // Sorting by value reads all values.
+    if is_past || request.sort_target == sort_target::VALUE {
+        WorkLength::Long
+    } else {
+        WorkLength::of_walk(key_count)
+    }
 }
 
 /// Response to a range request.
@@ -77,7 +95,7 @@ async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOut
         let response = node.reader().range(&request).map_err(|failure| status(node.failed(failure)))?;
         return Ok(RangeOutput::Whole(response));
     }
-    let length = length(node, &request);
+    let length = admit(node, &request).await;
     match read_in_background(length, node.reader(), move |reader| read(reader, &request))
         .await
         .map_err(|failure| status(node.failed(failure)))?
@@ -116,13 +134,37 @@ pub async fn txn(node: &NodeHandle, request: TxnRequest) -> Result<TxnResponse, 
     });
     // A compare over a key range also scans keys.
     let light = light && request.compare.iter().all(|compare| is_light(node, &interval_of(compare)));
-    let result = match light {
-        true => node.reader().txn_read_only(&request),
-        false => {
-            read_in_background(WorkLength::Long, node.reader(), move |reader| reader.txn_read_only(&request))
-                .await
+    let too_large = |result: &Result<_, _>| matches!(result, Err(Failure::Request(Error::ResponseTooLarge)));
+    let has_few_keys = |op: &RequestOp| match op {
+        RequestOp::Range(range) => {
+            !is_past(node, range)
+                && node.reader().records_examined(range) * RESPONSE_KEY_BYTES <= LIGHT_BYTES_MAX
         }
+        _ => true,
     };
+    let in_background = |bytes_max| {
+        let request = request.clone();
+        read_in_background(WorkLength::Long, node.reader(), move |reader| {
+            reader.txn_read_within(&request, bytes_max)
+        })
+    };
+    if light || request.success.iter().chain(&request.failure).all(has_few_keys) {
+        let result = match light {
+            true => node.reader().txn_read_within(&request, LIGHT_BYTES_MAX),
+            false => in_background(LIGHT_BYTES_MAX).await,
+        };
+        if !too_large(&result) {
+            return result.map_err(|failure| node.failed(failure));
+        }
+    }
+    // Unlike that of a range, this response is built and encoded as a whole.
+    let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
+    let bytes_max = RESPONSE_BYTES_MAX.max(memory_bytes / 16);
+    node.budgets().large_response(bytes_max / 2).await;
+    let result = in_background(bytes_max).await;
+    if too_large(&result) {
+        return Err(exceeded(Limit::Memory, memory_bytes));
+    }
     result.map_err(|failure| node.failed(failure))
 }
 

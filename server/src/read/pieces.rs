@@ -4,6 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use folkmoot_core::codec;
 use folkmoot_core::error::Failure;
+use folkmoot_core::limits::RESPONSE_KEY_BYTES;
 use folkmoot_core::mvcc::{Listing, RangeResponse, Reader};
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::unfold;
@@ -16,26 +17,30 @@ use crate::wire::{PREFIX_BYTES, Pieces, status};
 
 /// Bytes of keys and values in one piece. A larger key-value pair is a piece of its own.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
-/// Responses below this size are encoded in one piece.
+/// Responses below this size in memory are encoded in one piece.
 const RESPONSE_BYTES_MIN: usize = 4 << 20;
 
 /// A listing (the records that a range matched, with values still to be read) and the records' encoded size in bytes.
 pub struct SizedListing {
     listing: Listing,
     records_bytes: usize,
+    record_count: usize,
 }
 
 impl SizedListing {
     /// Measures the records of a listing.
     pub fn new(listing: Listing) -> Self {
-        let mut records_bytes = 0;
-        listing.each_record(&mut |kv, bytes| records_bytes += codec::kv::record_wire_bytes(kv, bytes));
-        Self { listing, records_bytes }
+        let (mut records_bytes, mut record_count) = (0, 0);
+        listing.each_record(&mut |kv, bytes| {
+            records_bytes += codec::kv::record_wire_bytes(kv, bytes);
+            record_count += 1;
+        });
+        Self { listing, records_bytes, record_count }
     }
 
     /// Returns whether to send the response in pieces.
     pub fn is_long(&self) -> bool {
-        self.records_bytes >= RESPONSE_BYTES_MIN
+        self.records_bytes + self.record_count * RESPONSE_KEY_BYTES >= RESPONSE_BYTES_MIN
     }
 
     /// Reads the complete response.

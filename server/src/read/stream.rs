@@ -9,8 +9,8 @@ use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::{iter, unfold};
 use tonic::Status;
 
-use super::length;
 use super::pieces::PIECE_BYTES;
+use super::{admit, is_past};
 use crate::limits::{CallPermit, Client, DropInBackground, WorkLength, call_of_stream, read_in_background};
 use crate::member::NodeHandle;
 use crate::wire::{ResponseStream, status};
@@ -24,12 +24,12 @@ pub async fn range_stream(
     request: RangeRequest,
 ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
     // A read at a past revision, or one not sorted by key, keeps its whole result list in memory, so it needs a permit.
-    let is_past = request.revision > 0 && request.revision < node.reader().revision();
+    let is_past = is_past(&node, &request);
     let held = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
         Some(client) => Some(client.list_permit().await),
         None => None,
     };
-    let length = length(&node, &request);
+    let length = admit(&node, &request).await;
     let read = read_in_background(length, node.reader(), move |reader| match reader.list(&request)? {
         Some(listing) => Ok(Ok(listing)),
         None => reader.range(&request).map(Err),

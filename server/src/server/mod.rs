@@ -27,6 +27,7 @@ use tokio::sync::watch;
 
 use crate::config::{Config, ServiceUrl, Settings};
 use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
+use crate::limits::MemoryMonitor;
 use crate::member::peer::PeerSocket;
 use crate::member::{
     Certificates, FatalHandler, NodeHandle, StartError, StartedMember, Threads, acceptor_for, spawn_thread,
@@ -94,9 +95,8 @@ impl Server {
         let StartedMember { threads, nodes, stopping, leaderless, hash_messages } = member;
         let node = nodes[0].clone();
         let fatal_handler = node.fatal_handler().clone();
-        let (table, release) =
-            (Arc::downgrade(&node.budgets().connections), node.settings().config.release_memory);
-        spawn_thread("memory", &fatal_handler, move || upkeep::watch_the_memory(&table, release), || {})
+        let monitor = Arc::downgrade(&node.budgets().memory);
+        spawn_thread("memory", &fatal_handler, move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));

@@ -8,7 +8,7 @@ use folkmoot_core::cluster::{Alarm, AlarmKind};
 use folkmoot_core::codec;
 use folkmoot_storage::{BallastFile, DiskSpace};
 
-use super::quota::raise_space_alarm;
+use super::quota::{check_state_memory, raise_space_alarm};
 use crate::member::NodeHandle;
 
 /// Longest interval between checks. Writes cause further checks, so that no burst uses up the reserve in between.
@@ -25,7 +25,7 @@ pub async fn settle_disk(node: &NodeHandle) {
     }
 }
 
-/// Checks the free disk space; never returns.
+/// Checks the free disk space, and the memory left for keys; never returns.
 pub async fn watch_the_disk(node: NodeHandle) {
     let mut ticker = tokio::time::interval(CHECK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -41,6 +41,7 @@ pub async fn watch_the_disk(node: NodeHandle) {
             _ = ticker.tick() => {}
             () = backlog.grown() => {}
         }
+        check_state_memory(&node);
         let backlog_bytes = backlog.size_bytes();
         let rewrite_bytes = || node.engine().current().rewrite_bytes();
         let before = rewrite_bytes();

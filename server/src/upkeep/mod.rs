@@ -4,12 +4,10 @@ mod compactor;
 mod corruption;
 mod disk;
 mod leader_monitor;
-mod memory;
 mod quota;
 
 pub use compactor::compact_from_time_to_time;
 pub use corruption::{check_for_corruption, hash_all, hash_kv};
 pub use disk::{settle_disk, watch_the_disk};
 pub use leader_monitor::watch_for_a_leader;
-pub use memory::{release_memory_from_time_to_time, watch_the_memory};
 pub use quota::{raise_space_alarm, watch_the_quota};

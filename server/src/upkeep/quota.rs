@@ -15,6 +15,34 @@ use crate::member::NodeHandle;
 use crate::wire::CallError;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Estimated memory of a lease with one key.
+const LEASE_BYTES: usize = 256;
+/// Memory that each key of a deletion takes until the engine has it.
+const DELETION_BYTES: usize = 210;
+/// Memory of the caches and buffers that do not shrink with the limit.
+const BUFFER_BYTES: u64 = 200 << 20;
+
+/// Publishes whether keys and leases have used up their part of `--max-memory-bytes`. No closed connection frees them,
+/// and each start loads them again.
+pub(super) fn check_state_memory(node: &NodeHandle) {
+    let (eighth, store) = (node.limits().memory_bytes / 8, node.reader().counts());
+    let exceeds = |bytes: usize, eighths| {
+        bytes as u64 > eighth.saturating_mul(eighths).saturating_sub(BUFFER_BYTES).max(2 * eighth)
+    };
+    let bytes = store.index_bytes + node.status().counts().leases * LEASE_BYTES;
+    // One request can delete all keys. It may briefly use half of the default margin above the limit.
+    let key_count = node.reader().key_count();
+    // While the engine writes and compacts names of many kilobytes, it has several copies of them.
+    let long_name_bytes = store.index_bytes.saturating_sub(key_count * 4096);
+    let is_low = exceeds(bytes, 6) || exceeds(bytes + key_count * DELETION_BYTES + 3 * long_name_bytes, 9);
+    if is_low && !node.status().memory_low() {
+        tracing::warn!(
+            bytes,
+            "keys and leases fill the memory, rejecting new ones; delete some, or raise --max-memory-bytes"
+        );
+    }
+    node.status().set_memory_low(is_low);
+}
 
 /// Compares the database size with the quota whenever the store may have grown. Returns only if no quota is set. A
 /// disarmed alarm is not raised again until a write grows the store, so that keys can be deleted to make room.

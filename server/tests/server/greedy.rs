@@ -2,14 +2,17 @@
 
 use crate::common::{bytes, put_request};
 use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
-use ::bytes::{BufMut as _, BytesMut};
 use folkmoot_core::limits::SNAPSHOT_COPIES_MAX;
 use folkmoot_proto::etcdserverpb as pb;
+use futures_util::future::{join_all, try_join_all};
+use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
+use pb::request_op::Request as Op;
 use prost::Message as _;
 use rustix::process::Signal;
 use tonic::transport::Endpoint;
 
+const LIMIT_BYTES: usize = 256 << 20;
 const VALUES: usize = 64;
 const VALUE_BYTES: usize = 1 << 20;
 const CONNECTIONS: usize = 16;
@@ -23,27 +26,28 @@ fn peak_bytes(process: &Process) -> usize {
     peak.trim().strip_suffix(" kB").unwrap().parse::<usize>().unwrap() << 10
 }
 
-/// Makes calls on a new connection and waits for the headers of each response, but reads no data.
-async fn ask_and_take_nothing(address: &str, path: &str, request: &pb::RangeRequest) -> Vec<h2::RecvStream> {
+/// Makes `count` calls on a new connection and waits for the headers of each response, but reads no data. Fails if the
+/// member closes the connection.
+async fn call_without_reading(
+    address: &str,
+    path: &str,
+    request: &[u8],
+    count: usize,
+) -> Result<Vec<h2::RecvStream>, h2::Error> {
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    let (client, connection) = h2::client::handshake(stream).await.unwrap();
+    let (client, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(connection);
-    let mut message = BytesMut::new();
-    message.put_u8(0);
-    message.put_u32(u32::try_from(request.encoded_len()).unwrap());
-    request.encode(&mut message).unwrap();
-    let message = message.freeze();
-    let mut answers = Vec::new();
-    for _ in 0..CALLS {
+    let message = [&[0][..], &(request.len() as u32).to_be_bytes(), request].concat();
+    let call = async || {
         let call = http::Request::post(format!("http://{address}{path}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
-        let mut client = client.clone().ready().await.unwrap();
-        let (response, mut send) = client.send_request(call.body(()).unwrap(), false).unwrap();
-        send.send_data(message.clone(), true).unwrap();
-        answers.push(response.await.unwrap().into_body());
-    }
-    answers
+        let (response, mut send) =
+            client.clone().ready().await?.send_request(call.body(()).unwrap(), false)?;
+        send.send_data(message.clone().into(), true)?;
+        Ok(response.await?.into_body())
+    };
+    try_join_all((0..count).map(|_| call())).await
 }
 
 #[tokio::test]
@@ -93,7 +97,8 @@ async fn unread_large_ranges_use_little_memory() {
         ("/etcdserverpb.KV/RangeStream", &all),
     ] {
         for _ in 0..CONNECTIONS {
-            untaken.push(ask_and_take_nothing(&address, path, request).await);
+            untaken
+                .push(call_without_reading(&address, path, &request.encode_to_vec(), CALLS).await.unwrap());
         }
     }
     kv.put(put_request("others", "go on")).await.unwrap();
@@ -107,7 +112,6 @@ async fn unread_large_ranges_use_little_memory() {
 
 #[tokio::test]
 async fn a_connection_whose_incomplete_requests_exceed_the_memory_limit_is_closed() {
-    const LIMIT_BYTES: usize = 256 << 20;
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
     let mut kv = process.kv().await;
@@ -132,4 +136,65 @@ async fn a_connection_whose_incomplete_requests_exceed_the_memory_limit_is_close
     let (_, log) = process.wait();
     assert!(closed.is_ok() && log.contains(r#""limit":"memory""#), "{log}");
     assert!(peak < 2 * LIMIT_BYTES, "{} MiB", peak >> 20);
+}
+
+fn txn_of(ops: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
+    let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+#[tokio::test]
+async fn responses_with_many_keys_are_built_a_few_at_a_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
+    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    LeaseClient::new(channel).lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
+    for first in (0..150_000).step_by(125) {
+        let put =
+            |number| Op::RequestPut(pb::PutRequest { lease: 1, ..put_request(&format!("k{number}"), "") });
+        kv.txn(txn_of((first..first + 125).map(put))).await.unwrap();
+    }
+    let all = pb::RangeRequest { key: bytes("k"), range_end: bytes("l"), ..Default::default() };
+    let read = Op::RequestRange(all.clone());
+    for (method, request, connections, calls) in [
+        ("KV/Range", all.encode_to_vec(), 8, CALLS),
+        ("KV/Range", pb::RangeRequest { sort_order: 2, sort_target: 3, ..all }.encode_to_vec(), 8, CALLS),
+        ("KV/Txn", txn_of([read.clone()]).encode_to_vec(), 8, CALLS),
+        ("KV/Txn", txn_of([read, Op::RequestPut(put_request("x", ""))]).encode_to_vec(), 8, CALLS),
+        ("Lease/LeaseTimeToLive", pb::LeaseTimeToLiveRequest { id: 1, keys: true }.encode_to_vec(), 1, 500),
+    ] {
+        let path = format!("/etcdserverpb.{method}");
+        let _unread =
+            join_all((0..connections).map(|_| call_without_reading(&address, &path, &request, calls))).await;
+        assert!(peak_bytes(&process) < 2 * LIMIT_BYTES, "{method}: {} MiB", peak_bytes(&process) >> 20);
+    }
+    kv.put(put_request("others", "go on")).await.unwrap();
+    process.signal(Signal::KILL);
+    process.wait();
+}
+
+#[tokio::test]
+async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
+    let mut kv = process.kv().await;
+    let (put, mut count) = (|number| put_request(&format!("k{number}{}", "x".repeat(200_000)), ""), 0);
+    let refusal = loop {
+        assert!(count * 200_000 < LIMIT_BYTES, "no key was refused");
+        match kv.put(put(count)).await {
+            Ok(_) => count += 1,
+            Err(refusal) => break refusal,
+        }
+    };
+    assert!(refusal.message().contains("--max-memory-bytes"), "{refusal}");
+    let nested = |number| txn_of([Op::RequestTxn(txn_of([Op::RequestPut(put(number))]))]);
+    assert_eq!(kv.txn(nested(count)).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
+    kv.txn(nested(0)).await.unwrap();
+    kv.put(put(0)).await.unwrap();
+    let some = pb::DeleteRangeRequest { key: bytes("k1"), range_end: bytes("l"), prev_kv: false };
+    kv.delete_range(some).await.unwrap();
+    while kv.put(put_request("new", "")).await.is_err() {}
+    process.signal(Signal::KILL);
+    process.wait();
 }

@@ -195,3 +195,52 @@ fn the_size_estimate_counts_the_bytes_that_a_txn_reads() {
     let other_branch = TxnRequest { compare: vec![Compare { result: 3, ..absent }], ..inner };
     assert!(fits(other_branch, 2000), "the branch not taken costs nothing");
 }
+
+#[test]
+fn the_work_of_a_write_counts_the_stored_values_in_every_position() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let mut fixture = StoreFixture::new(1 << 30);
+    for key in ["k0", "k1"] {
+        fixture.put(key, &"x".repeat(VALUE_BYTES));
+    }
+    let reader = fixture.store.reader();
+    let putting = |put, count| then(vec![RequestOp::Put(put); count]);
+    let keeping = |key| PutRequest { ignore_value: true, ..put(key, "") };
+    let comparing = |target, end| TxnRequest {
+        compare: vec![Compare { target, key: b("k0"), range_end: b(end), ..Compare::default() }],
+        ..TxnRequest::default()
+    };
+    for (mut txn, values) in [
+        (putting(put("k0", "1"), 3), 0),
+        (putting(keeping("k0"), 3), 3),
+        (putting(keeping("k0"), 100), 64),
+        (putting(keeping("absent"), 64), 2),
+        (putting(PutRequest { prev_kv: true, ..put("k1", "") }, 1), 1),
+        (comparing(0, "l"), 0),
+        (comparing(3, ""), 1),
+        (comparing(3, "l"), 2),
+    ] {
+        for depth in 0..4 {
+            assert_eq!(reader.txn_work_bytes(&txn) / VALUE_BYTES, values, "{txn:?}");
+            txn = then(vec![RequestOp::Txn(txn)]);
+            if depth % 2 == 0 {
+                std::mem::swap(&mut txn.success, &mut txn.failure);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_read_only_txn_is_bounded_by_the_values_of_the_revision_that_it_reads() {
+    let mut fixture = StoreFixture::new(1 << 30);
+    fixture.put("k", &"x".repeat(10_000));
+    fixture.put("k", "");
+    let reader = fixture.store.reader();
+    for (revision, count, fits) in [(0, 2, true), (2, 1, true), (2, 2, false)] {
+        let txn = then(vec![RequestOp::Range(at(revision, range("k", "l"))); count]);
+        assert_eq!(
+            reader.txn_read_within(&txn, 15_000).err(),
+            (!fits).then(|| Error::ResponseTooLarge.into())
+        );
+    }
+}

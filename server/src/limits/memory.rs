@@ -1,0 +1,92 @@
+//! Keeps the process below `--max-memory-bytes`, and returns unused memory to the system.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::{ConnectionTable, IS_RECLAIMING, Limit, limited};
+use crate::os::{resident_bytes, trim_c_library};
+
+/// Assumed worst-case memory growth caused by clients, in bytes per millisecond. The next check is scheduled before
+/// growth at this rate could reach the limit.
+const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
+/// Interval at which each runtime returns its unused memory.
+const RELEASE_EVERY: Duration = Duration::from_secs(10);
+/// Minimum interval between `malloc_trim` calls, each of which briefly blocks the C allocator.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+
+/// Compares the resident memory with the limit, and closes the heaviest connections above it.
+pub struct MemoryMonitor {
+    table: Arc<ConnectionTable>,
+    release_memory: fn(),
+    last: Mutex<Check>,
+}
+
+struct Check {
+    resident_bytes: u64,
+    trimmed: Instant,
+    next: Instant,
+}
+
+impl MemoryMonitor {
+    /// Creates a monitor. `release_memory` returns the allocator's unused memory to the system.
+    pub fn new(table: Arc<ConnectionTable>, release_memory: fn()) -> Arc<Self> {
+        let last = Check { resident_bytes: 0, trimmed: Instant::now(), next: Instant::now() };
+        Arc::new(Self { table, release_memory, last: Mutex::new(last) })
+    }
+
+    /// Checks the memory until the monitor is dropped.
+    pub fn run(monitor: &Weak<Self>) {
+        while let Some(next) = monitor.upgrade().map(|monitor| monitor.check()) {
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+        }
+        IS_RECLAIMING.store(false, Relaxed);
+    }
+
+    /// Checks the memory if that is due, or blocks until a running check ends. Returns when the next one is due.
+    pub fn check(&self) -> Instant {
+        let (mut last, start) = (self.last.lock(), Instant::now());
+        if start < last.next {
+            return last.next;
+        }
+        let (limit, mut resident) = (self.table.limits.memory_bytes, resident_bytes());
+        if resident > limit {
+            // Release freed memory to the OS first, so that no connection is closed needlessly.
+            (self.release_memory)();
+            if last.trimmed.elapsed() >= TRIM_EVERY {
+                trim_c_library();
+                last.trimmed = Instant::now();
+            }
+            resident = resident_bytes();
+        }
+        let is_growing = resident > last.resident_bytes + (1 << 20);
+        IS_RECLAIMING.store(resident > limit && self.reclaim(resident - limit, is_growing), Relaxed);
+        let pause_ms = (limit.saturating_sub(resident) / GROWTH_BYTES_PER_MS).clamp(10, 1000);
+        (last.resident_bytes, last.next) = (resident, Instant::now() + Duration::from_millis(pause_ms));
+        last.next
+    }
+
+    /// Closes connections. Returns whether any connection is closing.
+    fn reclaim(&self, excess: u64, is_growing: bool) -> bool {
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let limit = self.table.limits.memory_bytes;
+        limited(Limit::Memory);
+        // The store alone may exceed the limit, so let clients keep a small share of memory. Shrink that share only if
+        // the process risks being killed, that is, if it is far over the limit and still growing.
+        let kept = limit / if excess >= limit / 16 && is_growing { 128 } else { 32 };
+        // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
+        // and other connections keep allocating until then.
+        self.table.free_memory(size(if is_growing { 4 * excess } else { excess }), size(kept))
+    }
+
+    /// Periodically releases this runtime thread's unused memory to the OS; never returns. The allocator does this on
+    /// its own only while the thread keeps allocating.
+    pub async fn release_periodically(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(RELEASE_EVERY).await;
+            (self.release_memory)();
+        }
+    }
+}
