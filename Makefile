@@ -45,7 +45,7 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 # tests that compute; the tests that wait for real deadlines; and chaos, which limits the time without a write. The
 # simulator has no real clock, and gets the CPU time that the others leave.
 PARTS ?= programs client-tools then clients \
-	then idle:sim unit oracle quick-starts doctests crash slips certificates python-lint node-lint examples-lint \
+	then idle:sim unit oracle quick-starts doctests crash slips certificates attacks-dose python-lint node-lint examples-lint \
 	then conformance python-test node-test examples-test software deadlines jvm compat ruby tour \
 	then chaos
 test: export ROUNDS = 2
