@@ -29,6 +29,7 @@ mod load;
 mod node;
 mod past;
 mod pieces;
+pub mod quota;
 mod range;
 mod reader;
 pub mod request;

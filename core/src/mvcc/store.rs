@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::ages::Ages;
 use super::gc;
 use super::index::{Live, Tree};
 use super::load::{Loaded, load};
 use super::pieces::{Deferred, Rows};
+use super::quota::Quotas;
 use super::range::View;
 use super::reader::Reader;
 use super::txn::Txn;
@@ -84,6 +85,8 @@ pub(super) struct State {
     pub key_bytes: usize,
     /// The live keys, counted by the revision of their last put.
     pub ages: Ages,
+    /// Usage of the prefixes that have a quota.
+    pub quotas: Mutex<Quotas>,
     /// Operation counters; [`Self::counts`] fills in the other fields.
     pub operations: StoreCounts,
 }
@@ -173,6 +176,7 @@ impl Store {
             epoch: 0,
             key_bytes,
             ages,
+            quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
         let shared = Arc::new(Shared { engine, state: RwLock::new(state) });
@@ -207,6 +211,7 @@ impl Store {
         let mut state = self.shared.state.write();
         let (epoch, operations) = (state.epoch, state.operations);
         *state = State {
+            quotas: state.quotas.get_mut().recounted(&tree),
             tree,
             revision,
             compact_revision,

@@ -123,6 +123,7 @@ impl<'a> Txn<'a> {
         let mut kv = KeyValue { value, mod_revision: revision.main, lease, ..KeyValue::default() };
         let state = &mut *self.state;
         let values = &mut state.values;
+        let mut prev_bytes = None;
         state.tree.upsert(key, |live| match live {
             Some(live) => {
                 kv.key = live.content.to_key();
@@ -141,7 +142,7 @@ impl<'a> Txn<'a> {
                 live.mod_sub = revision.sub;
                 live.version = kv.version;
                 live.lease = LeaseId::to_wire(lease);
-                live.value_bytes = value_bytes;
+                prev_bytes = Some(std::mem::replace(&mut live.value_bytes, value_bytes));
                 None
             }
             None => {
@@ -161,6 +162,7 @@ impl<'a> Txn<'a> {
         });
         values.added(kv.value.len());
         state.ages.add(revision.main);
+        state.quotas.get_mut().changed(key, prev_bytes, Some(value_bytes));
         match &prev {
             Some(prev) => state.ages.remove(prev.revision.main),
             None => state.key_bytes += key.len(),
@@ -218,6 +220,7 @@ impl<'a> Txn<'a> {
         state.values.removed(live.content.value());
         state.key_bytes -= key.len();
         state.ages.remove(live.mod_main);
+        state.quotas.get_mut().changed(key, Some(live.value_bytes), None);
         let prev = PrevVersion {
             revision: live.revision(),
             create_revision: live.create_revision,

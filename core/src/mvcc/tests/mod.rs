@@ -5,6 +5,7 @@ mod history;
 mod index;
 mod model;
 mod model_tests;
+mod quota;
 mod range;
 mod response;
 mod threads;

@@ -109,7 +109,7 @@ fn compare() -> impl Strategy<Value = Compare> {
     })
 }
 
-fn txn_request() -> impl Strategy<Value = TxnRequest> {
+pub(super) fn txn_request() -> impl Strategy<Value = TxnRequest> {
     let leaf = prop_oneof![
         range_request().prop_map(|range| RequestOp::Range(RangeRequest {
             // Mostly readable revisions; otherwise nearly every transaction would be refused.

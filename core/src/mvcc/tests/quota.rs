@@ -1,0 +1,102 @@
+//! Compares the counters and decisions of quotas with a recount, while reserved commands are applied in any order.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::model_tests::txn_request;
+use super::*;
+use crate::mvcc::quota::{Quota, Reservation};
+
+/// Returns the usage of each quota if every key had the largest size that the store or a pending put gives it.
+fn recount(fixture: &StoreFixture, quotas: &[Quota], mut pending: Vec<&TxnRequest>) -> Vec<u64> {
+    let live = fixture.store.reader().range(&range("\0", "\0")).unwrap().kvs;
+    let mut values: BTreeMap<_, _> = live.into_iter().map(|kv| (kv.key, kv.value.len())).collect();
+    while let Some(request) = pending.pop() {
+        for op in request.success.iter().chain(&request.failure) {
+            match op {
+                RequestOp::Txn(inner) => pending.push(inner),
+                RequestOp::Put(put) if !put.ignore_value => {
+                    let bytes = values.entry(put.key.clone()).or_default();
+                    *bytes = put.value.len().max(*bytes);
+                }
+                _ => {}
+            }
+        }
+    }
+    let usage = |quota: &Quota| {
+        let below = values.iter().filter(|(key, _)| key.starts_with(quota.prefix.as_bytes()));
+        below.map(|(key, bytes)| if quota.unit() == "keys" { 1 } else { (key.len() + bytes) as u64 }).sum()
+    };
+    quotas.iter().map(usage).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, rng_seed: RngSeed::Fixed(32), ..ProptestConfig::default() })]
+
+    #[test]
+    fn quotas_match_a_recount_and_reserved_commands_never_exceed_them(
+        steps in prop::collection::vec((0..12, 0..60usize, txn_request()), 60),
+    ) {
+        let quotas = Quota::parse_list("a:keys=2,a:bytes=16,ab:bytes=3,b:keys=0,c:bytes=2").unwrap();
+        let mut fixture = StoreFixture::new(0);
+        fixture.put("ab", "above its quota");
+        let reader = fixture.store.reader();
+        reader.set_quotas(&quotas);
+        let mut pending: Vec<(TxnRequest, Reservation)> = Vec::new();
+        for (action, pick, request) in steps {
+            let requests = || pending.iter().map(|(request, _)| request);
+            let ceilings = recount(&fixture, &quotas, requests().collect());
+            let (used, sums): (Vec<_>, Vec<_>) =
+                reader.quota_usages().iter().map(|usage| (usage.used, usage.used + usage.reserved)).unzip();
+            assert_eq!((&used, &sums), (&recount(&fixture, &quotas, vec![]), &ceilings));
+            let fits = |after: Vec<u64>| (0..quotas.len()).all(|at| after[at] <= ceilings[at].max(quotas[at].max));
+            match action {
+                // A write through another member.
+                0 => drop(fixture.txn(request)),
+                // A snapshot with a change that this store has not applied.
+                1 => {
+                    fixture.store_all();
+                    let other = Store::open(fixture.engine.clone(), reader.revision(), -1, fixture.options);
+                    let mut own = std::mem::replace(&mut fixture.store, other.unwrap());
+                    let _ = fixture.txn(request);
+                    fixture.store_all();
+                    own.reopen(fixture.store.revision(), -1, fixture.options).unwrap();
+                    fixture.store = own;
+                }
+                2 => drop(fixture.delete("a", "c")),
+                3 => drop(pending.pop()),
+                4..=6 if !pending.is_empty() => {
+                    let (request, _reservation) = pending.remove(pick % pending.len());
+                    let _ = fixture.txn(request);
+                    assert!(fits(recount(&fixture, &quotas, vec![])));
+                }
+                _ => {
+                    let reserved = reader.reserve(&request).ok();
+                    let after = recount(&fixture, &quotas, requests().chain([&request]).collect());
+                    assert_eq!(reserved.is_some(), fits(after));
+                    pending.extend(reserved.map(|reservation| (request, reservation)));
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_list_of_quotas_is_parsed_strictly() {
+    let quotas = Quota::parse_list("a:b=/:keys=0, a:b=/:bytes=7").unwrap();
+    assert_eq!(quotas.iter().map(Quota::to_string).collect::<Vec<_>>(), ["a:b=/:keys=0", "a:b=/:bytes=7"]);
+    for (reason, texts) in [
+        (
+            "expected PREFIX",
+            &["a", ":keys=1", "a :keys=1", "a:key=1", "a:keys=1:bytes=2", "a:keys=1,bytes=2"][..],
+        ),
+        ("expected a whole number", &["a:keys=", "a:keys=-1", "a:bytes=1GiB"]),
+        ("prefix has two quotas", &["a:keys=1,a:keys=2"]),
+    ] {
+        for text in texts {
+            assert!(Quota::parse_list(text).unwrap_err().starts_with(reason), "{text}");
+        }
+    }
+}
