@@ -168,6 +168,8 @@ impl Recipe {
 fn code_lost(status: Status) -> Status {
     match status.code() {
         tonic::Code::DeadlineExceeded => status,
+        // Limits that etcd does not have keep their code.
+        tonic::Code::ResourceExhausted if status.message().starts_with("folkmoot:") => status,
         _ => Status::unknown(status.message()),
     }
 }

@@ -26,6 +26,7 @@ use folkmoot_tls::{TlsOptions, TlsProtocol};
 pub use client_limits::ClientLimits;
 pub use discovery::Discovery;
 pub use duration::parse_duration;
+pub use folkmoot_core::mvcc::quota::Quota;
 pub use gates::{FeatureGates, Gate, parse_bool};
 pub use initial_cluster::{InitialCluster, InitialMember};
 pub use log_rotation::LogRotation;
@@ -132,6 +133,8 @@ pub struct Config {
     pub limits: ClientLimits,
     /// `--write-prefixes`: key prefixes that each get their own share of write throughput and their own metrics.
     pub write_prefixes: Vec<String>,
+    /// `--prefix-quotas`: limits on the keys and bytes below prefixes.
+    pub prefix_quotas: Vec<Quota>,
     /// Makes the program's allocator return unused memory to the system. Does nothing by default.
     pub release_memory: fn(),
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
@@ -246,6 +249,7 @@ impl Default for Config {
             write_prefixes: ["events", "leases", "minions", "pods"]
                 .map(|kind| format!("/registry/{kind}/"))
                 .into(),
+            prefix_quotas: Vec::new(),
             release_memory: || {},
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),

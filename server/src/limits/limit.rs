@@ -91,6 +91,8 @@ limits! {
     PendingRequests = "pending_requests" "--max-pending-proposals",
     /// Time that a write spends in the fair write queue.
     WriteWindow = "write_window" "--write-window-bytes",
+    /// Keys or bytes below a prefix.
+    PrefixQuota = "prefix_quota" "--prefix-quotas",
 }
 
 static LIMITED: [AtomicU64; Limit::ALL.len()] = [const { AtomicU64::new(0) }; Limit::ALL.len()];

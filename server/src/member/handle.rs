@@ -280,10 +280,11 @@ impl NodeHandle {
             Ok(turn) => turn,
             Err(error) => return self.audited(caller, decision, Err(error)),
         };
-        if decision.is_none() && cost_bytes <= SMALL_COMMAND_BYTES {
+        if decision.is_none() && cost_bytes <= SMALL_COMMAND_BYTES && !self.has_quotas() {
             return self.replicate(caller, command, arrived).await;
         }
-        // The command takes effect even if its call is cancelled, so it must keep its turn and be audited.
+        // The command takes effect even if its call is cancelled, so it must keep its turn and its room in quotas,
+        // and be audited.
         let (node, caller) = (self.clone(), caller.clone());
         despite_cancellation(async move {
             let _turn = turn;
@@ -307,7 +308,7 @@ impl NodeHandle {
                 Ok(reply) => {
                     decision.with_outcome(Ok(revision_of(reply).unwrap_or_else(|| self.reader().revision())))
                 }
-                Err(error) => decision.with_failure(&crate::wire::status(*error)),
+                Err(error) => decision.with_failure(&crate::wire::status(error.clone())),
             };
             audit.record(caller, decision);
         }
@@ -373,12 +374,20 @@ impl NodeHandle {
         }
     }
 
+    fn has_quotas(&self) -> bool {
+        !self.settings().config.prefix_quotas.is_empty()
+    }
+
     async fn replicate(
         &self,
         caller: &Caller,
         command: Command,
         arrived: Instant,
     ) -> Result<Reply, CallError> {
+        let _reservation = match self.has_quotas() {
+            true => Box::pin(super::prefix_quotas::reserve(self, caller, &command, arrived)).await?,
+            false => None,
+        };
         // While authentication is disabled, commands have no caller, so that members of older versions can read them.
         let command = match self.authenticator().is_enabled() {
             true => command.by(caller.clone()),

@@ -10,6 +10,7 @@ mod core_thread;
 mod handle;
 mod inbox;
 pub mod peer;
+mod prefix_quotas;
 mod published;
 mod read_batcher;
 mod reply_queue;

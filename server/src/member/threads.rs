@@ -160,6 +160,7 @@ pub fn start_member(
     let metrics = Arc::new(metrics);
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
     let reader = node.reader();
+    reader.set_quotas(&config.prefix_quotas);
     let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
     let published = Arc::new(Published::new(node.status()));
     if node.status().removed.contains(&identity.member_id) {

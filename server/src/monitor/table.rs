@@ -279,6 +279,14 @@ metrics! {
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
         |view, out| out.value(view.node.limits().memory_bytes);
+    "folkmoot_prefix_quota_limit" Gauge ["prefix" "unit"] "Keys or bytes that --prefix-quotas allows below a prefix." =>
+        |view, out| for usage in view.node.reader().quota_usages() {
+            out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.quota.max);
+        };
+    "folkmoot_prefix_quota_used" Gauge ["prefix" "unit"] "Live keys, or bytes of live keys and values, below a prefix with a quota." =>
+        |view, out| for usage in view.node.reader().quota_usages() {
+            out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
+        };
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>

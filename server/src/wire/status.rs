@@ -1,10 +1,13 @@
 //! Conversion of errors to gRPC statuses.
 
+use std::sync::Arc;
+
 use folkmoot_core::error::{Code, Error};
+use folkmoot_core::mvcc::quota::Quota;
 use tonic::Status;
 
 /// Reason why a call to the member failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CallError {
     /// An error for the client.
     Request(Error),
@@ -12,6 +15,8 @@ pub enum CallError {
     DeadlineExceeded,
     /// The request was rejected for exceeding a Folkmoot-specific limit. Holds its flag and its configured value.
     Limited(&'static str, usize),
+    /// The write was rejected because it would exceed this quota.
+    OverQuota(Arc<Quota>),
 }
 
 impl From<Error> for CallError {
@@ -25,6 +30,10 @@ pub fn status(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Request(error) => Status::new(wire_code(error.code()), error.to_string()),
         CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
+        CallError::OverQuota(quota) => Status::resource_exhausted(format!(
+            "folkmoot: write exceeds the quota of a prefix, delete keys below it or raise the quota: \
+             --prefix-quotas={quota}"
+        )),
         CallError::Limited(flag, value) => Status::resource_exhausted(format!(
             "folkmoot: request exceeds a limit of the member, use less or raise it: {flag}={value}"
         )),

@@ -17,6 +17,7 @@ mod maintenance;
 mod metrics;
 mod permissions;
 mod process;
+mod quotas;
 mod recipes;
 mod restore;
 mod security;

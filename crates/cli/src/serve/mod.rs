@@ -40,6 +40,8 @@ Examples:
     folkmoot serve --data-dir /var/lib/folkmoot \\
       --listen-client-urls http://0.0.0.0:2379 \\
       --advertise-client-urls http://10.0.0.5:2379
+  With at most 10000 keys and 100 MB below /team-a/:
+    folkmoot serve --prefix-quotas /team-a/:keys=10000,/team-a/:bytes=100000000
   With etcd's configuration file:
     folkmoot serve --config-file /etc/etcd/etcd.conf.yml
   At most 8 GiB, one hour of history:

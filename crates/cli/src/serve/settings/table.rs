@@ -7,7 +7,7 @@
 //! Ignoring a setting (with `warns`) is allowed only if doing so cannot affect data, identity, addresses or security.
 //! Every other setting must be either honoured or rejected.
 
-use folkmoot_server::config::{Gate, LogRotation};
+use folkmoot_server::config::{Gate, LogRotation, Quota};
 
 use super::value::{
     any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_ca_file, former_gate,
@@ -306,6 +306,8 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.write_window_bytes, text);
         "write-prefixes" "PREFIX,..." "/registry/events/,/registry/leases/,/registry/minions/,/registry/pods/" "Key prefixes whose writes have a fair share and metrics of their own"
             differs "not in etcd" => |config, text| list_into(&mut config.write_prefixes, text);
+        "prefix-quotas" "QUOTA,..." "" "Limits on the live keys below prefixes, each as PREFIX:keys=N or PREFIX:bytes=N"
+            differs "not in etcd" => |config, text| { config.prefix_quotas = Quota::parse_list(text)?; Ok(()) };
     }
     "Monitoring" {
         "listen-metrics-urls" "URL,..." "" "More URLs for /metrics and the health checks" =>

@@ -1,0 +1,52 @@
+//! Enforces `--prefix-quotas` on every command that this member proposes. The key store does the counting.
+
+use std::time::Instant;
+
+use folkmoot_core::auth::{Call, Caller};
+use folkmoot_core::codec::kv::{decode_put, decode_txn};
+use folkmoot_core::command::{Command, Kind};
+use folkmoot_core::error::Error;
+use folkmoot_core::mvcc::quota::Reservation;
+use folkmoot_core::mvcc::{RequestOp, TxnRequest};
+
+use super::NodeHandle;
+use crate::limits::{Limit, limited};
+use crate::wire::CallError;
+
+/// Reserves room for the puts of a command, or rejects it.
+pub(super) async fn reserve(
+    node: &NodeHandle,
+    caller: &Caller,
+    command: &Command,
+    arrived: Instant,
+) -> Result<Option<Reservation>, CallError> {
+    if let Ok(reservation) = try_reserve(node, caller, command) {
+        return Ok(reservation);
+    }
+    // This member may not have applied a deletion or a permission that another member has acknowledged.
+    let latest = arrived + node.settings().request_timeout * 3 / 4;
+    tokio::time::timeout_at(latest.into(), node.read_index()).await.map_err(|_| Error::TooManyRequests)??;
+    let result = try_reserve(node, caller, command);
+    if matches!(result, Err(CallError::OverQuota(_))) {
+        limited(Limit::PrefixQuota);
+    }
+    result
+}
+
+fn try_reserve(
+    node: &NodeHandle,
+    caller: &Caller,
+    command: &Command,
+) -> Result<Option<Reservation>, CallError> {
+    let as_txn = |put| TxnRequest { success: vec![RequestOp::Put(put)], ..TxnRequest::default() };
+    let request = match command.kind {
+        Kind::Put => decode_put(command.body.clone()).map(as_txn),
+        Kind::Txn => decode_txn(command.body.clone()),
+        _ => return Ok(None),
+    };
+    let request = request.map_err(|fatal| node.failed(fatal.into()))?;
+    // A caller without permission must neither see a quota nor take room in it. Leaving the denial to apply would let
+    // the write bypass the quota if the permission arrives first.
+    node.authenticator().load().check_with_leases(caller, &Call::Txn(&request), &|_, _| None)?;
+    node.reader().reserve(&request).map(Some).map_err(CallError::OverQuota)
+}
