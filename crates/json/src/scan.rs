@@ -113,11 +113,11 @@ impl Scanner {
                 at += length;
                 match text.get(at) {
                     None => break,
-                    Some(b'"') => self.value_ended(),
+                    Some(b'"') => self.place = Position::Separator,
                     Some(_) => self.place = Position::Escape,
                 }
                 at += 1;
-            } else if self.step(byte).map_err(|place| invalid(byte, place))? {
+            } else if self.step(byte).map_err(|place| invalid(byte, &place))? {
                 at += 1;
             }
             if self.open.is_empty() && matches!(self.place, Position::Separator) {
@@ -136,7 +136,7 @@ impl Scanner {
 
     /// Consumes one byte, except for ordinary string characters, which `scan` skips in bulk. Returns false if the byte
     /// only terminated a number and must be processed again.
-    fn step(&mut self, byte: u8) -> Result<bool, &'static str> {
+    fn step(&mut self, byte: u8) -> Result<bool, String> {
         let blank = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         match self.place {
             Position::Value
@@ -149,31 +149,31 @@ impl Scanner {
             Position::Value | Position::FirstElement => self.begin_value(byte)?,
             Position::FirstKey if byte == b'}' => self.close(),
             Position::FirstKey | Position::Key if byte == b'"' => self.place = Position::Text,
-            Position::FirstKey | Position::Key => return Err(NO_KEY),
+            Position::FirstKey | Position::Key => return Err(NO_KEY.into()),
             Position::Separator => self.separate(byte)?,
             Position::Text => unreachable!("the caller reads the text of strings"),
             Position::Escape => match byte {
                 b'u' => self.place = Position::Hex(4),
                 b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.place = Position::Text,
-                _ => return Err("in string escape code"),
+                _ => return Err("in string escape code".into()),
             },
             Position::Hex(left) if byte.is_ascii_hexdigit() => {
                 self.place = if left == 1 { Position::Text } else { Position::Hex(left - 1) };
             }
-            Position::Hex(_) => return Err("in \\u hexadecimal character escape"),
+            Position::Hex(_) => return Err("in \\u hexadecimal character escape".into()),
             Position::Word(word, read) => {
                 if byte != word.as_bytes()[read] {
-                    return Err(wrong_letter(word, read));
+                    return Err(format!("in literal {word} (expecting '{}')", &word[read..=read]));
                 }
                 self.place = Position::Word(word, read + 1);
                 if read + 1 == word.len() {
-                    self.value_ended();
+                    self.place = Position::Separator;
                 }
             }
             Position::Number(digits) => match digits.after(byte)? {
                 Some(digits) => self.place = Position::Number(digits),
                 None => {
-                    self.value_ended();
+                    self.place = Position::Separator;
                     return Ok(false);
                 }
             },
@@ -218,10 +218,6 @@ impl Scanner {
 
     fn close(&mut self) {
         self.open.pop();
-        self.value_ended();
-    }
-
-    fn value_ended(&mut self) {
         self.place = Position::Separator;
     }
 }
@@ -232,32 +228,14 @@ fn control_character(text: &[u8]) -> Option<u8> {
     if any { text.iter().copied().find(|byte| *byte < b' ') } else { None }
 }
 
-fn wrong_letter(word: &str, read: usize) -> &'static str {
-    match (word, read) {
-        ("true", 1) => "in literal true (expecting 'r')",
-        ("true", 2) => "in literal true (expecting 'u')",
-        ("true", _) => "in literal true (expecting 'e')",
-        ("false", 1) => "in literal false (expecting 'a')",
-        ("false", 2) => "in literal false (expecting 'l')",
-        ("false", 3) => "in literal false (expecting 's')",
-        ("false", _) => "in literal false (expecting 'e')",
-        (_, 1) => "in literal null (expecting 'u')",
-        _ => "in literal null (expecting 'l')",
-    }
-}
-
 /// Describes an invalid byte. Like etcd, prints it as the character with that code point.
 fn invalid(byte: u8, place: &str) -> String {
     let shown = match byte {
-        b'\'' => "\\'".into(),
-        b'\\' => "\\\\".into(),
+        b'\'' | b'\\' | b'\t' | b'\n' | b'\r' => byte.escape_ascii().to_string(),
         0x07 => "\\a".into(),
         0x08 => "\\b".into(),
-        b'\t' => "\\t".into(),
-        b'\n' => "\\n".into(),
         0x0b => "\\v".into(),
         0x0c => "\\f".into(),
-        b'\r' => "\\r".into(),
         0..0x20 | 0x7f => format!("\\x{byte:02x}"),
         0x80..=0xa0 | 0xad => format!("\\u{byte:04x}"),
         _ => char::from(byte).to_string(),
