@@ -3,13 +3,9 @@
 /// The etcd version whose API this server implements. Clients adapt to it.
 pub const ETCD_VERSION: &str = "3.7.0";
 
-/// The cluster version that members of this release agree on.
+/// The cluster version that members of this release agree on. Clients also see it as the storage version, which is not
+/// the version of the files on disk.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-
-/// Returns the storage version that clients see. It is not the version of the files on disk.
-pub fn storage_version() -> &'static str {
-    CLUSTER_VERSION
-}
 
 /// Parses the major and minor numbers of a version such as `3.7.0` or `3.7`.
 pub(crate) fn major_minor(version: &str) -> Option<(u64, u64)> {

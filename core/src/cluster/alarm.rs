@@ -15,6 +15,14 @@ pub enum AlarmKind {
 }
 
 impl AlarmKind {
+    /// Returns the name that etcd prints.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+
     /// Converts a wire number; `None` for 0 (no alarm) and unknown numbers.
     pub fn from_wire(number: i32) -> Option<Self> {
         match number {

@@ -92,13 +92,10 @@ impl cluster_server::Cluster for Cluster {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member {
             id: identity::of_added_member(&urls, now),
-            name: String::new(),
             peer_urls: urls,
-            client_urls: Vec::new(),
             learner: request.is_learner || request.is_observer,
             observer: request.is_observer,
-            zone: String::new(),
-            disk_id: 0,
+            ..Member::default()
         };
         let members = self.change(&caller, codec::cluster::member_add(&member)).await?;
         Ok(Response::new(pb::MemberAddResponse {

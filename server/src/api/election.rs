@@ -36,49 +36,20 @@ impl Election {
     pub fn new(node: NodeHandle) -> Self {
         Self { recipe: Recipe::new(node) }
     }
+}
 
-    async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-        let lease = self.recipe.lease(request.lease).await?;
-        let prefix = queue_prefix(&request.name);
-        let key = queue_key(&prefix, lease);
-        let put = pb::PutRequest {
-            key: key.clone(),
-            value: request.value.clone(),
-            lease,
-            ..pb::PutRequest::default()
-        };
-        let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
-        let (joined, new_entry) =
-            self.recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(own)]).await?;
-        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(self.recipe.clone(), key.clone()));
-        let mut created = revision_of(&joined);
-        if !joined.succeeded
-            && let Some(kv) = first_of(&joined, 0)
-        {
-            created = kv.create_revision;
-            if kv.value != request.value {
-                self.proclaim(&key, created, lease, request.value).await?;
-            }
-        }
-        self.recipe.wait_until_first(&prefix, created).await?;
-        entry.keep();
-        let leader = LeaderKey { name: request.name, key, rev: created, lease };
-        Ok(CampaignResponse { header: joined.header, leader: Some(leader) })
-    }
-
-    async fn proclaim(
-        &self,
-        key: &Bytes,
-        created: i64,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<pb::TxnResponse, Status> {
-        let put = pb::PutRequest { key: key.clone(), value, lease, ..pb::PutRequest::default() };
-        let response = self.recipe.if_created_at(key, created, vec![Op::RequestPut(put)], Vec::new()).await?;
-        match response.succeeded {
-            true => Ok(response),
-            false => Err(Status::unknown("election: not leader")),
-        }
+async fn proclaim(
+    recipe: &Recipe,
+    key: &Bytes,
+    created: i64,
+    lease: i64,
+    value: Bytes,
+) -> Result<pb::TxnResponse, Status> {
+    let put = pb::PutRequest { key: key.clone(), value, lease, ..pb::PutRequest::default() };
+    let response = recipe.if_created_at(key, created, vec![Op::RequestPut(put)], Vec::new()).await?;
+    match response.succeeded {
+        true => Ok(response),
+        false => Err(Status::unknown("election: not leader")),
     }
 }
 
@@ -89,15 +60,40 @@ fn no_leader_key() -> Status {
 #[tonic::async_trait]
 impl election_server::Election for Election {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
-        let service = Self { recipe: self.recipe.of(&request) };
-        Election::campaign(&service, request.into_inner()).await.map(Response::new)
+        let (recipe, request) = (self.recipe.of(&request), request.into_inner());
+        let lease = recipe.lease(request.lease).await?;
+        let prefix = queue_prefix(&request.name);
+        let key = queue_key(&prefix, lease);
+        let put = pb::PutRequest {
+            key: key.clone(),
+            value: request.value.clone(),
+            lease,
+            ..pb::PutRequest::default()
+        };
+        let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
+        let (joined, new_entry) =
+            recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(own)]).await?;
+        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
+        let mut created = revision_of(&joined);
+        if !joined.succeeded
+            && let Some(kv) = first_of(&joined, 0)
+        {
+            created = kv.create_revision;
+            if kv.value != request.value {
+                proclaim(&recipe, &key, created, lease, request.value).await?;
+            }
+        }
+        recipe.wait_until_first(&prefix, created).await?;
+        entry.keep();
+        let leader = LeaderKey { name: request.name, key, rev: created, lease };
+        Ok(Response::new(CampaignResponse { header: joined.header, leader: Some(leader) }))
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answer<ProclaimResponse> {
-        let service = Self { recipe: self.recipe.of(&request) };
+        let recipe = self.recipe.of(&request);
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-        let response = Election::proclaim(&service, &key, rev, lease, value).await?;
+        let response = proclaim(&recipe, &key, rev, lease, value).await?;
         Ok(Response::new(ProclaimResponse { header: response.header }))
     }
 
@@ -176,10 +172,7 @@ impl Observer {
                         self.following = None;
                         continue;
                     }
-                    let frame = following.stream.next().await?;
-                    if frame.canceled {
-                        return None;
-                    }
+                    let frame = following.stream.next().await.filter(|frame| !frame.canceled)?;
                     for (event, _) in frame.events() {
                         if event.kind == EventKind::Delete {
                             following.gone = true;
@@ -205,10 +198,7 @@ impl Observer {
         }
         let mut stream = self.watch(self.prefix.clone(), prefix_end(&self.prefix), now);
         loop {
-            let frame = stream.next().await?;
-            if frame.canceled {
-                return None;
-            }
+            let frame = stream.next().await.filter(|frame| !frame.canceled)?;
             if let Some((event, _)) = frame.events().find(|(event, _)| event.kind == EventKind::Put) {
                 let (key, revision) = (event.kv.key.clone(), event.kv.mod_revision);
                 let response = LeaderResponse {

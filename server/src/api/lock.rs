@@ -1,6 +1,5 @@
 //! The `Lock` service. Each request creates a key under the lock's name; the oldest key holds the lock.
 
-use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server};
 use pb::request_op::Request as Op;
@@ -20,15 +19,18 @@ impl Lock {
     pub fn new(node: NodeHandle) -> Self {
         Self { recipe: Recipe::new(node) }
     }
+}
 
-    async fn lock(&self, request: LockRequest) -> Result<LockResponse, Status> {
-        let lease = self.recipe.lease(request.lease).await?;
+#[tonic::async_trait]
+impl lock_server::Lock for Lock {
+    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
+        let (recipe, request) = (self.recipe.of(&request), request.into_inner());
+        let lease = recipe.lease(request.lease).await?;
         let prefix = queue_prefix(&request.name);
         let key = queue_key(&prefix, lease);
         let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
         let own = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
-        let (joined, new_entry) = self
-            .recipe
+        let (joined, new_entry) = recipe
             .join_queue(
                 &key,
                 vec![Op::RequestPut(put), Op::RequestRange(first_under(&prefix))],
@@ -44,31 +46,22 @@ impl Lock {
             if let Some(entry) = new_entry {
                 entry.keep();
             }
-            return Ok(LockResponse { header: joined.header, key });
+            return Ok(Response::new(LockResponse { header: joined.header, key }));
         }
         // Deletes the key if the wait fails or the client disconnects.
-        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(self.recipe.clone(), key.clone()));
-        self.recipe.wait_until_first(&prefix, created).await?;
-        let response = self.recipe.range(own).await?;
+        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
+        recipe.wait_until_first(&prefix, created).await?;
+        let response = recipe.range(own).await?;
         entry.keep();
         if response.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        Ok(LockResponse { header: response.header, key })
-    }
-}
-
-#[tonic::async_trait]
-impl lock_server::Lock for Lock {
-    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
-        let service = Self { recipe: self.recipe.of(&request) };
-        Lock::lock(&service, request.into_inner()).await.map(Response::new)
+        Ok(Response::new(LockResponse { header: response.header, key }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
         let recipe = self.recipe.of(&request);
-        let key: Bytes = request.into_inner().key;
-        let response = recipe.delete(key).await?;
+        let response = recipe.delete(request.into_inner().key).await?;
         Ok(Response::new(UnlockResponse { header: response.header }))
     }
 }

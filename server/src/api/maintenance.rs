@@ -1,7 +1,6 @@
 //! The `Maintenance` service.
 
 use folkmoot_core::auth::{Auth, Call, Caller};
-use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 use folkmoot_core::node::Reply;
@@ -18,8 +17,8 @@ use super::snapshot;
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::member::NodeHandle;
 use crate::upkeep::{hash_all, hash_kv};
-use crate::version::{ETCD_VERSION, major_minor, storage_version};
-use crate::wire::{CallError, ResponseStream, status};
+use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
+use crate::wire::{ResponseStream, status};
 
 /// gRPC metadata key. If root sets it on a `Status` request, the response lists the busiest clients under the same key.
 const CLIENTS: &str = "folkmoot-clients-bin";
@@ -38,20 +37,6 @@ impl Maintenance {
     fn check_root<T>(&self, method: &str, request: &Request<T>) -> Result<(), Status> {
         let result = self.node.authenticator().check(method, &caller_of(request), &Call::Maintain);
         result.map(drop).map_err(status)
-    }
-
-    async fn alarm(
-        &self,
-        caller: &Caller,
-        request: pb::AlarmRequest,
-    ) -> Result<pb::AlarmResponse, CallError> {
-        match self.node.propose(caller, codec::cluster::alarm(&request)).await? {
-            Reply::Alarm { alarms, revision } => Ok(pb::AlarmResponse {
-                header: self.node.header(revision),
-                alarms: alarms.into_iter().map(codec::cluster::alarm_to_wire).collect(),
-            }),
-            other => unreachable!("unexpected reply to an alarm request: {other:?}"),
-        }
     }
 
     /// Returns the clients with the most calls as a JSON array, short enough for gRPC metadata.
@@ -82,11 +67,7 @@ impl Maintenance {
             errors.push(Error::NoLeader.to_string());
         }
         for alarm in published.alarms().iter() {
-            let kind = match alarm.kind {
-                AlarmKind::NoSpace => "NOSPACE",
-                AlarmKind::Corrupt => "CORRUPT",
-            };
-            errors.push(format!("memberID:{} alarm:{kind} ", alarm.member.0));
+            errors.push(format!("memberID:{} alarm:{} ", alarm.member.0, alarm.kind.name()));
         }
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         pb::StatusResponse {
@@ -101,7 +82,7 @@ impl Maintenance {
             errors,
             db_size_in_use: bytes(published.engine_live_bytes()),
             is_learner: published.learner(),
-            storage_version: storage_version().into(),
+            storage_version: CLUSTER_VERSION.into(),
             db_size_quota: match self.node.settings().config.quota_backend_bytes {
                 0 => QUOTA_BYTES_DEFAULT,
                 quota => quota,
@@ -146,7 +127,13 @@ impl maintenance_server::Maintenance for Maintenance {
                 request.action
             )));
         }
-        Maintenance::alarm(self, &caller, request).await.map(Response::new).map_err(status)
+        match self.node.propose(&caller, codec::cluster::alarm(&request)).await? {
+            Reply::Alarm { alarms, revision } => Ok(Response::new(pb::AlarmResponse {
+                header: self.node.header(revision),
+                alarms: alarms.into_iter().map(codec::cluster::alarm_to_wire).collect(),
+            })),
+            other => unreachable!("unexpected reply to an alarm request: {other:?}"),
+        }
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {

@@ -5,7 +5,7 @@ use std::future::Future;
 use folkmoot_core::auth::{Auth, Caller};
 use folkmoot_core::error::Error;
 use futures_util::StreamExt;
-use futures_util::stream::{FuturesOrdered, unfold};
+use futures_util::stream::{FuturesOrdered, try_unfold};
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
@@ -38,9 +38,10 @@ where
         in_flight: FuturesOrdered::new(),
         charge: current_usage().charge(0),
         end: None,
-        failed: false,
     };
-    Box::pin(unfold(call, |mut call| async move { call.next().await.map(|response| (response, call)) }))
+    Box::pin(try_unfold(call, |mut call| async move {
+        call.next().await.map(|response| response.map(|response| (response, call))).transpose()
+    }))
 }
 
 /// Ends a stream with an error as soon as `check` rejects the caller. `check` runs before each response, and after each
@@ -51,16 +52,13 @@ pub fn while_permitted<A: Send + 'static>(
     responses: ResponseStream<A>,
     check: impl Fn(&Auth, &Caller) -> Result<(), Error> + Send + Sync + 'static,
 ) -> ResponseStream<A> {
-    let guarded = Some((node.clone(), caller.clone(), responses, check));
-    Box::pin(unfold(guarded, |guarded| async move {
-        let (node, caller, mut responses, check) = guarded?;
+    let guarded = (node.clone(), caller.clone(), responses, check);
+    Box::pin(try_unfold(guarded, |(node, caller, mut responses, check)| async move {
         let next = tokio::select! {
             next = responses.next() => check(&node.authenticator().load(), &caller).map(|()| next),
             error = node.authenticator().until_denied(|state| check(state, &caller)) => Err(error),
         };
-        let response = next.unwrap_or_else(|error| Some(Err(status(error))))?;
-        let is_last = response.is_err();
-        Some((response, (!is_last).then_some((node, caller, responses, check))))
+        Ok(next.map_err(status)?.transpose()?.map(|response| (response, (node, caller, responses, check))))
     }))
 }
 
@@ -73,8 +71,6 @@ struct OrderedResponses<Q, F, W: Future> {
     charge: Charge,
     /// The stream's final result, returned after the last response. Set when the server stops reading requests.
     end: Option<Result<(), Status>>,
-    /// Whether an error was returned, which ends the stream.
-    failed: bool,
 }
 
 impl<Q, A, F, W> OrderedResponses<Q, F, W>
@@ -83,15 +79,6 @@ where
     W: Future<Output = Result<A, Status>>,
 {
     async fn next(&mut self) -> Option<Result<A, Status>> {
-        if self.failed {
-            return None;
-        }
-        let response = self.next_or_end().await;
-        self.failed = matches!(response, Some(Err(_)));
-        response
-    }
-
-    async fn next_or_end(&mut self) -> Option<Result<A, Status>> {
         loop {
             self.charge.set(self.in_flight.len() * size_of::<W>());
             if self.end.is_some() && self.in_flight.is_empty() {

@@ -11,12 +11,12 @@ use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, write_archive};
 use folkmoot_storage::{Database, StorageError};
-use futures_util::stream::unfold;
+use futures_util::stream::try_unfold;
 use tonic::Status;
 
 use crate::limits::{CopyWriter, StoreCopy, WorkLength, acquire_permit, in_background};
 use crate::member::NodeHandle;
-use crate::version::storage_version;
+use crate::version::CLUSTER_VERSION;
 use crate::wire::{ResponseStream, status};
 
 /// Bytes per message of a snapshot stream, as in etcd.
@@ -75,11 +75,9 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
     let copy = node.budgets().copies.finished(file, permit);
     let parts =
         Parts { node: node.clone(), copy, offset: 0, total_bytes: summary.bytes, sha256: summary.sha256 };
-    Ok(Box::pin(unfold(Some(parts), |parts| async move {
-        match parts?.next().await {
-            Ok((response, rest)) => Some((Ok(response), rest)),
-            Err(error) => Some((Err(error), None)),
-        }
+    Ok(Box::pin(try_unfold(Some(parts), |parts| async move {
+        let Some(parts) = parts else { return Ok(None) };
+        parts.next().await.map(Some)
     })))
 }
 
@@ -133,7 +131,7 @@ impl Parts {
             header: None,
             remaining_bytes,
             blob,
-            version: storage_version().into(),
+            version: CLUSTER_VERSION.into(),
         };
         let left = self.total_bytes - self.offset;
         if left == 0 {

@@ -197,13 +197,9 @@ fn keys_of_txn(txn: &TxnRequest, keys: &mut Vec<KeyRange>) {
     keys.extend(txn.compare.iter().map(|one| range_of(&one.key, &one.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
-            RequestOp::Range(range) => {
-                keys.push(range_of(&range.key, &range.range_end));
-            }
+            RequestOp::Range(range) => keys.push(range_of(&range.key, &range.range_end)),
             RequestOp::Put(put) => keys.push(KeyRange::One(put.key.clone())),
-            RequestOp::DeleteRange(delete) => {
-                keys.push(range_of(&delete.key, &delete.range_end));
-            }
+            RequestOp::DeleteRange(delete) => keys.push(range_of(&delete.key, &delete.range_end)),
             RequestOp::Txn(inner) => keys_of_txn(inner, keys),
             RequestOp::Unset => {}
         }

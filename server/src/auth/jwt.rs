@@ -364,12 +364,10 @@ impl Verifier {
             Self::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Self::Public(key) => {
                 let Some((_, verification)) = algorithm.of_key_pair() else { return false };
-                let converted = algorithm.curve_bytes().map(|bytes| to_asn1(signature, bytes));
-                let signature = match &converted {
-                    Some(Some(signature)) => signature,
-                    Some(None) => return false,
-                    None => signature,
-                };
+                let converted = algorithm
+                    .curve_bytes()
+                    .map_or_else(|| Some(signature.to_vec()), |bytes| to_asn1(signature, bytes));
+                let Some(signature) = &converted else { return false };
                 RawPublicKeyEntity::try_from(key)
                     .is_ok_and(|key| key.verify_signature(verification, message, signature).is_ok())
             }

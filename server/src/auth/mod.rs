@@ -19,6 +19,7 @@ mod passwords;
 mod tokens;
 
 use std::future::Future;
+use std::path::Path;
 use std::sync::Arc;
 
 use folkmoot_core::auth::{Auth, AuthReader, Call, Caller, Identity};
@@ -93,12 +94,10 @@ impl Authenticator {
             TokenOptions::Simple => Provider::Simple(Tokens::new(config.auth_token_ttl)),
             TokenOptions::Jwt(options) => Provider::Jwt(Jwt::load(options)?.of_cluster(cluster)),
         };
-        let audit = match &config.audit_log {
-            Some(path) => Some(
-                Audit::open(path).map_err(|source| AuthTokenError::Audit { path: path.clone(), source })?,
-            ),
-            None => None,
+        let open = |path: &Path| {
+            Audit::open(path).map_err(|source| AuthTokenError::Audit { path: path.into(), source })
         };
+        let audit = config.audit_log.as_deref().map(open).transpose()?;
         Ok(Self {
             auth,
             provider,

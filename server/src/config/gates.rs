@@ -28,25 +28,20 @@ pub enum Gate {
     PriorityRequest,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Alpha,
-    Beta,
-}
-
-const GATES: [(Gate, &str, Stage, bool); 9] = [
-    (Gate::StopGrpcServiceOnDefrag, "StopGRPCServiceOnDefrag", Stage::Alpha, false),
-    (Gate::InitialCorruptCheck, "InitialCorruptCheck", Stage::Alpha, false),
-    (Gate::CompactHashCheck, "CompactHashCheck", Stage::Alpha, false),
-    (Gate::TxnModeWriteWithSharedBuffer, "TxnModeWriteWithSharedBuffer", Stage::Beta, true),
-    (Gate::LeaseCheckpoint, "LeaseCheckpoint", Stage::Alpha, false),
-    (Gate::LeaseCheckpointPersist, "LeaseCheckpointPersist", Stage::Alpha, false),
-    (Gate::SetMemberLocalAddr, "SetMemberLocalAddr", Stage::Alpha, false),
-    (Gate::FastLeaseKeepAlive, "FastLeaseKeepAlive", Stage::Beta, true),
-    (Gate::PriorityRequest, "PriorityRequest", Stage::Alpha, false),
+/// Each gate with its name, stage and default.
+const GATES: [(Gate, &str, &str, bool); 9] = [
+    (Gate::StopGrpcServiceOnDefrag, "StopGRPCServiceOnDefrag", "ALPHA", false),
+    (Gate::InitialCorruptCheck, "InitialCorruptCheck", "ALPHA", false),
+    (Gate::CompactHashCheck, "CompactHashCheck", "ALPHA", false),
+    (Gate::TxnModeWriteWithSharedBuffer, "TxnModeWriteWithSharedBuffer", "BETA", true),
+    (Gate::LeaseCheckpoint, "LeaseCheckpoint", "ALPHA", false),
+    (Gate::LeaseCheckpointPersist, "LeaseCheckpointPersist", "ALPHA", false),
+    (Gate::SetMemberLocalAddr, "SetMemberLocalAddr", "ALPHA", false),
+    (Gate::FastLeaseKeepAlive, "FastLeaseKeepAlive", "BETA", true),
+    (Gate::PriorityRequest, "PriorityRequest", "ALPHA", false),
 ];
 /// Group names that set every gate of a stage at once. A gate that is set individually keeps its own value.
-const STAGES: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
+const STAGES: [(&str, &str); 2] = [("AllAlpha", "ALPHA"), ("AllBeta", "BETA")];
 
 /// The gates that were set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -126,9 +121,8 @@ impl FeatureGates {
     /// Returns `(name, stage, enabled)` for every gate, sorted by name. As in etcd, the list includes `AllAlpha` and
     /// `AllBeta`, which always show as disabled.
     pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
-        let stage_name = |stage: Stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
-        let gates = GATES.iter().map(|(gate, name, stage, _)| (*name, stage_name(*stage), self.is_on(*gate)));
-        let stages = STAGES.iter().map(|(name, stage)| (*name, stage_name(*stage), false));
+        let gates = GATES.iter().map(|(gate, name, stage, _)| (*name, *stage, self.is_on(*gate)));
+        let stages = STAGES.iter().map(|(name, stage)| (*name, *stage, false));
         let mut states: Vec<_> = stages.chain(gates).collect();
         states.sort_unstable();
         states

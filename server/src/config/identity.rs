@@ -13,13 +13,6 @@ fn sha1(bytes: &[u8]) -> [u8; 20] {
     Sha1::digest(bytes).into()
 }
 
-/// Returns the identity of a member that starts a new cluster alone.
-#[cfg(test)]
-fn alone(peer_urls: &[String], token: &str) -> DirIdentity {
-    let member_id = member_id(sha1, peer_urls, token);
-    DirIdentity { cluster_id: cluster_id(sha1, &[member_id]), member_id }
-}
-
 /// Returns the id of a member that is added to a cluster at `now`, in seconds since 1970.
 pub fn of_added_member(peer_urls: &[String], now: u64) -> MemberId {
     member_id(sha1, peer_urls, &now.to_string())
@@ -50,11 +43,7 @@ pub fn of_new_cluster(
             id: member_id(sha1, &member.peer_urls, token),
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
-            client_urls: Vec::new(),
-            learner: false,
-            observer: false,
-            zone: String::new(),
-            disk_id: 0,
+            ..Member::default()
         })
         .collect();
     members.sort_by_key(|member| member.id);
@@ -80,18 +69,12 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_that_etcd_computes() {
-        // The ids that `etcd` logs when started without flags.
-        let identity = alone(&["http://localhost:2380".to_owned()], "etcd-cluster");
-        assert_eq!(identity.member_id.to_string(), "8e9e05c52164694d");
-        assert_eq!(identity.cluster_id.to_string(), "cdf818194e3a8c32");
-    }
-
-    #[test]
-    fn a_lone_member_forms_a_single_member_cluster() {
+    fn ids_of_a_lone_member_are_those_that_etcd_computes() {
         let cluster = InitialCluster { members: vec![member("default", &["http://localhost:2380"])] };
         let new = of_new_cluster(&cluster, "default", "etcd-cluster").unwrap();
-        assert_eq!(new.identity, alone(&["http://localhost:2380".to_owned()], "etcd-cluster"));
+        // The ids that `etcd` logs when started without flags.
+        assert_eq!(new.identity.member_id.to_string(), "8e9e05c52164694d");
+        assert_eq!(new.identity.cluster_id.to_string(), "cdf818194e3a8c32");
     }
 
     #[test]

@@ -47,9 +47,7 @@ impl ServiceUrl {
     /// Parses `scheme://host:port`.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
-        let (scheme, rest) = text
-            .split_once("://")
-            .ok_or_else(|| UrlError(format!("URL scheme must be http, https, unix, or unixs: {text}")))?;
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let scheme = match scheme {
             "http" => Scheme::Http,
             "https" => Scheme::Https,

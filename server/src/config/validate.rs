@@ -90,16 +90,7 @@ impl Config {
         if self.initial_advertise_peer_urls.is_empty() {
             return Ok(vec![LISTEN_PEER_URL_DEFAULT.into()]);
         }
-        self.initial_advertise_peer_urls
-            .iter()
-            .map(|text| match ServiceUrl::parse(text) {
-                Ok(url) if url.host.is_empty() => refuse(format!(
-                    "{flag} \"{text}\" must be \"host:port\" (unexpected empty host ({text}))"
-                )),
-                Ok(url) => Ok(url.to_string()),
-                Err(error) => refuse(format!("invalid value \"{text}\" for flag {flag}: {error}")),
-            })
-            .collect()
+        advertised(flag, &self.initial_advertise_peer_urls, "\"host:port\"")
     }
 
     fn advertised_client_urls(&self) -> Result<Vec<String>, ConfigError> {
@@ -114,17 +105,8 @@ impl Config {
             }
             return Ok(Vec::new());
         }
-        self.advertise_client_urls
-            .iter()
-            .map(|text| match ServiceUrl::parse(text) {
-                Ok(url) if url.host.is_empty() => refuse(format!(
-                    "{flag} \"{text}\" must be in the format \"host:port\", \"unix:/path/to/socket\" or \
-                     \"unixs:/path/to/socket\" (unexpected empty host ({text}))"
-                )),
-                Ok(url) => Ok(url.to_string()),
-                Err(error) => refuse(format!("invalid value \"{text}\" for flag {flag}: {error}")),
-            })
-            .collect()
+        let form = r#"in the format "host:port", "unix:/path/to/socket" or "unixs:/path/to/socket""#;
+        advertised(flag, &self.advertise_client_urls, form)
     }
 
     fn check_timing(&self) -> Result<(), ConfigError> {
@@ -245,22 +227,30 @@ impl Config {
     }
 }
 
+fn parse_url(flag: &str, text: &str) -> Result<ServiceUrl, ConfigError> {
+    ServiceUrl::parse(text)
+        .or_else(|error| refuse(format!("invalid value \"{text}\" for flag {flag}: {error}")))
+}
+
+fn advertised(flag: &str, urls: &[String], form: &str) -> Result<Vec<String>, ConfigError> {
+    let check = |text: &String| match parse_url(flag, text)? {
+        url if url.host.is_empty() => {
+            refuse(format!("{flag} \"{text}\" must be {form} (unexpected empty host ({text}))"))
+        }
+        url => Ok(url.to_string()),
+    };
+    urls.iter().map(check).collect()
+}
+
 fn bindable(flag: &str, urls: &[String]) -> Result<Vec<ServiceUrl>, ConfigError> {
-    urls.iter()
-        .map(|text| {
-            let url = ServiceUrl::parse(text)
-                .map_err(|error| ConfigError(format!("invalid value \"{text}\" for flag {flag}: {error}")))?;
-            match url.is_unix() {
-                true if url.host.is_empty() => {
-                    refuse(format!("{flag} needs a path for a Unix socket: url={text}"))
-                }
-                false if url.bind_ip().is_none() => {
-                    refuse(format!("expected IP in URL for binding ({text})"))
-                }
-                _ => Ok(url),
-            }
-        })
-        .collect()
+    let check = |text: &String| match parse_url(flag, text)? {
+        url if url.is_unix() && url.host.is_empty() => {
+            refuse(format!("{flag} needs a path for a Unix socket: url={text}"))
+        }
+        url if url.is_unix() || url.bind_ip().is_some() => Ok(url),
+        _ => refuse(format!("expected IP in URL for binding ({text})")),
+    };
+    urls.iter().map(check).collect()
 }
 
 /// Returns two threads per processor, so that one thread can work while the other is waiting for peers to confirm its

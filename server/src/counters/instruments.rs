@@ -79,20 +79,12 @@ impl Drop for InProgressGuard<'_> {
     }
 }
 
-/// Upper bounds of the buckets of a histogram.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Bounds {
-    /// The first bound. Each further bound is twice the previous one.
-    Doubling(u64),
-    /// An explicit list of bounds, in ascending order.
-    Listed(&'static [u64]),
-}
-
 /// A histogram whose buckets match those of the corresponding etcd metric. It records integers, so durations are stored
 /// in nanoseconds.
 #[derive(Debug)]
 pub struct Histogram {
-    bounds: Bounds,
+    /// Upper bounds of the buckets, in ascending order.
+    bounds: Vec<u64>,
     /// Number of observations in each bucket. The last bucket has no upper bound.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
@@ -103,26 +95,26 @@ pub struct Histogram {
 impl Histogram {
     /// Creates a histogram exported in seconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_seconds(first: Duration, buckets: usize) -> Self {
-        Self::new(Bounds::Doubling(nanos(first)), buckets, 1_000_000_000)
+        Self::new(doubling(nanos(first), buckets), 1_000_000_000)
     }
 
     /// Creates a histogram exported in milliseconds. It has `buckets` bounds, starting at `first` and doubling.
     pub fn in_milliseconds(first: Duration, buckets: usize) -> Self {
-        Self::new(Bounds::Doubling(nanos(first)), buckets, 1_000_000)
+        Self::new(doubling(nanos(first), buckets), 1_000_000)
     }
 
     /// Creates a unitless histogram. It has `buckets` bounds, starting at `first` and doubling.
     pub fn of_numbers(first: u64, buckets: usize) -> Self {
-        Self::new(Bounds::Doubling(first), buckets, 1)
+        Self::new(doubling(first, buckets), 1)
     }
 
     /// Creates a histogram exported in seconds. `bounds` must be in nanoseconds and in ascending order.
     pub fn with_bounds(bounds: &'static [u64]) -> Self {
-        Self::new(Bounds::Listed(bounds), bounds.len(), 1_000_000_000)
+        Self::new(bounds.to_vec(), 1_000_000_000)
     }
 
-    fn new(bounds: Bounds, buckets: usize, per_unit: u64) -> Self {
-        let counts = (0..=buckets).map(|_| AtomicU64::new(0)).collect();
+    fn new(bounds: Vec<u64>, per_unit: u64) -> Self {
+        let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, sum: AtomicU64::new(0), per_unit }
     }
 
@@ -138,16 +130,8 @@ impl Histogram {
 
     /// Records `count` observations of `number`.
     pub fn add(&self, number: u64, count: u64) {
-        let bucket = match self.bounds {
-            Bounds::Doubling(first) => {
-                // The bucket index is how many times `first` must be doubled to reach `number`.
-                let steps = number.saturating_sub(1) / first;
-                (u64::BITS - steps.leading_zeros()) as usize
-            }
-            Bounds::Listed(bounds) => bounds.partition_point(|bound| *bound < number),
-        };
-        let last = self.counts.len() - 1;
-        self.counts[bucket.min(last)].fetch_add(count, Ordering::Relaxed);
+        let bucket = self.bounds.partition_point(|bound| *bound < number);
+        self.counts[bucket].fetch_add(count, Ordering::Relaxed);
         self.sum.fetch_add(number.wrapping_mul(count), Ordering::Relaxed);
     }
 
@@ -166,14 +150,9 @@ impl Histogram {
 
     /// Returns the bounds and counts.
     pub fn read(&self) -> Distribution {
-        let bound = |index: usize| match self.bounds {
-            Bounds::Doubling(first) => first << index,
-            Bounds::Listed(bounds) => bounds[index],
-        };
-        let buckets = self.counts.len() - 1;
         let mut total = Distribution {
-            bounds: (0..buckets).map(|index| bound(index) as f64 / self.per_unit as f64).collect(),
-            counts: vec![0; buckets + 1],
+            bounds: self.bounds.iter().map(|bound| *bound as f64 / self.per_unit as f64).collect(),
+            counts: vec![0; self.counts.len()],
             sum: 0.0,
         };
         self.add_to(&mut total);
@@ -190,6 +169,10 @@ pub struct Distribution {
     pub counts: Vec<u64>,
     /// Sum of all observations.
     pub sum: f64,
+}
+
+fn doubling(first: u64, count: usize) -> Vec<u64> {
+    (0..count).map(|index| first << index).collect()
 }
 
 fn nanos(duration: Duration) -> u64 {

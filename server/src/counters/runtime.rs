@@ -83,8 +83,8 @@ impl RuntimeMetrics {
     }
 
     /// Measures a read request.
-    pub fn read(&self, operation: Operation) -> Read<'_> {
-        Read { metrics: self, operation, start: Instant::now(), success: false }
+    pub fn read(&self, operation: Operation) -> TimedRequest<'_> {
+        TimedRequest { metrics: self, operation, start: Instant::now(), success: false }
     }
 
     /// Records the duration of a local range read.
@@ -95,7 +95,9 @@ impl RuntimeMetrics {
     /// Counts a command as pending until the returned guard is dropped. Its duration is measured from `start`.
     pub fn proposal(&self, kind: Kind, start: Instant) -> Proposal<'_> {
         self.proposals_pending.begin();
-        Proposal { metrics: self, kind, start, success: None }
+        let request =
+            TimedRequest { metrics: self, operation: Operation::Command(kind), start, success: false };
+        Proposal { request, is_answered: false }
     }
 
     /// Records a read-index request of this duration.
@@ -124,22 +126,22 @@ fn client_minor(version: Option<&HeaderValue>) -> usize {
     }
 }
 
-/// A read request in progress. It counts as failed unless [`Self::succeeded`] is called.
-pub struct Read<'a> {
+/// A request in progress. It counts as failed unless [`Self::succeeded`] is called.
+pub struct TimedRequest<'a> {
     metrics: &'a RuntimeMetrics,
     operation: Operation,
     start: Instant,
     success: bool,
 }
 
-impl Read<'_> {
+impl TimedRequest<'_> {
     /// Records the end of a successful request.
     pub fn succeeded(mut self) {
         self.success = true;
     }
 }
 
-impl Drop for Read<'_> {
+impl Drop for TimedRequest<'_> {
     fn drop(&mut self) {
         if let Some(histogram) = self.metrics.requests.of(self.operation, self.success) {
             histogram.observe(self.start.elapsed());
@@ -149,28 +151,22 @@ impl Drop for Read<'_> {
 
 /// A pending command. It counts as failed if this guard is dropped before a result is recorded.
 pub struct Proposal<'a> {
-    metrics: &'a RuntimeMetrics,
-    kind: Kind,
-    start: Instant,
-    success: Option<bool>,
+    request: TimedRequest<'a>,
+    is_answered: bool,
 }
 
 impl Proposal<'_> {
     /// Records the result: success, or an error from the state machine.
     pub fn answered(mut self, success: bool) {
-        self.success = Some(success);
+        (self.is_answered, self.request.success) = (true, success);
     }
 }
 
 impl Drop for Proposal<'_> {
     fn drop(&mut self) {
-        self.metrics.proposals_pending.end();
-        if self.success.is_none() {
-            self.metrics.proposals_failed.increment();
-        }
-        let operation = Operation::Command(self.kind);
-        if let Some(histogram) = self.metrics.requests.of(operation, self.success == Some(true)) {
-            histogram.observe(self.start.elapsed());
+        self.request.metrics.proposals_pending.end();
+        if !self.is_answered {
+            self.request.metrics.proposals_failed.increment();
         }
     }
 }

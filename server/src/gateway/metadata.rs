@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 
-use crate::wire::GRPC_TIMEOUT;
+use crate::wire::{GRPC_TIMEOUT, split_timeout};
 
 /// HTTP headers with this prefix become gRPC metadata, with the prefix removed.
 const PREFIX: &str = "grpc-metadata-";
@@ -50,26 +50,11 @@ pub fn metadata(headers: &HeaderMap) -> HeaderMap {
 pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(GRPC_TIMEOUT).filter(|value| !value.is_empty()) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
-    let nanos = parse(&text).ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
+    let invalid = || Status::invalid_argument(format!("invalid grpc-timeout: {text}"));
+    let (amount, unit) = split_timeout(&text).ok_or_else(invalid)?;
+    let nanos = amount.parse::<i64>().map_err(|_| invalid())?.saturating_mul(unit.as_nanos() as i64);
     // Zero means no limit. A negative timeout has already expired.
-    Ok(match nanos? {
-        0 => None,
-        nanos => Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))),
-    })
-}
-
-fn parse(text: &str) -> Option<i64> {
-    let (amount, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit_nanos = match unit {
-        "H" => 3_600_000_000_000,
-        "M" => 60_000_000_000,
-        "S" => 1_000_000_000,
-        "m" => 1_000_000,
-        "u" => 1_000,
-        "n" => 1,
-        _ => return None,
-    };
-    Some(amount.parse::<i64>().ok()?.saturating_mul(unit_nanos))
+    Ok((nanos != 0).then(|| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
 }
 
 /// Sets the timeout of a gRPC call. gRPC allows up to eight digits, so a long timeout is rounded up to a coarser unit.

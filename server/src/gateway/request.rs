@@ -8,12 +8,11 @@ use folkmoot_json::{Scanner, decode};
 use hyper::body::{Body, Frame, Incoming};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
+use tower::BoxError;
 
 use super::routes::signature;
 use crate::limits::{Client, Decoding, HEAVY_BYTES, too_large};
 use crate::wire::{Method, frame_message};
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Bytes of JSON allowed per byte of the gRPC message limit. Base64 adds a third, and field names add more.
 const TEXT_PER_BYTE: usize = 2;
@@ -151,14 +150,9 @@ impl JsonBody {
             Self::Messages(messages) => return messages.poll_recv(cx).map(Ok),
         };
         while !body.is_end_stream() {
-            match ready!(Pin::new(&mut *body).poll_frame(cx)) {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        return Poll::Ready(Ok(Some(data)));
-                    }
-                }
-                Some(Err(error)) => return Poll::Ready(Err(error.into())),
-                None => break,
+            let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) else { break };
+            if let Ok(data) = frame?.into_data() {
+                return Poll::Ready(Ok(Some(data)));
             }
         }
         Poll::Ready(Ok(None))

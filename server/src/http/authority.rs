@@ -125,7 +125,7 @@ enum Position {
 }
 
 /// Bytes from the client on their way to h2.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Incoming {
     position: Position,
     /// Whether the client has sent an invalid `:authority`.
@@ -138,15 +138,9 @@ struct Incoming {
     given: usize,
 }
 
-impl Default for Incoming {
+impl Default for Position {
     fn default() -> Self {
-        Self {
-            position: Position::Preface(0),
-            followed: false,
-            held: Vec::new(),
-            ready: Vec::new(),
-            given: 0,
-        }
+        Self::Preface(0)
     }
 }
 

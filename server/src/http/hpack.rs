@@ -95,13 +95,10 @@ impl FieldString<'_> {
 pub(super) fn put_string(block: &mut Vec<u8>, text: &[u8]) {
     match text.len().checked_sub(0x7f) {
         None => block.push(text.len() as u8),
-        Some(mut rest) => {
+        Some(rest) => {
             block.push(0x7f);
-            while rest >= 0x80 {
-                block.push(rest as u8 | 0x80);
-                rest >>= 7;
-            }
-            block.push(rest as u8);
+            // The rest of an HPACK integer has the form of a protobuf varint.
+            prost::encoding::encode_varint(rest as u64, block);
         }
     }
     block.extend_from_slice(text);

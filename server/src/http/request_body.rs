@@ -14,6 +14,7 @@ use hyper::body::{Body, Frame, Incoming};
 use prost::Message;
 use tokio::time::Sleep;
 use tonic::Status;
+use tower::BoxError;
 
 use crate::counters::RuntimeMetrics;
 use crate::gateway::JsonRequest;
@@ -27,8 +28,6 @@ const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// A message that grows by more than this factor is decompressed in its turn, however small it is.
 const INFLATION_MAX: usize = 8;
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A request body as the services see it. The size of its largest message is charged to the connection's memory usage.
 pub struct RequestBody {
@@ -286,11 +285,7 @@ impl<B> Unpacked<B> {
     }
 }
 
-impl<B> Body for Unpacked<B>
-where
-    B: Body<Data = Bytes> + Unpin,
-    B::Error: Into<BoxError>,
-{
+impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Unpacked<B> {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -409,22 +404,13 @@ async fn next_data(body: &mut RequestBody) -> Result<Option<Bytes>, Status> {
             }
             frame
         };
-        let frame = std::future::poll_fn(poll).await;
-        match frame {
-            None => return Ok(None),
-            Some(Ok(frame)) => {
-                if let Ok(data) = frame.into_data()
-                    && !data.is_empty()
-                {
-                    return Ok(Some(data));
-                }
-            }
-            Some(Err(error)) => {
-                return Err(match error.downcast::<Status>() {
-                    Ok(status) => *status,
-                    Err(error) => Status::cancelled(error.to_string()),
-                });
-            }
+        let Some(frame) = std::future::poll_fn(poll).await else { return Ok(None) };
+        let frame = frame.map_err(|error| match error.downcast::<Status>() {
+            Ok(status) => *status,
+            Err(error) => Status::cancelled(error.to_string()),
+        })?;
+        if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
+            return Ok(Some(data));
         }
     }
 }

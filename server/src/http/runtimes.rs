@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use folkmoot_core::limits;
 use folkmoot_storage::lower_thread_priority;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::listener::{Accepted, Listener, RegisteredListener, Serves, Service};
 use super::router::Router;
@@ -124,20 +124,14 @@ impl Runtimes {
     }
 
     /// Accepts connections on a listener until the server stops.
-    pub fn accept(
-        &self,
-        listener: Listener,
-        service: Service,
-        node: NodeHandle,
-        stopping: watch::Receiver<bool>,
-    ) -> std::io::Result<()> {
+    pub fn accept(&self, listener: Listener, service: Service, node: NodeHandle) -> std::io::Result<()> {
         let listener = {
             let _inside = self.threads[0].handle.enter();
             listener.register()?
         };
         let lanes: Vec<Lane> = self.threads.iter().map(|thread| thread.lane.clone()).collect();
         let service = Arc::new(service);
-        self.spawn(async move { accept_all(&listener, &service, &node, &lanes, stopping).await });
+        self.spawn(async move { accept_all(&listener, &service, &node, &lanes).await });
         Ok(())
     }
 
@@ -160,9 +154,9 @@ async fn accept_all(
     service: &Arc<Service>,
     node: &NodeHandle,
     lanes: &[Lane],
-    mut stopping: watch::Receiver<bool>,
 ) {
     const SECOND: Duration = Duration::from_secs(1);
+    let mut stopping = node.stopping();
     let (mut second_start, mut count) = (Instant::now(), 0);
     loop {
         let accepted = tokio::select! {

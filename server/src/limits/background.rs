@@ -1,8 +1,7 @@
 //! Runs work on blocking threads, and abandons it if the client's call is cancelled.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, WriteBatch};
@@ -70,10 +69,9 @@ pub async fn read_in_background<T: Send + 'static>(
     reader: &Reader,
     work: impl FnOnce(&Reader) -> T + Send + 'static,
 ) -> T {
-    let unwanted = Arc::new(AtomicBool::new(false));
+    let wanted = Arc::new(());
     let reader =
-        reader.through(|engine| Arc::new(CancellableEngine { engine, unwanted: Arc::clone(&unwanted) }));
-    let _guard = SetOnDrop(unwanted);
+        reader.through(|engine| Arc::new(CancellableEngine { engine, wanted: Arc::downgrade(&wanted) }));
     in_background(length, move || work(&reader)).await
 }
 
@@ -118,27 +116,16 @@ impl<T> Drop for Task<T> {
     }
 }
 
-struct SetOnDrop(Arc<AtomicBool>);
-
-impl Drop for SetOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Engine wrapper that makes a read cancellable. Once the caller is dropped, every engine call fails, which aborts the
 /// read. No client ever sees that error.
 struct CancellableEngine {
     engine: Arc<dyn Engine>,
-    unwanted: Arc<AtomicBool>,
+    wanted: Weak<()>,
 }
 
 impl CancellableEngine {
     fn check(&self) -> Result<(), EngineError> {
-        match self.unwanted.load(Ordering::Relaxed) {
-            true => Err(EngineError("call has ended".into())),
-            false => Ok(()),
-        }
+        if self.wanted.strong_count() == 0 { Err(EngineError("call has ended".into())) } else { Ok(()) }
     }
 }
 

@@ -26,11 +26,6 @@ pub struct Copies {
     check_interval: Duration,
 }
 
-/// Permit for one copy.
-pub struct CopyPermit {
-    _permit: OwnedSemaphorePermit,
-}
-
 /// A finished copy that a client reads.
 pub struct StoreCopy {
     content: Mutex<Option<Content>>,
@@ -39,7 +34,7 @@ pub struct StoreCopy {
 struct Content {
     file: File,
     read_at: Instant,
-    _permit: CopyPermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Default for Copies {
@@ -55,7 +50,7 @@ impl Default for Copies {
 
 impl Copies {
     /// Waits for a permit. Meanwhile it closes copies that their clients have stopped reading.
-    pub async fn permit(&self) -> CopyPermit {
+    pub async fn permit(&self) -> OwnedSemaphorePermit {
         if self.permits.available_permits() == 0 {
             limited(Limit::StoreCopies);
         }
@@ -63,14 +58,14 @@ impl Copies {
         tokio::pin!(free);
         loop {
             if let Ok(permit) = tokio::time::timeout(self.check_interval, &mut free).await {
-                return CopyPermit { _permit: permit.expect("the semaphore is never closed") };
+                return permit.expect("the semaphore is never closed");
             }
             self.close_idle(Instant::now());
         }
     }
 
     /// Registers a finished copy for reading.
-    pub fn finished(&self, file: File, permit: CopyPermit) -> Arc<StoreCopy> {
+    pub fn finished(&self, file: File, permit: OwnedSemaphorePermit) -> Arc<StoreCopy> {
         let content = Content { file, read_at: Instant::now(), _permit: permit };
         let copy = Arc::new(StoreCopy { content: Mutex::new(Some(content)) });
         let mut open = self.open.lock();
@@ -127,6 +122,6 @@ mod tests {
         let permit = copies.permit().await;
         assert!(copy.read(0, 4).is_none(), "the idle copy was closed");
         drop(copies.finished(file(), permit));
-        copies.permit().await;
+        drop(copies.permit().await);
     }
 }

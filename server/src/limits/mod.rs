@@ -33,7 +33,7 @@ pub use client::{
 };
 pub use connections::{Admitted, ConnectionTable, WatchPermit};
 pub use context::{CommitTimer, RequestContext, StageTimer, current_usage};
-pub use copies::{Copies, CopyPermit, StoreCopy};
+pub use copies::{Copies, StoreCopy};
 pub use copy_writer::CopyWriter;
 pub use decoding::{Decoding, HEAVY_BYTES};
 pub use fair_queue::{FairQueue, Turn, WriteCounts};

@@ -260,16 +260,7 @@ mod tests {
 
     #[test]
     fn uncounted_voters_are_described_with_name_state_and_duration() {
-        let member = |id, name: &str| Member {
-            id: MemberId(id),
-            name: name.into(),
-            peer_urls: Vec::new(),
-            client_urls: Vec::new(),
-            learner: false,
-            observer: false,
-            zone: String::new(),
-            disk_id: 0,
-        };
+        let member = |id, name: &str| Member { id: MemberId(id), name: name.into(), ..Member::default() };
         let uncounted = |id, is_back, seconds| Uncounted {
             member: MemberId(id),
             is_back,

@@ -45,11 +45,6 @@ struct Queues {
 }
 
 impl Inbox {
-    /// Creates an empty inbox.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Adds a client request. The caller must call [`Self::wake`] soon afterwards; one call covers many requests.
     pub fn request(&self, input: Input) -> Result<(), Refused> {
         let mut queues = self.queues.lock();
@@ -128,7 +123,7 @@ mod tests {
 
     #[test]
     fn completions_come_before_requests_and_both_in_order() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::default();
         inbox.request(read_index(1)).unwrap();
         inbox.complete(Input::WalDone { number: 7 });
         inbox.request(read_index(2)).unwrap();
@@ -141,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_full_inbox_refuses_requests_but_not_completions() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::default();
         for slot in 0..WAITING_REQUESTS_MAX as u64 {
             inbox.request(read_index(slot)).unwrap();
         }
@@ -154,7 +149,7 @@ mod tests {
 
     #[test]
     fn closing_the_inbox_wakes_the_receiver_and_rejects_requests() {
-        let inbox = Inbox::new();
+        let inbox = Inbox::default();
         inbox.close();
         assert!(!inbox.take(Instant::now() + std::time::Duration::from_secs(3600), &mut Vec::new()));
         assert_eq!(inbox.request(read_index(1)), Err(Refused::Closed));

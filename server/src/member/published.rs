@@ -27,7 +27,8 @@ pub struct Published {
     growths: AtomicU64,
     disk_low: AtomicBool,
     memory_low: AtomicBool,
-    lists: RwLock<Lists>,
+    /// The status at the last change of its lists or of its cluster version.
+    lists: RwLock<Status>,
     engine_total_bytes: AtomicU64,
     engine_live_bytes: AtomicU64,
     unhealthy_reason: RwLock<String>,
@@ -35,50 +36,34 @@ pub struct Published {
     counts: RwLock<StatusCounts>,
 }
 
-#[derive(Clone)]
-struct Lists {
-    members: Arc<Vec<Member>>,
-    alarms: Arc<Vec<Alarm>>,
-    cluster_version: Arc<str>,
-    removed: Arc<Vec<MemberId>>,
-}
-
-impl Lists {
-    /// Logs how the members and alarms of `status` differ from these.
-    fn log_changes(&self, status: &Status) {
-        for Member { id, peer_urls, learner, observer, .. } in status.members.iter() {
-            let Some(old) = self.members.iter().find(|old| old.id == *id) else {
-                tracing::info!("added-member-id" = %id, learner, observer, "added member");
-                continue;
-            };
-            if old.learner && !learner {
-                tracing::info!("promoted-member-id" = %id, "promoted member");
-            }
-            if old.peer_urls != *peer_urls {
-                tracing::info!("updated-member-id" = %id, "peer-urls" = peer_urls.join(","), "updated member");
-            }
+/// Logs how the members and alarms of `status` differ from those of `before`.
+fn log_changes(before: &Status, status: &Status) {
+    for Member { id, peer_urls, learner, observer, .. } in status.members.iter() {
+        let Some(old) = before.members.iter().find(|old| old.id == *id) else {
+            tracing::info!("added-member-id" = %id, learner, observer, "added member");
+            continue;
+        };
+        if old.learner && !learner {
+            tracing::info!("promoted-member-id" = %id, "promoted member");
         }
-        for old in self.members.iter().filter(|old| status.members.iter().all(|new| new.id != old.id)) {
-            tracing::info!("removed-member-id" = %old.id, "removed member");
+        if old.peer_urls != *peer_urls {
+            tracing::info!("updated-member-id" = %id, "peer-urls" = peer_urls.join(","), "updated member");
         }
-        for alarm in status.alarms.iter().filter(|alarm| !self.alarms.contains(alarm)) {
-            tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm raised");
-        }
-        for alarm in self.alarms.iter().filter(|alarm| !status.alarms.contains(alarm)) {
-            tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm disarmed");
-        }
+    }
+    for old in before.members.iter().filter(|old| status.members.iter().all(|new| new.id != old.id)) {
+        tracing::info!("removed-member-id" = %old.id, "removed member");
+    }
+    for alarm in status.alarms.iter().filter(|alarm| !before.alarms.contains(alarm)) {
+        tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm raised");
+    }
+    for alarm in before.alarms.iter().filter(|alarm| !status.alarms.contains(alarm)) {
+        tracing::warn!(alarm = ?alarm.kind, from = %alarm.member, "alarm disarmed");
     }
 }
 
 impl Published {
     /// Initializes the published status from the node's first report.
     pub fn new(status: &Status) -> Self {
-        let lists = Lists {
-            members: Arc::clone(&status.members),
-            alarms: Arc::clone(&status.alarms),
-            cluster_version: Arc::clone(&status.cluster_version),
-            removed: Arc::clone(&status.removed),
-        };
         let published = Self {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
@@ -94,7 +79,7 @@ impl Published {
             growths: AtomicU64::new(0),
             memory_low: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
-            lists: RwLock::new(lists),
+            lists: RwLock::new(status.clone()),
             engine_total_bytes: AtomicU64::new(0),
             engine_live_bytes: AtomicU64::new(0),
             unhealthy_reason: RwLock::new(String::new()),
@@ -125,13 +110,8 @@ impl Published {
         drop(lists);
         if changed {
             let before = self.lists.read().clone();
-            before.log_changes(status);
-            *self.lists.write() = Lists {
-                members: Arc::clone(&status.members),
-                alarms: Arc::clone(&status.alarms),
-                cluster_version: Arc::clone(&status.cluster_version),
-                removed: Arc::clone(&status.removed),
-            };
+            log_changes(&before, status);
+            *self.lists.write() = status.clone();
         }
         let now = (status.term.0, status.leader);
         if now != before {

@@ -88,7 +88,7 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (reply_queue, inbox) = (Arc::new(ReplyQueue::new(0)), Arc::new(Inbox::new()));
+            let (reply_queue, inbox) = (Arc::new(ReplyQueue::new(0)), Arc::new(Inbox::default()));
             let metrics = Arc::new(RuntimeMetrics::new(false));
             let batcher = Arc::new(ReadBatcher::new(Arc::clone(&reply_queue), Arc::clone(&inbox), metrics));
             tokio::spawn(Arc::clone(&reply_queue).deliver());

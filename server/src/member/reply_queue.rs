@@ -150,7 +150,7 @@ impl ReplyQueue {
     fn expire_older(&self, now: Instant, timeout: Duration) {
         let mut waiters = self.waiters.lock();
         for entry in &mut waiters.entries {
-            if matches!(entry.state, State::Waiting(_)) && now.duration_since(entry.since) >= timeout {
+            if now.duration_since(entry.since) >= timeout {
                 entry.end(Err(WaitEnd::Expired));
             }
         }
@@ -161,9 +161,7 @@ impl ReplyQueue {
         let mut waiters = self.waiters.lock();
         waiters.stopped = true;
         for entry in &mut waiters.entries {
-            if matches!(entry.state, State::Waiting(_)) {
-                entry.end(Err(WaitEnd::Failed(Error::Stopped)));
-            }
+            entry.end(Err(WaitEnd::Failed(Error::Stopped)));
         }
     }
 }
@@ -173,16 +171,25 @@ impl Waiters {
         let (generation, index) = generation_and_index(slot);
         if let Some(entry) = self.entries.get_mut(index)
             && entry.generation == generation
-            && matches!(entry.state, State::Waiting(_))
         {
             entry.end(result);
         }
     }
+
+    fn release(&mut self, index: usize) {
+        let entry = &mut self.entries[index];
+        entry.state = State::Free;
+        entry.generation = (entry.generation + 1) & GENERATION_MASK;
+        self.free.push(index as u32);
+    }
 }
 
 impl Entry {
+    /// Ends the request, unless it has ended or the slot is free.
     fn end(&mut self, result: Result<Reply, WaitEnd>) {
-        if let State::Waiting(Some(waker)) = std::mem::replace(&mut self.state, State::Ended(result)) {
+        if matches!(self.state, State::Waiting(_))
+            && let State::Waiting(Some(waker)) = std::mem::replace(&mut self.state, State::Ended(result))
+        {
             waker.wake();
         }
     }
@@ -222,15 +229,6 @@ impl Future for Wait<'_> {
             }
         }
         Poll::Pending
-    }
-}
-
-impl Waiters {
-    fn release(&mut self, index: usize) {
-        let entry = &mut self.entries[index];
-        entry.state = State::Free;
-        entry.generation = (entry.generation + 1) & GENERATION_MASK;
-        self.free.push(index as u32);
     }
 }
 

@@ -59,7 +59,7 @@ pub enum StartError {
     Auth(#[from] crate::auth::AuthTokenError),
     /// The transport to the other members could not be started.
     #[error(transparent)]
-    Peers(#[from] crate::member::peer::PeersError),
+    Peers(#[from] folkmoot_peer::StartError),
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),

@@ -8,22 +8,15 @@ use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 /// Records the first fatal failure of the server. Each thread has a clone.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct FatalHandler {
-    failed: Arc<watch::Sender<Option<String>>>,
-}
-
-impl Default for FatalHandler {
-    fn default() -> Self {
-        Self { failed: Arc::new(watch::Sender::new(None)) }
-    }
+    failed: watch::Sender<Option<String>>,
 }
 
 impl FatalHandler {
@@ -49,14 +42,8 @@ impl FatalHandler {
     /// Waits for a failure and returns it.
     pub async fn failed(&self) -> String {
         let mut failed = self.failed.subscribe();
-        loop {
-            if let Some(error) = failed.borrow_and_update().clone() {
-                return error;
-            }
-            if failed.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+        let failed = failed.wait_for(Option::is_some).await.expect("this value owns a sender");
+        failed.clone().unwrap_or_default()
     }
 }
 

@@ -34,9 +34,6 @@ use crate::member::peer::{
 };
 use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 
-/// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
-/// network capacity for its other work.
-const SNAPSHOT_BYTES_PER_SECOND: u64 = 96 << 20;
 /// Capacity of the queue for corruption-check messages. When it is full, messages are dropped and their senders are
 /// left out of the check.
 const HASH_MESSAGES_MAX: usize = 16;
@@ -171,14 +168,14 @@ pub fn start_member(
     let (storage, storage_work) =
         storage_thread(Arc::clone(&engine), reader.compact_revision(), reader.revision(), &settings.config);
     let (wal_jobs, wal_queue) = crossbeam_channel::unbounded();
-    let inbox = Arc::new(Inbox::new());
+    let inbox = Arc::new(Inbox::default());
     let reply_queues: Vec<Arc<ReplyQueue>> =
         (0..settings.runtime_threads).map(|index| Arc::new(ReplyQueue::new(index as u8))).collect();
     let fatal_handler = FatalHandler::default();
     let snapshots = Arc::new(SnapshotTable::default());
-    let (hash_messages, received_hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
+    let (hash_sender, hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
     let setup = PeersSetup {
-        hash_messages,
+        hash_messages: hash_sender,
         identity: folkmoot_peer::Identity {
             cluster: identity.cluster_id,
             member: identity.member_id,
@@ -194,7 +191,6 @@ pub fn start_member(
         inbox: Arc::clone(&inbox),
         published: Arc::clone(&published),
         engine: Arc::clone(&engine),
-        snapshot_rate: Some(SNAPSHOT_BYTES_PER_SECOND),
         metrics: Arc::clone(&metrics),
     };
     let (peers, peers_thread) = peer::start(setup, &fatal_handler)?;
@@ -299,13 +295,7 @@ pub fn start_member(
         .zip(&shared.wake_queues)
         .map(|(replies, wakes)| NodeHandle::new(Arc::clone(&shared), replies, Arc::clone(wakes)))
         .collect();
-    Ok(StartedMember {
-        threads,
-        nodes,
-        stopping,
-        leaderless: leaderless_sender,
-        hash_messages: received_hash_messages,
-    })
+    Ok(StartedMember { threads, nodes, stopping, leaderless: leaderless_sender, hash_messages })
 }
 
 fn new_hub(settings: &Settings, client_limits: &ClientLimits, reader: &Reader) -> Hub {

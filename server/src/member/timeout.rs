@@ -54,16 +54,7 @@ mod tests {
     const ME: MemberId = MemberId(1);
 
     fn members() -> Vec<Member> {
-        let member = |id| Member {
-            id: MemberId(id),
-            name: String::new(),
-            peer_urls: vec![],
-            client_urls: vec![],
-            learner: id == 4,
-            observer: false,
-            zone: String::new(),
-            disk_id: 0,
-        };
+        let member = |id| Member { id: MemberId(id), learner: id == 4, ..Member::default() };
         (1..=4).map(member).collect()
     }
 

@@ -19,7 +19,7 @@ use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use serde_json::json;
 
 use crate::member::NodeHandle;
-use crate::version::{ETCD_VERSION, storage_version};
+use crate::version::{CLUSTER_VERSION, ETCD_VERSION};
 use crate::wire::{NOSNIFF, ResponseBody, plain_text};
 
 /// Handles a non-gRPC request on a client listener.
@@ -99,7 +99,7 @@ fn version(node: &NodeHandle) -> Response<ResponseBody> {
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
         json!(ETCD_VERSION),
         json!(cluster),
-        json!(storage_version()),
+        json!(CLUSTER_VERSION),
     );
     let mut response = plain_text(StatusCode::OK, body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -119,14 +119,8 @@ async fn health(node: &NodeHandle, query: &Query) -> Response<ResponseBody> {
 }
 
 async fn unhealthy_reason(node: &NodeHandle, query: &Query) -> Option<String> {
-    for alarm in node.status().alarms().iter() {
-        let name = match alarm.kind {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-        };
-        if !query.excluded(name) {
-            return Some(format!("ALARM {name}"));
-        }
+    if let Some(alarm) = node.status().alarms().iter().find(|alarm| !query.excluded(alarm.kind.name())) {
+        return Some(format!("ALARM {}", alarm.kind.name()));
     }
     if query.serializable {
         return None;
@@ -202,11 +196,8 @@ async fn probe(node: &NodeHandle, group: &str, only: &str, query: &Query) -> Res
 
 async fn run_check(node: &NodeHandle, name: &str) -> Result<(), String> {
     match name {
-        "data_corruption" => {
-            match node.status().alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                true => Err("alarm activated: CORRUPT".into()),
-                false => Ok(()),
-            }
+        "data_corruption" if node.status().alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {
+            Err("alarm activated: CORRUPT".into())
         }
         "non_learner" if node.status().learner() => Err("not supported for learner".into()),
         "linearizable_read" => read(node, true).await,

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use http::{HeaderValue, Response, StatusCode, header};
 use prost::encoding::{bytes, string, uint64};
 
-use super::view::memory_parts;
+use super::view::View;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
 use crate::os::resident_bytes;
@@ -84,7 +84,7 @@ fn process_time() -> Duration {
 
 fn memory(node: &NodeHandle) -> Vec<u8> {
     let mut profile = Profile::new("inuse_space", "bytes");
-    for (part, bytes) in memory_parts(node) {
+    for (part, bytes) in View::of(node).memory_parts() {
         profile.add([part.to_owned()], bytes);
     }
     profile.add_rest("other", resident_bytes());

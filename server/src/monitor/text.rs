@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::counters::{Distribution, Histogram};
+use crate::counters::Histogram;
 
 /// Type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +87,7 @@ impl Samples<'_> {
 
     /// Writes a histogram with these label values.
     pub fn histogram(&mut self, values: &[&str], histogram: &Histogram) {
-        self.distribution(values, &histogram.read());
+        self.histograms(values, [histogram]);
     }
 
     /// Writes the sum of histograms that have the same buckets; nothing if there are none.
@@ -95,17 +95,13 @@ impl Samples<'_> {
         let mut histograms = histograms.into_iter();
         let Some(mut total) = histograms.next().map(Histogram::read) else { return };
         histograms.for_each(|histogram| histogram.add_to(&mut total));
-        self.distribution(values, &total);
-    }
-
-    fn distribution(&mut self, values: &[&str], distribution: &Distribution) {
         let mut below: u64 = 0;
-        let bounds = distribution.bounds.iter().copied().chain([f64::INFINITY]);
-        for (bound, count) in bounds.zip(&distribution.counts) {
+        let bounds = total.bounds.iter().copied().chain([f64::INFINITY]);
+        for (bound, count) in bounds.zip(&total.counts) {
             below += count;
             self.sample("_bucket", values, Some(bound), below.number());
         }
-        self.sample("_sum", values, None, distribution.sum);
+        self.sample("_sum", values, None, total.sum);
         self.sample("_count", values, None, below.number());
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use folkmoot_core::cluster::{Alarm, AlarmKind};
+use folkmoot_core::cluster::Alarm;
 use folkmoot_core::mvcc::StoreCounts;
 use folkmoot_core::node::StatusCounts;
 use folkmoot_core::types::MemberId;
@@ -42,8 +42,6 @@ pub struct View<'a> {
     pub store: StoreCounts,
     /// Watch hub statistics.
     pub watches: HubStats,
-    /// Bytes of events that the watch hub has not processed yet.
-    pub watch_backlog_bytes: usize,
     /// Storage engine statistics.
     pub engine: EngineState,
     /// Space on the disk of the data directory; `None` if it is unknown.
@@ -75,7 +73,6 @@ impl<'a> View<'a> {
             counts: node.status().counts(),
             store: node.reader().counts(),
             watches: node.hub().stats(),
-            watch_backlog_bytes: node.hub().backlog_bytes(),
             engine: EngineState { memory_bytes: engine.memory_bytes(), views: engine.view_count() },
             disk: DiskSpace::of(node.data_dir().path()).ok(),
             process: ProcessUsage::read(),
@@ -101,26 +98,21 @@ impl<'a> View<'a> {
         let members = self.status.members();
         let labels = |alarm: &Alarm| {
             let is_member = members.iter().any(|member| member.id == alarm.member);
-            let kind = match alarm.kind {
-                AlarmKind::NoSpace => "NOSPACE",
-                AlarmKind::Corrupt => "CORRUPT",
-            };
-            (kind, if is_member { alarm.member.to_string() } else { "unknown".into() })
+            (alarm.kind.name(), if is_member { alarm.member.to_string() } else { "unknown".into() })
         };
         self.status.alarms().iter().map(labels).collect()
     }
 
     /// Returns the memory of each part of the server, in bytes.
     pub fn memory_parts(&self) -> [(&'static str, u64); 7] {
+        let watch_bytes =
+            self.watches.ring_bytes + self.watches.outbox_bytes + self.node.hub().backlog_bytes();
         [
             ("log", self.counts.log_bytes as u64),
             ("index", self.store.index_bytes as u64),
             ("values", self.store.value_bytes as u64),
             ("engine", self.engine.memory_bytes),
-            (
-                "watches",
-                (self.watches.ring_bytes + self.watches.outbox_bytes + self.watch_backlog_bytes) as u64,
-            ),
+            ("watches", watch_bytes as u64),
             ("answers", unread_bytes() as u64),
             ("calls", self.node.budgets().connections.memory_bytes().saturating_sub(unread_bytes()) as u64),
         ]
@@ -141,11 +133,6 @@ pub fn render(node: &NodeHandle) -> String {
         write_metric(&mut text, name_and_type, metric.labels, metric.help, |out| (metric.write)(&view, out));
     }
     text
-}
-
-/// Returns the memory of each part of a member, in bytes. Blocks for a few milliseconds.
-pub fn memory_parts(node: &NodeHandle) -> [(&'static str, u64); 7] {
-    View::of(node).memory_parts()
 }
 
 const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

@@ -68,11 +68,11 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
 }
 
 /// Response to a range request.
-pub enum RangeOutput<A> {
+pub enum RangeOutput<A, P = Pieces> {
     /// The complete response.
     Whole(A),
     /// A long response, encoded while it is sent.
-    Pieces(Pieces),
+    Pieces(P),
 }
 
 /// Reads a range. A large response is returned as a stream of encoded chunks (`Pieces`) of one message.
@@ -100,19 +100,17 @@ async fn read_range(node: &NodeHandle, request: RangeRequest) -> Result<RangeOut
         .await
         .map_err(|failure| status(node.failed(failure)))?
     {
-        Read::Whole(response) => Ok(RangeOutput::Whole(response)),
-        Read::Listing(listing) => listing.into_pieces(node).map(RangeOutput::Pieces),
+        RangeOutput::Whole(response) => Ok(RangeOutput::Whole(response)),
+        RangeOutput::Pieces(listing) => listing.into_pieces(node).map(RangeOutput::Pieces),
     }
 }
 
-enum Read {
-    Whole(RangeResponse),
-    Listing(SizedListing),
-}
-
-fn read(reader: &Reader, request: &RangeRequest) -> Result<Read, Failure> {
+fn read(
+    reader: &Reader,
+    request: &RangeRequest,
+) -> Result<RangeOutput<RangeResponse, SizedListing>, Failure> {
     let whole = match reader.list(request)?.map(SizedListing::new) {
-        Some(listing) if listing.is_long() => return Ok(Read::Listing(listing)),
+        Some(listing) if listing.is_long() => return Ok(RangeOutput::Pieces(listing)),
         Some(listing) => listing.whole(reader),
         None => reader.range(request),
     };
@@ -121,7 +119,7 @@ fn read(reader: &Reader, request: &RangeRequest) -> Result<Read, Failure> {
         Err(Failure::Request(Error::Compacted)) => reader.range(request),
         whole => whole,
     }
-    .map(Read::Whole)
+    .map(RangeOutput::Whole)
 }
 
 /// Runs a read-only transaction.

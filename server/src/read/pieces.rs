@@ -7,13 +7,13 @@ use folkmoot_core::error::Failure;
 use folkmoot_core::limits::RESPONSE_KEY_BYTES;
 use folkmoot_core::mvcc::{Listing, RangeResponse, Reader};
 use folkmoot_proto::etcdserverpb as pb;
-use futures_util::stream::unfold;
+use futures_util::stream::{StreamExt as _, iter, try_unfold};
 use prost::Message as _;
 use tonic::Status;
 
 use crate::limits::{DropInBackground, OngoingCall, WorkLength, read_in_background};
 use crate::member::NodeHandle;
-use crate::wire::{PREFIX_BYTES, Pieces, status};
+use crate::wire::{PREFIX_BYTES, Pieces};
 
 /// Bytes of keys and values in one piece. A larger key-value pair is a piece of its own.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
@@ -76,13 +76,7 @@ impl SizedListing {
         head.encode(&mut first).expect("the buffer has room");
 
         let rest = Remainder { node: node.clone(), call: OngoingCall::current(), listing, records_bytes };
-        let state = (Some(first.freeze()), Some(rest));
-        Ok(Box::pin(unfold(state, |(first, rest)| async move {
-            match first {
-                Some(first) => Some((Ok(first), (None, rest))),
-                None => rest?.next().await.map(|(piece, rest)| (piece, (None, rest))),
-            }
-        })))
+        Ok(Box::pin(iter([Ok(first.freeze())]).chain(try_unfold(rest, Remainder::next))))
     }
 }
 
@@ -95,7 +89,7 @@ struct Remainder {
 }
 
 impl Remainder {
-    async fn next(self) -> Option<(Result<Bytes, Status>, Option<Self>)> {
+    async fn next(self) -> Result<Option<(Bytes, Self)>, Status> {
         let Self { node, call, mut listing, records_bytes } = self;
         let read = read_in_background(WorkLength::Short, node.reader(), move |reader| {
             let piece = encode_next(&mut listing, reader);
@@ -103,17 +97,16 @@ impl Remainder {
         });
         // Run this in the call's context, so that each piece uses the call's permit.
         let (listing, piece) = call.run(read).await;
-        match piece {
-            Ok(piece) if piece.is_empty() && records_bytes == 0 => None,
-            Ok(piece) if !piece.is_empty() && piece.len() <= records_bytes => {
-                let records_bytes = records_bytes - piece.len();
-                Some((Ok(piece), Some(Self { node, call, listing, records_bytes })))
+        let piece = piece.map_err(|failure| node.failed(failure))?;
+        match records_bytes.checked_sub(piece.len()) {
+            Some(0) if piece.is_empty() => Ok(None),
+            Some(records_bytes) if !piece.is_empty() => {
+                Ok(Some((piece, Self { node, call, listing, records_bytes })))
             }
-            Ok(_) => {
+            _ => {
                 tracing::error!("value size does not match its key record, aborted the response");
-                Some((Err(Status::data_loss("folkmoot: value size does not match its key record")), None))
+                Err(Status::data_loss("folkmoot: value size does not match its key record"))
             }
-            Err(failure) => Some((Err(status(node.failed(failure))), None)),
         }
     }
 }

@@ -30,8 +30,7 @@ use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
 use crate::limits::MemoryMonitor;
 use crate::member::peer::PeerSocket;
 use crate::member::{
-    Certificates, FatalHandler, NodeHandle, StartError, StartedMember, Threads, acceptor_for, spawn_thread,
-    start_member,
+    Certificates, NodeHandle, StartError, StartedMember, Threads, acceptor_for, spawn_thread, start_member,
 };
 use crate::os::raise_file_limit;
 use crate::upkeep;
@@ -53,7 +52,6 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     metrics_addresses: Vec<SocketAddr>,
     node: NodeHandle,
-    fatal_handler: FatalHandler,
     stopping: watch::Sender<bool>,
     runtimes: Option<Runtimes>,
     threads: Threads,
@@ -94,9 +92,8 @@ impl Server {
     fn around(member: StartedMember) -> Result<Self, StartError> {
         let StartedMember { threads, nodes, stopping, leaderless, hash_messages } = member;
         let node = nodes[0].clone();
-        let fatal_handler = node.fatal_handler().clone();
         let monitor = Arc::downgrade(&node.budgets().memory);
-        spawn_thread("memory", &fatal_handler, move || MemoryMonitor::run(&monitor), || {})
+        spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
         runtimes.spawn(upkeep::watch_for_a_leader(node.clone(), leaderless));
@@ -105,7 +102,7 @@ impl Server {
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
         let (addresses, metrics_addresses, runtimes) = (Vec::new(), Vec::new(), Some(runtimes));
-        Ok(Self { addresses, metrics_addresses, node, fatal_handler, stopping, runtimes, threads })
+        Ok(Self { addresses, metrics_addresses, node, stopping, runtimes, threads })
     }
 
     /// Returns the first address on which clients are served.
@@ -143,7 +140,7 @@ impl Server {
 
     /// Waits until the server fails and returns the reason.
     pub async fn failed(&self) -> String {
-        self.fatal_handler.failed().await
+        self.node.fatal_handler().failed().await
     }
 
     /// Ends all calls, writes all data, and stops the server.
@@ -152,7 +149,7 @@ impl Server {
     /// Returns the failure reason if the server had already failed, or fails during shutdown.
     pub fn shutdown(mut self) -> Result<(), String> {
         self.stop();
-        self.fatal_handler.failure().map_or(Ok(()), Err)
+        self.node.fatal_handler().failure().map_or(Ok(()), Err)
     }
 
     /// Stops without handing leadership over, so that the others have to detect the loss; for tests.
@@ -166,21 +163,17 @@ impl Server {
     fn announce(&mut self) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         let (sender, receiver) = std::sync::mpsc::channel();
-        let (node, fatal_handler) = (self.node.clone(), self.fatal_handler.clone());
+        let node = self.node.clone();
         runtimes.spawn(async move {
             let result = tokio::select! {
                 checked = announce(&node) => checked,
                 () = removed(&node) => Ok(()),
-                reason = fatal_handler.failed() => Err(reason),
+                reason = node.fatal_handler().failed() => Err(reason),
             };
             // The starting thread waits for the result.
             let _ = sender.send(result);
         });
-        match receiver.recv() {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(reason)) => Err(StartError::Failed(reason)),
-            Err(_) => Err(StartError::Failed("first runtime ended".into())),
-        }
+        receiver.recv().unwrap_or_else(|_| Err("first runtime ended".into())).map_err(StartError::Failed)
     }
 
     fn accept(&mut self, listeners: Vec<Listener>, tls: Option<&Acceptor>) -> Result<(), StartError> {
@@ -193,9 +186,7 @@ impl Server {
                 self.metrics_addresses.extend(listener.address());
             }
             let service = Service::new(acceptor_for(&urls, tls), serves);
-            runtimes
-                .accept(listener, service, self.node.clone(), self.stopping.subscribe())
-                .map_err(StartError::Thread)?;
+            runtimes.accept(listener, service, self.node.clone()).map_err(StartError::Thread)?;
             log_serving(&urls, serves, &place);
         }
         Ok(())
@@ -205,7 +196,7 @@ impl Server {
     /// timeout. Waits for at most two election timeouts.
     fn hand_over(&self) {
         let Some(runtimes) = &self.runtimes else { return };
-        if self.fatal_handler.failure().is_some()
+        if self.node.fatal_handler().failure().is_some()
             || self.node.status().leader() != Some(self.node.member_id())
         {
             return;
@@ -412,10 +403,7 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
         name: settings.config.name.clone(),
         peer_urls: settings.advertise_peer.clone(),
         client_urls: settings.advertise_client.clone(),
-        learner: false,
-        observer: false,
-        zone: String::new(),
-        disk_id: 0,
+        ..Member::default()
     };
     propose_until_done(node, codec::cluster::publish(&member), "publish the member").await;
     tracing::info!("local-member-id" = %member.id, "published local member to cluster through raft");

@@ -68,7 +68,7 @@ impl Body for ResponseBody {
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match &mut *self {
             Self::Tonic(body) => return Pin::new(body).poll_frame(cx),
             Self::Json(body) => return body.as_mut().poll_frame(cx),
@@ -110,13 +110,7 @@ impl Body for ResponseBody {
                 Some(Frame::trailers(trailers))
             }
             Self::Plain(bytes) if !bytes.is_empty() => Some(Frame::data(bytes)),
-            Self::Plain(_)
-            | Self::End
-            | Self::Json(_)
-            | Self::Pieces(_)
-            | Self::Messages(_)
-            | Self::Tonic(_)
-            | Self::NeedsLeader(_) => None,
+            _ => None,
         };
         Poll::Ready(frame.map(Ok))
     }
@@ -205,13 +199,7 @@ pub fn initial_code<B>(response: &Response<B>) -> Code {
 
 /// Returns the gRPC status in trailers, or in the headers of a response without a body.
 pub fn final_code(headers: &HeaderMap) -> Code {
-    let status = match headers.len() {
-        // Nearly all calls have the status as their only trailer. Take it directly, because a lookup by name would cost
-        // more than all the other metrics work for the call.
-        1 => headers.values().next(),
-        _ => headers.get(GRPC_STATUS),
-    };
-    status.map_or(Code::Unknown, |status| Code::from_bytes(status.as_bytes()))
+    headers.get(GRPC_STATUS).map_or(Code::Unknown, |status| Code::from_bytes(status.as_bytes()))
 }
 
 /// Tracks gRPC message boundaries in a body. A frame can end anywhere in a message or in its length prefix.
@@ -279,20 +267,24 @@ pub fn time_left(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 }
 
 fn parse_timeout(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if !(1..=8).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let amount: u64 = digits.parse().ok()?;
-    Some(match unit {
-        "H" => Duration::from_secs(amount * 3600),
-        "M" => Duration::from_secs(amount * 60),
-        "S" => Duration::from_secs(amount),
-        "m" => Duration::from_millis(amount),
-        "u" => Duration::from_micros(amount),
-        "n" => Duration::from_nanos(amount),
+    let (digits, unit) = split_timeout(text)?;
+    let is_valid = digits.len() <= 8 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    unit.checked_mul(digits.parse().ok().filter(|_| is_valid)?)
+}
+
+/// Splits a timeout into its amount and its unit.
+pub fn split_timeout(text: &str) -> Option<(&str, Duration)> {
+    let (amount, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
         _ => return None,
-    })
+    };
+    Some((amount, unit))
 }
 
 #[cfg(test)]

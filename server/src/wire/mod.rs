@@ -8,7 +8,7 @@ mod txn_size;
 
 pub use grpc::{
     GRPC_TIMEOUT, Messages, NOSNIFF, PREFIX_BYTES, Pieces, Received, ResponseBody, ResponseStream, failed,
-    final_code, frame_message, grpc_response, initial_code, plain_text, time_left,
+    final_code, frame_message, grpc_response, initial_code, plain_text, split_timeout, time_left,
 };
 pub use method::{Method, ServiceName, split_path};
 pub use status::{CODES, CallError, UNDECODABLE, cancel_reason, status, undecodable, without_code};

@@ -102,14 +102,11 @@ pub fn fetch_all(
     tls: &PeerTls,
     urls: &[String],
 ) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
-    let fetch = |url: &String| {
-        let url = url.clone();
-        async move { folkmoot_peer::fetch_cluster(tls, &[url], WITHIN).await }
-    };
+    let fetch = |url| folkmoot_peer::fetch_cluster(tls, url, WITHIN);
     std::thread::scope(|scope| {
         let fetching = std::thread::Builder::new().name("join".into()).spawn_scoped(scope, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(join_all(urls.iter().map(fetch))))
+            Ok(runtime.block_on(join_all(urls.chunks(1).map(fetch))))
         })?;
         fetching.join().unwrap_or_else(|_| Err(std::io::Error::other("query thread panicked")))
     })
@@ -308,14 +305,8 @@ mod tests {
     #[test]
     fn a_member_cannot_join_as_new_if_any_peer_reports_it_started_or_removed() {
         let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])]);
-        let behind = ClusterInfo {
-            cluster_id: ClusterId(7),
-            members: vec![member(1, &["http://a:1"]), member(2, &["http://b:1"]), member(3, &["http://c:1"])],
-            removed: vec![],
-            leader: None,
-            version: String::new(),
-            token: String::new(),
-        };
+        let behind =
+            info(vec![member(1, &["http://a:1"]), member(2, &["http://b:1"]), member(3, &["http://c:1"])]);
         let chosen = choose(vec![Ok(behind.clone())], &given, "c").expect("a new member");
         assert_eq!(chosen.0.member_id, MemberId(3));
         let mut ahead = behind.clone();

@@ -8,7 +8,6 @@
 //! member therefore also dials the URLs at the end of its log, and those that a connected member reports as its own.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_core::types::{ClusterId, MemberId};
@@ -132,41 +131,37 @@ pub(super) async fn exchange_urls(peers: Peers, me: MemberId, mut events: mpsc::
     }
 }
 
-pub(super) struct MemberLookup {
-    pub cluster_id: ClusterId,
-    pub address_book: Arc<AddressBook>,
-    pub handle: PeerHandle,
-    pub tls: PeerTls,
-}
-
 /// Looks up each unknown member that tries to connect. Runs until the transport shuts down.
-pub(super) async fn run(member_lookup: MemberLookup, mut unknown_members: watch::Receiver<Option<MemberId>>) {
+pub(super) async fn run(
+    peers: Peers,
+    cluster_id: ClusterId,
+    tls: PeerTls,
+    mut unknown_members: watch::Receiver<Option<MemberId>>,
+) {
     while unknown_members.changed().await.is_ok() {
         let Some(unknown_member) = *unknown_members.borrow_and_update() else { continue };
-        member_lookup.look_up_member(unknown_member).await;
+        look_up_member(&peers, cluster_id, &tls, unknown_member).await;
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-impl MemberLookup {
-    async fn look_up_member(&self, unknown_member: MemberId) {
-        for member in self.address_book.all() {
-            let Ok(info) = fetch_cluster(&self.tls, &member.urls, WITHIN).await else { continue };
-            if info.cluster_id == self.cluster_id && info.members.iter().any(|one| one.id == unknown_member) {
-                tracing::info!(
-                    "remote-peer-id" = %unknown_member, "reported-by" = %member.id,
-                    "found a member that was added while this one was down"
-                );
-                self.address_book.add(&self.handle, peer_members(info));
-                return;
-            }
+async fn look_up_member(peers: &Peers, cluster_id: ClusterId, tls: &PeerTls, unknown_member: MemberId) {
+    for member in peers.address_book.all() {
+        let Ok(info) = fetch_cluster(tls, &member.urls, WITHIN).await else { continue };
+        if info.cluster_id == cluster_id && info.members.iter().any(|one| one.id == unknown_member) {
+            tracing::info!(
+                "remote-peer-id" = %unknown_member, "reported-by" = %member.id,
+                "found a member that was added while this one was down"
+            );
+            peers.address_book.add(&peers.handle, peer_members(info));
+            return;
         }
-        tracing::warn!(
-            "remote-peer-id" = %unknown_member,
-            "connection from a member that no known member lists; if all other members were replaced, remove \
-             this one (folkmoot member remove) and add it again with an empty data directory"
-        );
     }
+    tracing::warn!(
+        "remote-peer-id" = %unknown_member,
+        "connection from a member that no known member lists; if all other members were replaced, remove \
+         this one (folkmoot member remove) and add it again with an empty data directory"
+    );
 }
 
 /// Converts a cluster description into contacts.

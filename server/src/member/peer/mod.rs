@@ -9,7 +9,6 @@ mod join;
 mod member_lookup;
 mod snapshots;
 
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::config::ServiceUrl;
 use crate::counters::Metrics;
-use crate::member::{FatalHandler, Inbox, Published, acceptor_for, spawn_thread};
+use crate::member::{FatalHandler, Inbox, Published, StartError, acceptor_for, spawn_thread};
 
 pub use disks::KnownDisks;
 pub use hash_message::HashMessage;
@@ -61,25 +60,6 @@ pub struct PeerSocket {
     pub socket: TcpSocket,
 }
 
-/// Reason why the transport could not be started.
-#[derive(Debug, thiserror::Error)]
-pub enum PeersError {
-    /// The address cannot be listened on.
-    #[error("cannot listen for peers: {source}; url={url}")]
-    Listen {
-        /// URL of the listener.
-        url: String,
-        /// Error of the operating system.
-        source: io::Error,
-    },
-    /// A thread or a tokio runtime could not be created.
-    #[error("cannot start a thread: {0}")]
-    Thread(#[from] io::Error),
-    /// Error of the transport.
-    #[error(transparent)]
-    Transport(#[from] folkmoot_peer::StartError),
-}
-
 /// Parameters of [`start`].
 pub struct PeersSetup {
     /// Ids of this cluster, member, process and disk, which other members check.
@@ -104,8 +84,6 @@ pub struct PeersSetup {
     pub published: Arc<Published>,
     /// The engine, which holds the cluster token.
     pub engine: Arc<EngineSlot>,
-    /// Limit for sending a snapshot, in bytes per second; `None` for no limit.
-    pub snapshot_rate: Option<u64>,
     /// Counters for metrics.
     pub metrics: Arc<Metrics>,
 }
@@ -142,35 +120,22 @@ impl Drop for PeersThread {
 ///
 /// # Errors
 /// A port is in use, a thread cannot be spawned, or the snapshot directory cannot be used.
-pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, PeersThread), PeersError> {
-    let PeersSetup {
-        identity,
-        disks,
-        sockets,
-        tls,
-        acceptor,
-        dir,
-        snapshots,
-        inbox,
-        published,
-        engine,
-        snapshot_rate,
-        metrics,
-        hash_messages,
-    } = setup;
-    let disks = Arc::new(disks);
+pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, PeersThread), StartError> {
+    let PeersSetup { identity, tls, snapshots, inbox, published, engine, metrics, .. } = setup;
+    let disks = Arc::new(setup.disks);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(4)
         .thread_name("peers-files")
-        .build()?;
-    let listeners = listen(sockets, acceptor.as_ref(), &runtime)?;
+        .build()
+        .map_err(StartError::Thread)?;
+    let listeners = listen(setup.sockets, setup.acceptor.as_ref(), &runtime)?;
     let (unknown_members, unknown_members_seen) = watch::channel(None);
     let (url_events, received_url_events) = mpsc::channel(URL_EVENTS_MAX);
     let events = Events {
         url_events,
         unknown_members,
-        hash_messages,
+        hash_messages: setup.hash_messages,
         cluster_id: identity.cluster,
         engine: engine.current().kind(),
         inbox,
@@ -179,7 +144,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         fatal_handler: fatal_handler.clone(),
         metrics: Arc::clone(&metrics),
     };
-    let mut config = PeerConfig::new(dir.snap_dir());
+    let mut config = PeerConfig::new(setup.dir.snap_dir());
     config.queue_frames_max = 65_536;
     config.tls = tls.clone();
     let handle = PeerHandle::start(
@@ -198,20 +163,9 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
             }
         },
     )?;
-    snapshots.set_rate(snapshot_rate);
-    let address_book = Arc::new(AddressBook::default());
-    let peers =
-        Peers { handle: handle.clone(), snapshots, address_book: Arc::clone(&address_book), disks, metrics };
+    let peers = Peers { handle: handle.clone(), snapshots, address_book: Arc::default(), disks, metrics };
     runtime.spawn(member_lookup::exchange_urls(peers.clone(), identity.member, received_url_events));
-    runtime.spawn(member_lookup::run(
-        member_lookup::MemberLookup {
-            cluster_id: identity.cluster,
-            address_book,
-            handle: handle.clone(),
-            tls,
-        },
-        unknown_members_seen,
-    ));
+    runtime.spawn(member_lookup::run(peers.clone(), identity.cluster, tls, unknown_members_seen));
     let (stop, mut stopped) = watch::channel(false);
     let runtime_handle = runtime.handle().clone();
     let work = move || {
@@ -219,7 +173,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         let _ = runtime.block_on(stopped.wait_for(|stopped| *stopped));
         runtime.shutdown_background();
     };
-    let thread = spawn_thread("peers", fatal_handler, work, || {})?;
+    let thread = spawn_thread("peers", fatal_handler, work, || {}).map_err(StartError::Thread)?;
     Ok((peers, PeersThread { handle, runtime: runtime_handle, stop, thread: Some(thread) }))
 }
 
@@ -227,11 +181,15 @@ fn listen(
     sockets: Vec<PeerSocket>,
     tls: Option<&Acceptor>,
     runtime: &Runtime,
-) -> Result<Vec<PeerListener>, PeersError> {
+) -> Result<Vec<PeerListener>, StartError> {
     let _inside = runtime.enter();
     let listen = |PeerSocket { urls, socket }| {
         let listener = socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
-        let listener = listener.map_err(|source| PeersError::Listen { url: urls[0].to_string(), source })?;
+        let listener = listener.map_err(|source| StartError::Listen {
+            purpose: "peers",
+            url: urls[0].to_string(),
+            source,
+        })?;
         Ok(PeerListener { listener, acceptor: acceptor_for(&urls, tls) })
     };
     sockets.into_iter().map(listen).collect()

@@ -17,6 +17,10 @@ use parking_lot::Mutex;
 
 use crate::member::{FatalHandler, Inbox};
 
+/// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
+/// network capacity for its other work.
+const BYTES_PER_SECOND: u64 = 96 << 20;
+
 struct StoredSnapshot {
     dir: PathBuf,
     sending: usize,
@@ -31,8 +35,6 @@ pub struct SnapshotTable {
     copies: Mutex<BTreeMap<SnapshotId, StoredSnapshot>>,
     staged: Mutex<BTreeMap<SnapshotId, PathBuf>>,
     last_staged: AtomicU64,
-    /// Limit for sending, in bytes per second; 0 for no limit.
-    rate: AtomicU64,
     /// Whether a peer has refused a checkpoint (the engine's own files) and needs an engine-independent archive
     /// instead.
     needs_archives: AtomicBool,
@@ -55,11 +57,6 @@ pub fn stop_if_damaged(error: &StorageError, fatal_handler: &FatalHandler) {
 }
 
 impl SnapshotTable {
-    /// Limits the rate at which snapshots are sent.
-    pub fn set_rate(&self, bytes_per_second: Option<u64>) {
-        self.rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
-    }
-
     /// Sets whether future snapshots are made as archives, which a receiver with a different storage engine can read.
     pub fn use_archives(&self, needed: bool) {
         self.needs_archives.store(needed, Ordering::Release);
@@ -80,29 +77,23 @@ impl SnapshotTable {
         let mut copies = self.copies.lock();
         let copy = copies.get_mut(&id).filter(|copy| !copy.dropped)?;
         copy.sending += 1;
-        let rate = Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0);
+        let rate = Some(BYTES_PER_SECOND);
         Some(SnapshotToSend { id: id.0, message, dir: copy.dir.clone(), rate_bytes_per_second: rate })
     }
 
     /// Marks a transfer as ended, and deletes the copy if nothing needs it any more.
     pub fn sent(&self, id: SnapshotId) {
-        let mut copies = self.copies.lock();
-        if let Some(copy) = copies.get_mut(&id) {
-            copy.sending = copy.sending.saturating_sub(1);
-        }
-        Self::clean(&mut copies, id);
+        self.release(id, |copy| copy.sending = copy.sending.saturating_sub(1));
     }
 
     /// Marks a copy as no longer needed by the core.
     pub fn drop_copy(&self, id: SnapshotId) {
-        let mut copies = self.copies.lock();
-        if let Some(copy) = copies.get_mut(&id) {
-            copy.dropped = true;
-        }
-        Self::clean(&mut copies, id);
+        self.release(id, |copy| copy.dropped = true);
     }
 
-    fn clean(copies: &mut BTreeMap<SnapshotId, StoredSnapshot>, id: SnapshotId) {
+    fn release(&self, id: SnapshotId, change: impl FnOnce(&mut StoredSnapshot)) {
+        let mut copies = self.copies.lock();
+        copies.entry(id).and_modify(change);
         if copies.get(&id).is_some_and(|copy| copy.dropped && copy.sending == 0)
             && let Some(copy) = copies.remove(&id)
         {
