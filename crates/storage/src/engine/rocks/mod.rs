@@ -85,7 +85,7 @@ impl RocksEngine {
             [("default", Family::Meta)].into_iter().chain(Family::ALL.map(|family| (family.name(), family)));
         let families = names
             .map(|(name, family)| {
-                Ok(ColumnFamilyDescriptor::new(name, options::family(family, &cache, path)?))
+                Ok(ColumnFamilyDescriptor::new(name, options::family(family, &options, &cache, path)?))
             })
             .collect::<Result<_, _>>();
         Ok(Self {

@@ -55,7 +55,12 @@ pub(super) fn database(options: &EngineOptions) -> (Options, Cache, WriteBufferM
 }
 
 /// Returns the options of a family of the database in `path`.
-pub(super) fn family(family: Family, cache: &Cache, path: &Path) -> Result<Options, rocksdb::Error> {
+pub(super) fn family(
+    family: Family,
+    engine: &EngineOptions,
+    cache: &Cache,
+    path: &Path,
+) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
     if family == Family::Rev {
         // The row cache replaces the block cache for this family.
@@ -89,11 +94,13 @@ pub(super) fn family(family: Family, cache: &Cache, path: &Path) -> Result<Optio
     // Few reads reach level 0, so compaction may fall far behind during a burst before writes are slowed down.
     options.set_level_zero_slowdown_writes_trigger(40);
     options.set_level_zero_stop_writes_trigger(64);
-    let (write_buffer_bytes, write_buffers) = match family {
-        Family::Rev => (32 * MIB, 4),
-        Family::Idx => (16 * MIB, 4),
-        Family::Lease | Family::Sys | Family::Meta => (2 * MIB, 4),
+    let write_buffer_bytes = match family {
+        Family::Rev => 32 * MIB,
+        Family::Idx => 16 * MIB,
+        Family::Lease | Family::Sys | Family::Meta => 2 * MIB,
     };
+    // Full buffers stay in memory while flushes lag. A small cache indicates a machine that cannot afford many.
+    let write_buffers = if engine.block_cache_bytes < 64 * MIB { 2 } else { 4 };
     let step_bytes = DiskSpace::step_bytes(path);
     if DiskSpace::of(path).is_ok_and(|space| (1..LARGE_DISK_BYTES).contains(&space.size_bytes)) {
         // A compaction frees its input only at its end, so its output must fit into the reserve of a full disk.
