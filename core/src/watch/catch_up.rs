@@ -2,8 +2,8 @@
 //! current revision and becomes live.
 //!
 //! A piece of history (a *chunk*) is read once and serves every cursor whose next revision is in it. Watchers of the
-//! same key range form a *group*. If many cursors are waiting, the chunk's events are matched against all groups in one
-//! pass, instead of once per cursor.
+//! same key range and filters form a *group*. After many cursors have scanned a chunk, its events are matched against
+//! all groups in one pass, instead of once per cursor. That pass may cost only as much as the scans before it.
 //!
 //! Streams whose outbox has free space are served round-robin; each *turn* is limited to a number of bytes. Within a
 //! stream, the cursors are served round-robin, too.
@@ -11,6 +11,7 @@
 //! A revision that is larger than a piece takes several turns if the client accepts fragments. Otherwise it waits for
 //! room among the [large responses](super::large).
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::mutant::mutant;
 use crate::types::Revision;
 
 use super::frame::{EventSet, WatchFrame};
-use super::groups::{Group, Groups};
+use super::groups::Group;
 use super::hub::Hub;
 use super::select::{SelectError, Selection};
 use super::streams::{Partial, StreamIndex};
@@ -32,8 +33,10 @@ const STREAM_SHARE_BYTES: usize = 64 * 1024;
 const CURSOR_COST_BYTES: usize = 256;
 /// Maximum number of ordinary chunks kept. Enough for a few clusters of cursors at different revisions.
 const CHUNKS_MAX: usize = 4;
-/// With at least this many cursors, a chunk is matched against all groups in one pass.
-const TABLE_CURSORS_MIN: usize = if cfg!(test) { 4 } else { 16 };
+/// Cost in bytes of each event that a cursor scans, even if it selects none.
+const SCAN_COST_BYTES: usize = 16;
+/// After this many scans, a chunk is matched against all groups in one pass.
+const TABLE_SCANS_MIN: usize = if cfg!(test) { 1 } else { 16 };
 /// Maximum number of matches in a chunk's [`Table`]. If many overlapping groups produce more, the table is discarded.
 const TABLE_MATCHES_MAX: usize = 200_000;
 /// Maximum number of event sets that a chunk keeps for other cursors.
@@ -58,6 +61,10 @@ struct Chunk {
     to: i64,
     batches: Vec<Arc<EventBatch>>,
     table: Option<Table>,
+    /// Number of events that cursors have scanned.
+    scanned: Cell<usize>,
+    /// Value of `scanned` at which the next attempt to build the table is due.
+    table_due: usize,
     /// Size of the batches.
     bytes: usize,
     /// Cached event sets, keyed by group serial number, watch options (variant), first position and size limit.
@@ -72,16 +79,20 @@ struct Table {
 }
 
 impl Table {
-    /// Matches the events with all groups. Returns `None` if there are too many matches.
-    fn new(batches: &[Arc<EventBatch>], groups: &Groups) -> Option<Self> {
+    /// Matches the events with all groups. Returns `None` if there are more than `matches_max` matches.
+    fn new(batches: &[Arc<EventBatch>], hub: &Hub, matches_max: usize) -> Option<Self> {
+        let groups = &hub.groups;
         let mut by_group: BTreeMap<u64, Vec<Position>> = BTreeMap::new();
         let mut found = Vec::new();
         let mut count = 0;
         for (batch_at, batch) in batches.iter().enumerate() {
             for (event_at, event) in batch.events.iter().enumerate() {
-                groups.watching(&event.kv.key, &mut found);
+                groups.watching(&event.kv.key, event.kind, matches_max, &mut found);
+                groups.dormant(&event.kv.key, event.kind, matches_max, &mut found);
+                #[cfg(test)]
+                hub.steps.update(|steps| steps + found.len());
                 count += found.len();
-                if count > TABLE_MATCHES_MAX {
+                if count > matches_max {
                     return None;
                 }
                 for group in found.drain(..) {
@@ -109,6 +120,7 @@ impl Chunk {
                 let batches = self.batches[first..].iter();
                 let all =
                     batches.flat_map(move |batch| &batch.events[batch.events.partition_point(is_before)..]);
+                let all = all.inspect(|_| self.scanned.update(|count| count + 1));
                 Box::new(all.filter(|event| group.range.contains(&event.kv.key)))
             }
         }
@@ -220,7 +232,7 @@ impl Hub {
         Ok(spent)
     }
 
-    /// Advances one cursor through the history. Returns the number of bytes read and queued.
+    /// Advances one cursor through the history. Returns the cost in bytes.
     fn advance(&mut self, at: WatcherIndex) -> Result<usize, Fatal> {
         let watcher = self.watchers.get(at);
         let (next, stream) = (watcher.next, watcher.stream);
@@ -247,12 +259,18 @@ impl Hub {
             None => match self.read(next)? {
                 Read::Chunk(batches, to) => {
                     spent += batches.iter().map(|batch| batch.size_bytes()).sum::<usize>();
-                    let table = if self.cursor_count >= TABLE_CURSORS_MIN {
-                        Table::new(&batches, &self.groups)
-                    } else {
-                        None
-                    };
-                    Chunk { from: next, to, batches, table, bytes: spent, sets: BTreeMap::new() }
+                    let table_due =
+                        TABLE_SCANS_MIN * batches.iter().map(|batch| batch.events.len()).sum::<usize>();
+                    Chunk {
+                        from: next,
+                        to,
+                        batches,
+                        table: None,
+                        scanned: Cell::new(0),
+                        table_due,
+                        bytes: spent,
+                        sets: BTreeMap::new(),
+                    }
                 }
                 Read::Later => {
                     self.parked.push(self.watchers.reference(at));
@@ -260,10 +278,18 @@ impl Hub {
                 }
             },
         };
+        let scanned = chunk.scanned.get();
+        if chunk.table.is_none() && scanned >= chunk.table_due {
+            chunk.table = Table::new(&chunk.batches, self, scanned.min(TABLE_MATCHES_MAX));
+            chunk.table_due = 2 * scanned;
+        }
         let partial = self.streams.get(stream).partial.as_deref();
         // As in etcd, the response header has the current revision of the store, not that of the last event.
         let (sub, revision) = partial.map_or((0, self.revision), |partial| (partial.sub, partial.revision));
         let selected = self.next_response(at, &mut chunk, Revision { main: next, sub });
+        spent += SCAN_COST_BYTES * (chunk.scanned.get() - scanned);
+        #[cfg(test)]
+        self.steps.update(|steps| steps + 1 + chunk.scanned.get() - scanned);
         let Selection { set, rest, bytes } = match selected {
             Ok(selection) => selection,
             Err(SelectError::Fatal(fatal)) => return Err(fatal),

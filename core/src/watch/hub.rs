@@ -1,7 +1,7 @@
 //! The watch hub turns store events into responses (frames) and queues them in each stream's outbox. A watcher is
 //! either *live* (caught up) or a *cursor* (still reading older revisions).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// A revision may match watched ranges this many times, plus twice for each event and each range. Beyond that, all
 /// watchers read it as cursors, one after the other.
 const MATCHES_MAX: usize = 1 << 20;
+/// Publishing a revision may discard this many selections that exceed a piece. Its other watchers become cursors.
+const DISCARDS_MAX: usize = 64;
 
 /// Distributes the events of the store to watchers; see the module [`watch`](super).
 pub struct Hub {
@@ -54,6 +56,11 @@ pub struct Hub {
     /// Cursors without fragments whose next response is larger than a piece. They wait here, and not in their stream's
     /// queue, until there is room for it.
     pub(super) oversized: VecDeque<WatcherRef>,
+    /// Watchers in state [`State::Future`], by start revision.
+    future: BTreeSet<(i64, WatcherIndex)>,
+    /// Number of groups, watchers and events visited.
+    #[cfg(test)]
+    pub(super) steps: std::cell::Cell<usize>,
     #[cfg(test)]
     pub(super) faults: super::model::Faults,
 }
@@ -67,7 +74,7 @@ pub struct HubStats {
     pub watcher_count: usize,
     /// Number of watchers that still have to read older revisions (etcd: slow or unsynced watchers).
     pub cursor_count: usize,
-    /// Number of distinct key ranges that are watched.
+    /// Number of distinct pairs of a watched key range and filters.
     pub group_count: usize,
     /// Recent events in memory, in bytes.
     pub ring_bytes: usize,
@@ -91,6 +98,9 @@ impl Hub {
             cursor_count: 0,
             parked: Vec::new(),
             oversized: VecDeque::new(),
+            future: BTreeSet::new(),
+            #[cfg(test)]
+            steps: std::cell::Cell::new(0),
             #[cfg(test)]
             faults: super::model::Faults::default(),
             config,
@@ -152,18 +162,22 @@ impl Hub {
             0 => self.streams.get_mut(stream).allocate_watch_id(),
             chosen => chosen,
         };
+        let starts_early = mutant!("a_watch_of_the_future_gets_events");
+        #[cfg(test)]
+        let starts_early = starts_early || self.faults.future_gets_events;
+        let next = if starts_early && start_revision > self.revision { 0 } else { start_revision };
+        let variant = Variant {
+            no_put: request.filters.contains(&FILTER_NO_PUT),
+            no_delete: request.filters.contains(&FILTER_NO_DELETE),
+            prev_kv: request.prev_kv,
+        };
         let at = self.watchers.insert(Watcher {
             id,
-            next: start_revision,
-            start_revision,
+            next,
             stream,
-            group: self.groups.join(range),
-            state: State::Cursor,
-            variant: Variant {
-                no_put: request.filters.contains(&FILTER_NO_PUT),
-                no_delete: request.filters.contains(&FILTER_NO_DELETE),
-                prev_kv: request.prev_kv,
-            },
+            group: self.groups.join(range, variant),
+            state: if next > self.revision { State::Future } else { State::Cursor },
+            variant,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             active: false,
@@ -171,12 +185,15 @@ impl Hub {
         let owner = self.streams.get_mut(stream);
         owner.watchers.insert(id, at);
         owner.unsynced_count += 1;
-        owner.start_revision_max = owner.start_revision_max.max(start_revision);
-        self.cursor_count += 1;
         let created =
             WatchFrame { watch_id: id, revision: self.revision, created: true, ..WatchFrame::default() };
         self.streams.push(stream, created);
-        if start_revision == 0 || start_revision > self.revision {
+        if next > self.revision {
+            self.future.insert((next, at));
+            return;
+        }
+        self.cursor_count += 1;
+        if next == 0 {
             self.make_live(at);
         } else {
             self.queue_cursor(at);
@@ -218,9 +235,7 @@ impl Hub {
             return;
         }
         let owner = self.streams.get(stream);
-        let started = owner.start_revision_max <= self.revision
-            || owner.watchers.values().all(|at| self.watchers.get(*at).start_revision <= self.revision);
-        let in_sync = !owner.watchers.is_empty() && owner.unsynced_count == 0 && started;
+        let in_sync = !owner.watchers.is_empty() && owner.unsynced_count == 0;
         if in_sync && self.streams.has_capacity(stream) {
             self.streams.push(stream, frame);
         }
@@ -233,12 +248,16 @@ impl Hub {
     pub fn publish(&mut self, batch: Arc<EventBatch>) -> Result<(), Fatal> {
         assert_eq!(batch.revision, self.revision + 1, "revisions are published in order");
         self.revision = batch.revision;
+        self.start_future_watchers();
         let mut matches: Vec<(GroupIndex, u32)> = Vec::new();
         let mut found = Vec::new();
         if self.watchers.count() > self.cursor_count {
             let matches_max = MATCHES_MAX + 2 * (batch.events.len() + self.groups.count());
             for (index, event) in batch.events.iter().enumerate() {
-                self.groups.watching(&event.kv.key, &mut found);
+                self.groups.watching(&event.kv.key, event.kind, usize::MAX, &mut found);
+                #[cfg(test)]
+                self.steps.update(|steps| steps + found.len());
+                found.retain(|group| !self.groups.update_dormant(*group));
                 matches.extend(found.drain(..).map(|group| (group, index as u32)));
                 if matches.len() > matches_max {
                     matches.clear();
@@ -254,8 +273,9 @@ impl Hub {
             // Sorts by group. The events of each group stay in order.
             matches.sort_unstable();
         }
+        let mut discards = 0;
         for of_group in matches.chunk_by(|a, b| a.0 == b.0) {
-            self.deliver(of_group[0].0, &batch, of_group)?;
+            self.deliver(of_group[0].0, &batch, of_group, &mut discards)?;
         }
         self.ring.push(batch);
         Ok(())
@@ -267,32 +287,32 @@ impl Hub {
         group: GroupIndex,
         batch: &EventBatch,
         matches: &[(GroupIndex, u32)],
+        discards: &mut usize,
     ) -> Result<(), Fatal> {
         let events = || matches.iter().map(|(_, index)| &batch.events[*index as usize]);
-        let mut wanted = [None; Variant::COUNT];
         // `Some(None)` if the events are more than a piece, or cannot be read now. Cursors handle both cases.
-        let mut sets: [Option<Option<Arc<EventSet>>>; Variant::COUNT] = Default::default();
+        let mut sets: [Option<Option<Arc<EventSet>>>; 2] = Default::default();
         let mut position = 0;
         while let Some(at) = self.groups.get(group).live.get(position).copied() {
             position += 1;
             let watcher = self.watchers.get(at);
             let (variant, stream) = (watcher.variant, watcher.stream);
-            let not_started = batch.revision < watcher.next;
-            let not_started = not_started && !mutant!("a_watch_of_the_future_gets_events");
             #[cfg(test)]
-            let not_started = not_started && !self.faults.future_gets_events;
-            if not_started {
-                continue;
-            }
-            if !*wanted[variant.number()].get_or_insert_with(|| events().any(|event| variant.wants(event))) {
+            self.steps.update(|steps| steps + 1);
+            // Possible only after a reset to an older revision.
+            if batch.revision < watcher.next {
                 continue;
             }
             if self.streams.accepts_response(stream) {
-                let set = match &mut sets[variant.number()] {
+                let set = match &mut sets[usize::from(variant.prev_kv)] {
                     Some(known) => known,
+                    unknown if *discards >= DISCARDS_MAX => unknown.insert(None),
                     unknown => unknown.insert(match self.select(events(), variant, self.piece_bytes()) {
                         Ok(Selection { set, rest: None, .. }) => set,
-                        Ok(_) | Err(SelectError::Busy) => None,
+                        Ok(_) | Err(SelectError::Busy) => {
+                            *discards += 1;
+                            None
+                        }
                         Err(SelectError::Fatal(fatal)) => return Err(fatal),
                     }),
                 };
@@ -362,6 +382,7 @@ impl Hub {
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         let next = self.revision + 1;
         self.revision = revision;
+        self.start_future_watchers();
         self.ring = Ring::new(self.config.ring_bytes, revision);
         for at in self.watchers.indexes() {
             let watcher = self.watchers.get(at);
@@ -392,8 +413,7 @@ impl Hub {
                 if !watcher.progress_notify || std::mem::take(&mut watcher.active) {
                     continue;
                 }
-                let in_sync =
-                    matches!(watcher.state, State::Live(_)) && watcher.start_revision <= self.revision;
+                let in_sync = matches!(watcher.state, State::Live(_));
                 let watch_id = watcher.id;
                 if in_sync && self.streams.accepts_response(stream) {
                     let frame = WatchFrame { watch_id, revision: self.revision, ..WatchFrame::default() };
@@ -459,14 +479,25 @@ impl Hub {
         }
     }
 
-    /// Makes a cursor live. All its events up to the hub's revision must be queued.
+    /// Makes the future watchers live whose start revision the hub has reached.
+    fn start_future_watchers(&mut self) {
+        while let Some((start, at)) = self.future.first().copied()
+            && start <= self.revision
+        {
+            self.future.pop_first();
+            self.make_live(at);
+        }
+    }
+
+    /// Makes a cursor or a future watcher live. All its events up to the hub's revision must be queued.
     pub(super) fn make_live(&mut self, at: WatcherIndex) {
         let watcher = self.watchers.get_mut(at);
         let live = &mut self.groups.get_mut(watcher.group).live;
+        self.cursor_count -= usize::from(watcher.state == State::Cursor);
         watcher.state = State::Live(live.len() as u32);
         live.push(at);
         self.streams.get_mut(watcher.stream).unsynced_count -= 1;
-        self.cursor_count -= 1;
+        self.groups.update_dormant(watcher.group);
     }
 
     /// Turns a live watcher into a cursor, which continues from `next` when its stream's outbox has free space.
@@ -508,6 +539,10 @@ impl Hub {
             State::Live(_) => self.groups.leave(watcher.group),
             State::Cursor => {
                 self.cursor_count -= 1;
+                self.groups.leave(watcher.group);
+            }
+            State::Future => {
+                self.future.remove(&(watcher.next, at));
                 self.groups.leave(watcher.group);
             }
             State::Compacted => {}

@@ -333,3 +333,78 @@ fn an_unread_large_response_stays_while_no_watcher_waits() {
         assert_eq!(bench.hub.close_stalled(Instant64(0).after(Duration::from_secs(second)), |_| 0), []);
     }
 }
+
+/// Number of watchers of the stream that must not delay others.
+const CROWD: usize = 2_000;
+
+/// Opens stream 1 with watchers of the keys that start with `k`, in this number of distinct ranges.
+fn watch_as_crowd(bench: &mut Bench, ranges: usize, request: &CreateRequest) {
+    bench.open(1);
+    for number in 0..CROWD {
+        let range_end = format!("l{}", number % ranges).into();
+        bench.hub.create(StreamId(1), CreateRequest { key: "k".into(), range_end, ..request.clone() }, None);
+    }
+    bench.take(1);
+    bench.hub.sent(StreamId(1), usize::MAX);
+}
+
+#[test]
+fn publishing_does_not_keep_visiting_watchers_that_get_nothing() {
+    // In the last two cases, the stream stalls.
+    let cases =
+        [(vec![0], 0, 0), (vec![0, 1], 0, 0), (vec![], 1_000, 0), (vec![], 0, CROWD), (vec![1], 50, CROWD)];
+    for (filters, start_revision, cursors) in cases {
+        let request = CreateRequest { filters, start_revision, ..Default::default() };
+        for ranges in [1, 40, CROWD] {
+            let mut bench = Bench::new(HubConfig { outbox_bytes: 1_000, ..HubConfig::default() });
+            watch_as_crowd(&mut bench, ranges, &request);
+            bench.open(2);
+            bench.watch(2, "k", 0);
+            bench.drain(2);
+            for _ in 0..200 {
+                bench.put("k", 1);
+                assert_eq!(bench.drain(2).len(), 1);
+            }
+            let steps = bench.hub.steps.get();
+            // At most, a range becomes dormant before its start, is matched, stalls, and becomes dormant again.
+            assert!(steps < 5 * CROWD, "steps={steps} ranges={ranges} {request:?}");
+            assert_eq!(bench.hub.stats().cursor_count, cursors);
+            bench.hub.close_stream(StreamId(1));
+            assert_eq!(bench.hub.stats().group_count, 1);
+        }
+    }
+}
+
+#[test]
+fn publishing_does_not_read_a_large_revision_for_every_range() {
+    let mut bench = Bench::new(HubConfig { piece_bytes: 30_000, ..HubConfig::default() });
+    watch_as_crowd(&mut bench, CROWD, &CreateRequest::default());
+    let puts = (0..30).map(|number| Change::Put(format!("k{number}").into(), vec![7; 2_000].into(), None));
+    bench.hub.publish(bench.store.apply(puts.collect(), false).unwrap()).unwrap();
+    // Each range takes 30 steps to match, and would take 15 to read.
+    assert!(bench.hub.steps.get() < 32 * CROWD, "steps={}", bench.hub.steps.get());
+    assert_eq!(bench.drain(1).iter().map(WatchFrame::event_count).sum::<usize>(), 30 * CROWD);
+}
+
+#[test]
+fn cursors_without_output_do_not_delay_another_stream() {
+    const REVISIONS: usize = 10_000;
+    for (filters, start_revision) in [(vec![0], 2), (vec![], 2), (vec![], i64::MAX)] {
+        let mut bench = Bench::new(HubConfig::default());
+        (0..REVISIONS).for_each(|_| bench.put("k", 1));
+        bench.put("z", 1);
+        let request = CreateRequest { filters, start_revision, ..Default::default() };
+        watch_as_crowd(&mut bench, CROWD, &request);
+        // These ranges make every table too large, so cursors must scan.
+        for number in 0..300 {
+            let range_end = format!("m{number}").into();
+            bench.hub.create(StreamId(1), CreateRequest { range_end, ..Default::default() }, None);
+        }
+        bench.open(2);
+        bench.watch(2, "z", 2);
+        while bench.take(2).iter().all(|frame| frame.events.is_none()) {
+            bench.hub.work(64 << 10).unwrap();
+            assert!(bench.hub.steps.get() < 20 * REVISIONS, "{request:?}");
+        }
+    }
+}

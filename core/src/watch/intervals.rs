@@ -101,22 +101,22 @@ impl Intervals {
         self.root = self.remove_below(self.root, start, end);
     }
 
-    /// Adds the groups of all ranges that contain the key to `out`.
-    pub(super) fn containing(&self, key: &[u8], out: &mut Vec<u32>) {
-        self.visit(self.root, key, out);
+    /// Adds the groups of the ranges that contain the key to `out`. Stops once `out` has more than `count_max`.
+    pub(super) fn containing(&self, key: &[u8], count_max: usize, out: &mut Vec<u32>) {
+        self.visit(self.root, key, count_max, out);
     }
 
-    fn visit(&self, at: u32, key: &[u8], out: &mut Vec<u32>) {
-        if at == NIL || !self.node(at).reach.is_after(key) {
+    fn visit(&self, at: u32, key: &[u8], count_max: usize, out: &mut Vec<u32>) {
+        if at == NIL || out.len() > count_max || !self.node(at).reach.is_after(key) {
             return;
         }
         let node = self.node(at);
-        self.visit(node.left, key, out);
+        self.visit(node.left, key, count_max, out);
         if node.start.as_ref() <= key {
             if node.end.is_after(key) {
                 out.push(node.group);
             }
-            self.visit(node.right, key, out);
+            self.visit(node.right, key, count_max, out);
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
                 }
                 for key in 0..26u8 {
                     let mut found = Vec::new();
-                    intervals.containing(&[key], &mut found);
+                    intervals.containing(&[key], usize::MAX, &mut found);
                     found.sort_unstable();
                     let mut expected: Vec<_> = model
                         .iter()
@@ -258,7 +258,7 @@ mod tests {
         assert!(intervals.depth(intervals.root) < 64);
         for number in 0..20_000u32 {
             let mut found = Vec::new();
-            intervals.containing(&number.to_be_bytes(), &mut found);
+            intervals.containing(&number.to_be_bytes(), usize::MAX, &mut found);
             assert_eq!(found, [number]);
             let to = End::Before(Bytes::copy_from_slice(&(number + 1).to_be_bytes()));
             intervals.remove(&number.to_be_bytes(), &to);

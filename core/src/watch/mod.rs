@@ -20,6 +20,8 @@
 //! - memory is bounded. The ring has a byte limit, exceeded only by events that the engine has not stored yet. Outboxes
 //!   have both a per-stream and a total byte limit. Each watcher has a small fixed size. Values are read in pieces,
 //!   as the client receives them. A watcher without fragments is cancelled if one revision is too large for it;
+//! - publishing visits a watcher only to queue a frame or to make it a cursor, so the outboxes limit that work too.
+//!   Scanning counts towards a cursor's turn, even without output;
 //! - a client that does not read delays others only with a response above one piece, until [`Hub::close_stalled`].
 //!
 //! The module does not check permissions and does not build wire messages. It gets the time as an argument.

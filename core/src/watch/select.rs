@@ -16,7 +16,7 @@ pub(super) struct Selection {
     pub set: Option<Arc<EventSet>>,
     /// Position at which the selection must continue. Its `sub` is 0 if the events are whole revisions.
     pub rest: Option<Revision>,
-    /// Memory that the selection took.
+    /// Memory of the selected events.
     pub bytes: usize,
 }
 
@@ -49,11 +49,13 @@ impl Hub {
                 let main = event.kv.mod_revision;
                 let whole = picks.partition_point(|pick| pick.event.kv.mod_revision < main);
                 if whole > 0 {
-                    picks.truncate(whole);
+                    bytes -= picks.drain(whole..).map(|pick| pick.size_bytes()).sum::<usize>();
                 }
                 rest = Some(Revision { main, sub: if whole > 0 { 0 } else { event.sub } });
                 break;
             }
+            #[cfg(test)]
+            self.steps.update(|steps| steps + 1);
             let mut kv = event.kv.clone();
             if event.omitted_bytes > 0 {
                 kv.value = match self.history.value(event) {

@@ -38,10 +38,8 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, WatcherIndex>,
     /// The first candidate for the next automatic watch id. Never decreases.
     next_watch_id: i64,
-    /// Number of watchers that are not caught up: cursors, and watchers cancelled by compaction.
+    /// Number of watchers that are not live: cursors, future watchers, and those cancelled by compaction.
     pub(super) unsynced_count: usize,
-    /// The largest start revision of all watchers created on the stream.
-    pub(super) start_revision_max: i64,
     outbox: VecDeque<WatchFrame>,
     queued_bytes: usize,
     /// Bytes of the frames returned by [`Streams::take_frames`] and not yet reported as sent.
@@ -112,7 +110,6 @@ impl Streams {
             watchers: BTreeMap::new(),
             next_watch_id: 0,
             unsynced_count: 0,
-            start_revision_max: 0,
             outbox: VecDeque::new(),
             queued_bytes: 0,
             in_flight_bytes: 0,

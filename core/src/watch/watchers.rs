@@ -21,6 +21,8 @@ pub(super) enum State {
     Live(u32),
     /// The watcher still has to read the revisions from `next` on. It waits in its stream's queue.
     Cursor,
+    /// The store has not reached the start revision. The watcher waits in the hub's set of future watchers.
+    Future,
     /// Cancelled by compaction. The watcher gets no more events. As in etcd, its id stays taken until the client
     /// cancels it, and its stream does not count as in sync.
     Compacted,
@@ -32,8 +34,6 @@ pub(super) struct Watcher {
     /// The first revision that may be delivered. It is not updated while the watcher is live: the effective value is
     /// then the larger of this field and the hub's next revision.
     pub(super) next: i64,
-    /// Start revision that the client requested. The watcher gets no progress notification before the store reaches it.
-    pub(super) start_revision: i64,
     pub(super) stream: StreamIndex,
     pub(super) group: GroupIndex,
     pub(super) state: State,
@@ -53,9 +53,6 @@ pub(super) struct Variant {
 }
 
 impl Variant {
-    /// Number of different variants.
-    pub(super) const COUNT: usize = 8;
-
     /// Returns whether an event passes the filters.
     pub(super) fn wants(self, event: &Event) -> bool {
         match event.kind {
@@ -64,9 +61,22 @@ impl Variant {
         }
     }
 
-    /// Returns the number of the variant, below [`Variant::COUNT`].
+    /// Returns the number of the combination of filters, below 4.
+    pub(super) fn filters(self) -> u8 {
+        u8::from(self.no_put) | u8::from(self.no_delete) << 1
+    }
+
+    /// Returns the values of [`Variant::filters`] that let events of this kind pass.
+    pub(super) fn filters_passing(kind: EventKind) -> [u8; 2] {
+        match kind {
+            EventKind::Put => [0, 2],
+            EventKind::Delete => [0, 1],
+        }
+    }
+
+    /// Returns the number of the variant, below 8.
     pub(super) fn number(self) -> usize {
-        usize::from(self.no_put) | usize::from(self.no_delete) << 1 | usize::from(self.prev_kv) << 2
+        usize::from(self.filters()) | usize::from(self.prev_kv) << 2
     }
 }
 
