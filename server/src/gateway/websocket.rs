@@ -83,7 +83,10 @@ impl WebSocket {
         F: Future<Output = Response<ResponseBody>>,
     {
         let Ok(upgraded) = self.upgrade.await else { return };
-        let config = WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
+        let config = WebSocketConfig::default()
+            .read_buffer_size(8 << 10)
+            .max_message_size(Some(limit))
+            .max_frame_size(Some(limit));
         let socket =
             WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
         let (responses, requests) = socket.split();

@@ -78,7 +78,9 @@ impl MemoryMonitor {
         let kept = limit / if excess >= limit / 16 && is_growing { 128 } else { 32 };
         // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
         // and other connections keep allocating until then.
-        self.table.free_memory(size(if is_growing { 4 * excess } else { excess }), size(kept))
+        // Accounts can be far too high, so also close a part of the ledger: all of it at an eighth above the limit.
+        let part = self.table.memory_bytes() / 64 * size(excess * 8 * 64 / limit).min(64);
+        self.table.free_memory(if is_growing { size(4 * excess).max(part) } else { size(excess) }, size(kept))
     }
 
     /// Periodically releases this runtime thread's unused memory to the OS; never returns. The allocator does this on
