@@ -143,7 +143,9 @@ pub fn start_member(
         max_learners: config.max_learners,
         auto_repair: config.auto_repair,
         lease_checkpoints: config.feature_gates.is_on(Gate::LeaseCheckpoint),
-        log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES.min(2 * step_bytes),
+        // A start holds the log since the last flush in memory.
+        log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES
+            .min(2 * step_bytes.min(backlog_bytes as u64)),
         kept_bytes: limits::TAIL_BYTES_KEPT.min(step_bytes as usize),
         kept_entries: config.kept_entries(),
         ..NodeConfig::new(identity.cluster_id, identity.member_id, generation, rand::random())
