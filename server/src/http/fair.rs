@@ -4,7 +4,7 @@
 //! limits the bytes read each time the connection's task is polled; then the task yields to the others.
 //!
 //! Even so, polling a thousand such connections in turn would take seconds. After an expensive poll, a connection
-//! therefore joins a queue, which releases only one connection per scheduler round.
+//! therefore joins a fair queue, which releases only one connection per scheduler round.
 //!
 //! A [`Supervisor`] keeps the tasks of a connection from allocating faster than the memory is checked.
 
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crate::limits::{IS_RECLAIMING, MemoryMonitor, Usage};
+use crate::limits::{FairQueue, IS_RECLAIMING, MemoryMonitor, Usage};
 
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const POLL_BYTES_MAX: usize = 16 << 10;
@@ -28,8 +28,15 @@ const CHECK_GRACE: Duration = Duration::from_millis(3);
 thread_local! {
     /// Time until which this runtime may serve clients without a check of the memory.
     static CHECKED_UNTIL: Cell<Instant> = Cell::new(Instant::now());
-    /// Queue of this runtime's connections whose last poll was expensive. tokio's mutex serves waiters in order.
-    static EXPENSIVE: Arc<tokio::sync::Mutex<()>> = Arc::default();
+    /// Queue of this runtime's connections that are new, or whose last poll was expensive.
+    static EXPENSIVE: Arc<FairQueue> = FairQueue::for_threads(1, usize::MAX);
+}
+
+/// Waits for the scheduler round in which a connection may make an expensive poll.
+pub async fn wait_for_turn(usage: &Usage) {
+    let mut turn = EXPENSIVE.with(|queue| queue.enter_for(usage)).expect("only the connections bound it");
+    turn.started().await;
+    tokio::task::yield_now().await;
 }
 
 /// Runs the tasks of one connection. A task is polled only after a recent check of the memory, because the memory thread
@@ -87,7 +94,7 @@ impl PollBudget {
     }
 
     /// Runs the connection's task. Resets the count before each poll, and joins the queue after an expensive one.
-    pub async fn each_poll<F: Future>(&self, task: F) -> F::Output {
+    pub async fn each_poll<F: Future>(&self, usage: &Usage, task: F) -> F::Output {
         tokio::pin!(task);
         let mut has_turn = false;
         loop {
@@ -106,8 +113,7 @@ impl PollBudget {
             if let Some(output) = until_expensive.await {
                 return output;
             }
-            let _first = EXPENSIVE.with(Arc::clone).lock_owned().await;
-            tokio::task::yield_now().await;
+            wait_for_turn(usage).await;
             has_turn = true;
         }
     }
@@ -176,7 +182,8 @@ mod tests {
         let sent = vec![7; 2 * POLL_BYTES_MAX];
         let budget = PollBudget::default();
         let mut connection = FrameLimits::new(&sent[..], Default::default(), Arc::default(), budget.clone());
-        let read = budget.each_poll(async {
+        let usage = Usage::default();
+        let read = budget.each_poll(&usage, async {
             let mut read = vec![0; sent.len()];
             connection.read_exact(&mut read[..POLL_BYTES_MAX]).await.expect("memory can be read");
             assert!(!others_ran.load(Ordering::Relaxed), "the first read does not yield");

@@ -12,7 +12,7 @@ use hyper_util::server::conn::auto;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
-use super::fair::{PollBudget, Supervisor, when_woken};
+use super::fair::{PollBudget, Supervisor, wait_for_turn, when_woken};
 use super::frames::FrameLimits;
 use super::listener::Service;
 use super::router::Router;
@@ -58,6 +58,7 @@ async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Ser
     };
     match handshake {
         Ok(stream) => {
+            wait_for_turn(&usage).await;
             let client = Client::of_connection(usage, router.node().limits().unread_bytes, &stream);
             serve(stream, router.for_client(client, service.serves), stopping).await;
         }
@@ -119,7 +120,7 @@ async fn serve(stream: Stream, router: Router, mut stopping: watch::Receiver<boo
         Box::pin(router.serve_websocket()).await;
         ended
     };
-    let ended = budget.each_poll(served).await;
+    let ended = budget.each_poll(usage, served).await;
     if let Err(error) = ended {
         if error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large) {
             limited_for(Limit::HeaderBytes, usage.peer);

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 use super::context::RequestContext;
 use super::shares::{Owner, Shares};
+use super::usage::Usage;
 
 /// Fixed overhead added to the size of each write, in bytes.
 const WRITE_BYTES: usize = 2048;
@@ -126,6 +127,11 @@ impl FairQueue {
     pub fn enter(self: &Arc<Self>, key: &[u8], bytes: usize) -> Option<Turn> {
         let connection = RequestContext::with(|call| Arc::as_ptr(call.usage()).addr() as u64);
         self.enter_as(Owner::current(), connection.unwrap_or(0), key, bytes)
+    }
+
+    /// Like [`Self::enter`], for work of a connection that belongs to no call.
+    pub fn enter_for(self: &Arc<Self>, usage: &Usage) -> Option<Turn> {
+        self.enter_as(Owner::of(usage), std::ptr::from_ref(usage).addr() as u64, &[], 0)
     }
 
     fn enter_as(self: &Arc<Self>, owner: Owner, connection: u64, key: &[u8], bytes: usize) -> Option<Turn> {
