@@ -27,7 +27,10 @@ sys.path.append(str(ROOT / "sdk-python/tests"))
 from testd import Store as Store  # noqa: E402
 
 PATIENCE = 60.0
-"""Timeout of every wait, in seconds."""
+"""Timeout of a wait, in seconds."""
+
+START_PATIENCE = 300.0
+"""Timeout for the first line of a program, in seconds. Spring needs seconds of CPU time to start."""
 
 
 def _target() -> Path:
@@ -175,7 +178,8 @@ class Stage:
 
     def first(self, programs: Sequence[Program], pattern: str) -> tuple[Program, re.Match[str]]:
         """Wait for the first program that prints a matching line."""
-        until = time.monotonic() + PATIENCE
+        started = all(program.lines for program in programs)
+        until = time.monotonic() + (PATIENCE if started else START_PATIENCE)
         with self.changed:
             while True:
                 for program in programs:
