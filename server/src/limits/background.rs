@@ -10,7 +10,7 @@ use folkmoot_core::mvcc::Reader;
 use tokio::task::JoinHandle;
 
 use super::client;
-use super::context::{RequestContext, StageTimer};
+use super::context::{RequestContext, StageTimer, current_usage};
 use super::fair_queue::FairQueue;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
@@ -52,15 +52,23 @@ pub async fn in_background<T: Send + 'static>(
     };
     let turn = RequestContext::with(|call| call.turn.clone());
     let _timer = StageTimer::start(|stages| &mut stages.read);
-    let mut task = Task(tokio::task::spawn_blocking(move || {
+    let work = move || {
         // Hold the permits until the work finishes, even if the caller is dropped first.
         let _held = (call_permit, permit, turn);
         work()
-    }));
-    match (&mut task.0).await {
+    };
+    // A busy runtime drops the calls of a closed connection late. Their queued work must not allocate meanwhile.
+    let usage = current_usage();
+    match blocking(move || if usage.is_closing() { Err(work) } else { Ok(work()) }).await {
         Ok(value) => value,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+        // Only work that must outlive its connection is polled again.
+        Err(work) => blocking(work).await,
     }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let mut task = Task(tokio::task::spawn_blocking(work));
+    (&mut task.0).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 /// Like [`in_background`], for reads of the store: a running read also stops early when the caller is dropped.
