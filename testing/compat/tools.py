@@ -400,7 +400,13 @@ def prepare(folder, server, programs):
     with contextlib.ExitStack() as stack:
         store = Store(stack, [*server, "--data-dir=stopped"], folder)
         save = [folder / "etcdctl", "--endpoints", store.names["plain"], "snapshot", "save", "s.db"]
-        subprocess.run(save, cwd=folder, check=True, capture_output=True)
+        status, until = [folder / "etcdutl", "snapshot", "status", "-w=json", "s.db"], time.monotonic() + 60
+        # etcd stores its storage version only some time after it starts to serve.
+        while True:
+            subprocess.run(save, cwd=folder, check=True, capture_output=True)
+            if json.loads(subprocess.check_output(status, cwd=folder, stderr=subprocess.DEVNULL))["version"]:
+                break
+            assert time.monotonic() < until, "the snapshot has no storage version"
     return folder
 
 
