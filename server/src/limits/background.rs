@@ -7,11 +7,14 @@ use bytes::Bytes;
 use folkmoot_core::env::{Engine, EngineError, EngineUsage, Family, ScanStep, WriteBatch};
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::client;
-use super::context::{RequestContext, StageTimer, current_usage};
+use super::context::{RequestContext, StageTimer};
 use super::fair_queue::FairQueue;
+
+/// Maximum number of short pieces of work that one runtime passes to its threads at a time.
+const SHORT_WORK_MAX: usize = 4 * limits::SHORT_WORK_THREADS;
 
 /// Expected duration of a piece of work. Short work never waits behind long work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,43 +35,33 @@ impl WorkLength {
 thread_local! {
     /// Limits how many of this runtime's blocking threads run long work, so that some stay free for short work.
     static LONG_WORK: Arc<FairQueue> = FairQueue::for_threads(limits::LONG_WORK_THREADS, usize::MAX);
+    /// Keeps the queue of the threads short. It has no shares, and its work would allocate faster than the memory is
+    /// checked.
+    static SHORT_WORK: Arc<FairQueue> = FairQueue::for_threads(SHORT_WORK_MAX, usize::MAX);
 }
 
-/// Runs work on a blocking thread and waits for the result. Work that has not started when the caller
-/// is dropped never runs.
+/// Runs work on a blocking thread and waits for the result. Owners take turns. Work that has not started when the
+/// caller is dropped never runs.
 pub async fn in_background<T: Send + 'static>(
     length: WorkLength,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let call_permit = client::permit(length).await;
-    let permit = match length {
-        WorkLength::Short => None,
-        WorkLength::Long => {
-            let mut turn =
-                LONG_WORK.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
-            turn.started().await;
-            Some(turn)
-        }
-    };
-    let turn = RequestContext::with(|call| call.turn.clone());
+    let held = (client::permit(length).await, RequestContext::with(|call| call.turn.clone()));
+    let queue = if length == WorkLength::Long { &LONG_WORK } else { &SHORT_WORK };
+    let mut turn = queue.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
     let _timer = StageTimer::start(|stages| &mut stages.read);
-    let work = move || {
-        // Hold the permits until the work finishes, even if the caller is dropped first.
-        let _held = (call_permit, permit, turn);
-        work()
+    let is_queued = turn.is_queued();
+    let run = async move {
+        turn.started().await;
+        let thread = tokio::task::spawn_blocking(move || {
+            // Hold the permits until the work finishes, even if the caller is dropped first.
+            let _held = (held, turn);
+            work()
+        });
+        Task(thread).result().await
     };
-    // A busy runtime drops the calls of a closed connection late. Their queued work must not allocate meanwhile.
-    let usage = current_usage();
-    match blocking(move || if usage.is_closing() { Err(work) } else { Ok(work()) }).await {
-        Ok(value) => value,
-        // Only work that must outlive its connection is polled again.
-        Err(work) => blocking(work).await,
-    }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let mut task = Task(tokio::task::spawn_blocking(work));
-    (&mut task.0).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    // The turn belongs to a task, because a response is not polled while its client does not read.
+    if is_queued { Task(tokio::spawn(run)).result().await } else { run.await }
 }
 
 /// Like [`in_background`], for reads of the store: a running read also stops early when the caller is dropped.
@@ -116,7 +109,19 @@ impl<T: Send + 'static> Drop for DropInBackground<T> {
     }
 }
 
+/// Aborts its task when it is dropped.
 struct Task<T>(JoinHandle<T>);
+
+impl<T> Task<T> {
+    async fn result(mut self) -> T {
+        match (&mut self.0).await.map_err(JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime shuts down, and drops the caller too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+}
 
 impl<T> Drop for Task<T> {
     fn drop(&mut self) {
@@ -172,6 +177,8 @@ impl Engine for CancellableEngine {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::Relaxed;
     use std::sync::mpsc;
 
     use folkmoot_core::env::MemoryEngine;
@@ -179,6 +186,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::limits::{Client, call_of_stream};
 
     #[test]
     fn queued_work_of_a_cancelled_call_never_runs() {
@@ -217,6 +225,31 @@ mod tests {
         for work in long {
             assert!(work.await.is_err());
         }
+    }
+
+    #[test]
+    fn short_work_overtakes_a_flood_whose_responses_are_not_read() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let (gate, count) = (Arc::new(parking_lot::Mutex::new(())), Arc::new(AtomicUsize::new(0)));
+            let start = |host: u8| {
+                let (gate, count) = (Arc::clone(&gate), Arc::clone(&count));
+                let work = in_background(WorkLength::Short, move || {
+                    drop(gate.lock());
+                    count.fetch_add(1, Relaxed)
+                });
+                let client = Client::new(Some(([10, 0, 0, host], 1).into()));
+                let mut call = Box::pin(call_of_stream(Some(client), work));
+                assert!(call.as_mut().now_or_never().is_none());
+                call
+            };
+            let (_flood, other) = {
+                let _closed = gate.lock();
+                ((0..200).map(|_| start(1)).collect::<Vec<_>>(), start(2))
+            };
+            let ahead = other.await;
+            assert!(ahead <= 2 * SHORT_WORK_MAX, "{ahead}");
+        });
     }
 
     #[tokio::test]
