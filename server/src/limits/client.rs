@@ -93,10 +93,8 @@ impl Client {
     }
 
     /// Takes a permit for a stream that holds its list in memory.
-    pub async fn list_permit(&self) -> CallPermit {
-        let permit =
-            Arc::clone(&self.list_permits).acquire_owned().await.expect("the semaphore is never closed");
-        Arc::new((permit, self.usage.charge(LONG_CALL_BYTES)))
+    pub async fn list_permit(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.list_permits).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Lets other connections run before an expensive step. Only one of this connection's calls proceeds per scheduler

@@ -12,7 +12,9 @@ use std::time::Instant;
 use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::limits::{RESPONSE_BYTES_MAX, RESPONSE_KEY_BYTES};
 use folkmoot_core::mvcc::request::sort_target;
-use folkmoot_core::mvcc::{Compare, RangeRequest, RangeResponse, Reader, RequestOp, TxnRequest, TxnResponse};
+use folkmoot_core::mvcc::{
+    Compare, Listing, RangeRequest, RangeResponse, Reader, RequestOp, TxnRequest, TxnResponse,
+};
 use tonic::Status;
 
 use crate::limits::{Client, Limit, WorkLength, exceeded, read_in_background};
@@ -27,6 +29,8 @@ pub use stream::range_stream;
 const LIGHT_KEYS_MAX: usize = 256;
 /// Maximum total value size, in bytes, of a read that runs directly on the runtime, or without a turn for memory.
 pub const LIGHT_BYTES_MAX: usize = 4 << 20;
+/// Memory that a sort by value takes for excerpts of the values.
+const VALUE_SORT_BYTES: usize = 8 << 20;
 
 /// Reads a range.
 pub async fn range(node: &NodeHandle, request: RangeRequest) -> Result<RangeResponse, CallError> {
@@ -54,17 +58,24 @@ async fn admit(node: &NodeHandle, request: &RangeRequest) -> WorkLength {
         _ if is_past => usize::MAX,
         _ => key_count,
     };
-    if WorkLength::of_walk(listed_count) == WorkLength::Long {
-        node.budgets()
-            .large_response(listed_count.saturating_mul(RESPONSE_KEY_BYTES).min(RESPONSE_BYTES_MAX))
-            .await;
-    }
     // Sorting by value reads all values.
-    if is_past || request.sort_target == sort_target::VALUE {
-        WorkLength::Long
-    } else {
-        WorkLength::of_walk(key_count)
+    let sorts_values = request.sort_target == sort_target::VALUE;
+    if sorts_values || WorkLength::of_walk(listed_count) == WorkLength::Long {
+        let bytes = listed_count.saturating_mul(RESPONSE_KEY_BYTES).min(RESPONSE_BYTES_MAX);
+        node.budgets().large_response(bytes + if sorts_values { VALUE_SORT_BYTES } else { 0 }).await;
     }
+    if is_past || sorts_values { WorkLength::Long } else { WorkLength::of_walk(key_count) }
+}
+
+/// Returns the memory that `listing` takes beside the index. A list of a past revision has its own copies of the keys.
+fn listing_bytes(request: &RangeRequest, listing: &Listing) -> usize {
+    let (has_copies, mut bytes) = ((1..listing.revision).contains(&request.revision), 0);
+    if has_copies || !request.is_in_key_order() {
+        listing.each_record(&mut |_, [key_bytes, _]| {
+            bytes += if has_copies { RESPONSE_KEY_BYTES + key_bytes } else { RESPONSE_KEY_BYTES / 2 };
+        });
+    }
+    bytes
 }
 
 /// Response to a range request.
@@ -109,7 +120,7 @@ fn read(
     reader: &Reader,
     request: &RangeRequest,
 ) -> Result<RangeOutput<RangeResponse, SizedListing>, Failure> {
-    let whole = match reader.list(request)?.map(SizedListing::new) {
+    let whole = match reader.list(request)?.map(|listing| SizedListing::new(request, listing)) {
         Some(listing) if listing.is_long() => return Ok(RangeOutput::Pieces(listing)),
         Some(listing) => listing.whole(reader),
         None => reader.range(request),

@@ -5,13 +5,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use folkmoot_core::codec;
 use folkmoot_core::error::Failure;
 use folkmoot_core::limits::RESPONSE_KEY_BYTES;
-use folkmoot_core::mvcc::{Listing, RangeResponse, Reader};
+use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse, Reader};
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
 use prost::Message as _;
 use tonic::Status;
 
-use crate::limits::{DropInBackground, OngoingCall, WorkLength, read_in_background};
+use super::listing_bytes;
+use crate::limits::{Charge, DropInBackground, OngoingCall, WorkLength, current_usage, read_in_background};
 use crate::member::NodeHandle;
 use crate::wire::{PREFIX_BYTES, Pieces};
 
@@ -25,17 +26,18 @@ pub struct SizedListing {
     listing: Listing,
     records_bytes: usize,
     record_count: usize,
+    memory_bytes: usize,
 }
 
 impl SizedListing {
     /// Measures the records of a listing.
-    pub fn new(listing: Listing) -> Self {
+    pub fn new(request: &RangeRequest, listing: Listing) -> Self {
         let (mut records_bytes, mut record_count) = (0, 0);
         listing.each_record(&mut |kv, bytes| {
             records_bytes += codec::kv::record_wire_bytes(kv, bytes);
             record_count += 1;
         });
-        Self { listing, records_bytes, record_count }
+        Self { memory_bytes: listing_bytes(request, &listing), listing, records_bytes, record_count }
     }
 
     /// Returns whether to send the response in pieces.
@@ -75,7 +77,8 @@ impl SizedListing {
         // A `BytesMut` grows as needed.
         head.encode(&mut first).expect("the buffer has room");
 
-        let rest = Remainder { node: node.clone(), call: OngoingCall::current(), listing, records_bytes };
+        let (call, charge) = (OngoingCall::current(), current_usage().charge(self.memory_bytes));
+        let rest = Remainder { node: node.clone(), call, listing, charge, records_bytes };
         Ok(Box::pin(iter([Ok(first.freeze())]).chain(try_unfold(rest, Remainder::next))))
     }
 }
@@ -84,13 +87,14 @@ struct Remainder {
     node: NodeHandle,
     call: OngoingCall,
     listing: DropInBackground<Listing>,
+    charge: Charge,
     /// Bytes still to be sent, out of the total declared in the length prefix.
     records_bytes: usize,
 }
 
 impl Remainder {
     async fn next(self) -> Result<Option<(Bytes, Self)>, Status> {
-        let Self { node, call, mut listing, records_bytes } = self;
+        let Self { node, call, mut listing, charge, records_bytes } = self;
         let read = read_in_background(WorkLength::Short, node.reader(), move |reader| {
             let piece = encode_next(&mut listing, reader);
             (listing, piece)
@@ -101,7 +105,7 @@ impl Remainder {
         match records_bytes.checked_sub(piece.len()) {
             Some(0) if piece.is_empty() => Ok(None),
             Some(records_bytes) if !piece.is_empty() => {
-                Ok(Some((piece, Self { node, call, listing, records_bytes })))
+                Ok(Some((piece, Self { node, call, listing, charge, records_bytes })))
             }
             _ => {
                 tracing::error!("value size does not match its key record, aborted the response");

@@ -3,15 +3,19 @@
 //! All parts are read at the same revision. A part is read only after the client has consumed the previous one.
 
 use folkmoot_core::codec;
+use folkmoot_core::limits::RESPONSE_KEY_BYTES;
 use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse};
 use folkmoot_core::types::KeyValue;
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::{iter, unfold};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::pieces::PIECE_BYTES;
-use super::{admit, is_past};
-use crate::limits::{CallPermit, Client, DropInBackground, WorkLength, call_of_stream, read_in_background};
+use super::{admit, is_past, listing_bytes};
+use crate::limits::{
+    Charge, Client, DropInBackground, WorkLength, call_of_stream, current_usage, read_in_background,
+};
 use crate::member::NodeHandle;
 use crate::wire::{ResponseStream, status};
 
@@ -25,20 +29,28 @@ pub async fn range_stream(
 ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
     // A read at a past revision, or one not sorted by key, keeps its whole result list in memory, so it needs a permit.
     let is_past = is_past(&node, &request);
-    let held = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
+    let permit = match Client::current().filter(|_| is_past || !request.is_in_key_order()) {
         Some(client) => Some(client.list_permit().await),
         None => None,
     };
     let length = admit(&node, &request).await;
     let read = read_in_background(length, node.reader(), move |reader| match reader.list(&request)? {
-        Some(listing) => Ok(Ok(listing)),
-        None => reader.range(&request).map(Err),
+        Some(listing) => Ok((listing_bytes(&request, &listing), Ok(listing))),
+        None => reader.range(&request).map(|response| {
+            let record_bytes = |kv: &KeyValue| RESPONSE_KEY_BYTES + kv.key.len() + kv.value.len();
+            (response.kvs.iter().map(record_bytes).sum(), Err(response))
+        }),
     });
-    match read.await.map_err(|failure| status(node.failed(failure)))? {
-        Ok(listing) => Ok(listed(node, listing, held)),
-        Err(response) => Ok(split(node, response, held)),
-    }
+    let (bytes, list) = read.await.map_err(|failure| status(node.failed(failure)))?;
+    let held = (permit, current_usage().charge(bytes));
+    Ok(match list {
+        Ok(listing) => listed(node, listing, held),
+        Err(response) => split(node, response, held),
+    })
 }
+
+/// The permit and the charge for a list, which last as long as its stream.
+type Held = (Option<OwnedSemaphorePermit>, Charge);
 
 /// Part size, in bytes, for a client with many unread responses. Small parts limit memory use even with thousands of
 /// streams. Pausing the streams instead could deadlock a client that reads them one after another.
@@ -51,11 +63,7 @@ fn part_bytes(node: &NodeHandle) -> usize {
     node.settings().config.max_request_bytes.min(bytes)
 }
 
-fn listed(
-    node: NodeHandle,
-    listing: Listing,
-    held: Option<CallPermit>,
-) -> ResponseStream<pb::RangeStreamResponse> {
+fn listed(node: NodeHandle, listing: Listing, held: Held) -> ResponseStream<pb::RangeStreamResponse> {
     Box::pin(unfold(Some((node, DropInBackground::new(listing), held)), |state| async move {
         let (node, mut listing, held) = state?;
         let bytes_max = part_bytes(&node);
@@ -78,11 +86,7 @@ fn listed(
 }
 
 /// Splits a response that had to be read in full into parts.
-fn split(
-    node: NodeHandle,
-    response: RangeResponse,
-    held: Option<CallPermit>,
-) -> ResponseStream<pb::RangeStreamResponse> {
+fn split(node: NodeHandle, response: RangeResponse, held: Held) -> ResponseStream<pb::RangeStreamResponse> {
     let bytes_max = part_bytes(&node);
     let RangeResponse { revision, kvs, more, count } = response;
     let mut left = kvs.into_iter().peekable();
