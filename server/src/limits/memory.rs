@@ -74,12 +74,17 @@ impl MemoryMonitor {
         let limit = self.table.limits.memory_bytes;
         limited(Limit::Memory);
         // The store alone may exceed the limit, so let clients keep a small share of memory. Shrink that share only if
-        // the process risks being killed, that is, if it is far over the limit and still growing.
-        let kept = limit / if excess >= limit / 16 && is_growing { 128 } else { 32 };
+        // the process risks being killed, that is, if it is far over the limit and still growing. The last step is for
+        // small accounts that keep much alive, as a stalled stream does with keys that were deleted.
+        let kept = match excess * 16 / limit {
+            2.. if is_growing => limit / 2048,
+            1 if is_growing => limit / 128,
+            _ => limit / 32,
+        };
         // While memory is growing, free more than the excess: a connection closes only when its task is next polled,
         // and other connections keep allocating until then.
-        // Accounts can be far too high, so also close a part of the ledger: all of it at an eighth above the limit.
-        let part = self.table.memory_bytes() / 64 * size(excess * 8 * 64 / limit).min(64);
+        // Accounts can be far too high, so also close a part of the ledger: all of it at a 16th above the limit.
+        let part = self.table.memory_bytes() / 64 * size(excess * 16 * 64 / limit).min(64);
         self.table.free_memory(if is_growing { size(4 * excess).max(part) } else { size(excess) }, size(kept))
     }
 
