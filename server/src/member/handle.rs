@@ -53,6 +53,8 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<Metrics>,
     pub(super) storage: StorageHandle,
     pub(super) hub: HubHandle,
+    /// Bytes of events that may wait for the hub before new writes wait.
+    pub(super) hub_backlog_bytes_max: usize,
     pub(super) wake_queues: Vec<Arc<WakeQueue>>,
     pub(super) budgets: Budgets,
     pub(super) inbox: Arc<Inbox>,
@@ -342,7 +344,7 @@ impl NodeHandle {
             limited(Limit::PendingRequests);
             return Err(Error::TooManyRequests.into());
         };
-        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.limits().backlog_bytes();
+        let hub_is_behind = || self.shared.hub.backlog_bytes() > self.shared.hub_backlog_bytes_max;
         if turn.is_queued() || hub_is_behind() {
             let started = async {
                 turn.started().await;
