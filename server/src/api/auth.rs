@@ -17,10 +17,10 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
 
-use super::Answer;
 use super::checks::caller_of;
+use super::{Answer, auth_size};
 use crate::auth::{Decision, NewToken, Secret};
-use crate::limits::Client;
+use crate::limits::{Client, despite_cancellation};
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
 
@@ -37,10 +37,29 @@ impl Auth {
 
     /// Proposes a change and returns the header of its response.
     async fn change(&self, caller: &Caller, command: Command) -> Result<Option<pb::ResponseHeader>, Status> {
-        match self.node.propose(caller, command).await.map_err(status)? {
+        let reply = match self.node.authenticator().load().check(caller, &Call::Administer) {
+            Ok(()) => self.propose_within_memory(caller, command).await,
+            // Applying denies this change. It must not delay those of others.
+            Err(_) => self.node.propose(caller, command).await,
+        };
+        match reply.map_err(status)? {
             Reply::Auth { revision } => Ok(self.node.header(revision)),
             other => unreachable!("unexpected reply to a change of users or roles: {other:?}"),
         }
+    }
+
+    /// Proposes one change at a time, so that each is checked against the result of those before it.
+    async fn propose_within_memory(&self, caller: &Caller, command: Command) -> Result<Reply, CallError> {
+        let (node, caller) = (self.node.clone(), caller.clone());
+        despite_cancellation(async move {
+            let alone =
+                tokio::time::timeout(node.settings().request_timeout, node.budgets().auth_change.lock());
+            let _alone = alone.await.map_err(|_| Error::TooManyRequests)?;
+            let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
+            auth_size::check(&node.authenticator().load(), &command, memory_bytes)?;
+            node.propose(&caller, command).await
+        })
+        .await
     }
 
     /// Checks that the caller is authorized for the call, and returns the current auth state.

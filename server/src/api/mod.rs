@@ -1,9 +1,10 @@
 //! The gRPC services of the etcd v3 API, one file each.
 //!
-//! A service checks a request, converts it, passes it to [`crate::node::NodeHandle`] and converts the result back. It
+//! A service checks a request, converts it, passes it to [`crate::member::NodeHandle`] and converts the result back. It
 //! keeps no state between calls and contains no state machine logic.
 
 mod auth;
+mod auth_size;
 mod checks;
 mod cluster;
 mod election;

@@ -58,6 +58,8 @@ pub struct Budgets {
     pub copies: Copies,
     /// Held while a call reads or rewrites the whole store.
     pub whole_store: Arc<Mutex<()>>,
+    /// Held while a change of users or roles is checked and applied.
+    pub auth_change: Mutex<()>,
 }
 
 impl Budgets {
@@ -77,6 +79,7 @@ impl Budgets {
             connections,
             copies: Copies::default(),
             whole_store: Arc::default(),
+            auth_change: Mutex::default(),
         }
     }
 

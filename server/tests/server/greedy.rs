@@ -1,16 +1,19 @@
 //! Memory cost of clients that request a lot of data and never read it.
 
-use crate::common::{bytes, put_request};
+use crate::auth::cheap_hashes;
+use crate::common::{TestServer, bytes, put_request, with_long_request_timeout};
 use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
 use folkmoot_core::limits::SNAPSHOT_COPIES_MAX;
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::future::{join_all, try_join_all};
+use pb::auth_client::AuthClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request as Op;
 use prost::Message as _;
 use rustix::process::Signal;
-use tonic::transport::Endpoint;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
 
 const LIMIT_BYTES: usize = 256 << 20;
 const VALUES: usize = 64;
@@ -197,4 +200,75 @@ async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
     while kv.put(put_request("new", "")).await.is_err() {}
     process.signal(Signal::KILL);
     process.wait();
+}
+
+/// The ways in which small or repeated changes multiply the memory of users and roles.
+#[derive(Clone, Copy, Debug)]
+enum Growth {
+    RoleNames,
+    Permissions,
+    PasswordHashes,
+    /// Each user stores the name of its role.
+    Holders,
+    /// Each set of roles stores their ranges.
+    RoleSets,
+}
+
+impl Growth {
+    /// Makes the change with this number, which takes about a megabyte.
+    async fn step(self, mut auth: AuthClient<Channel>, number: usize) -> Result<(), Status> {
+        let (name, long) = (number.to_string(), "x".repeat(VALUE_BYTES));
+        let user = pb::AuthUserAddRequest { name: name.clone(), ..Default::default() };
+        let grant = |role: &str| pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.into() };
+        match self {
+            Self::RoleNames => drop(auth.role_add(pb::AuthRoleAddRequest { name: name + &long }).await?),
+            Self::Permissions => {
+                drop(auth.role_grant_permission(permission(&name, &(name.clone() + &long))).await?)
+            }
+            Self::PasswordHashes => {
+                auth.user_add(user).await?;
+                let change =
+                    pb::AuthUserChangePasswordRequest { name, hashed_password: long, ..Default::default() };
+                auth.user_change_password(change).await?;
+            }
+            Self::Holders => {
+                auth.user_add(user).await?;
+                auth.user_grant_role(grant(&long)).await?;
+            }
+            Self::RoleSets => {
+                auth.user_add(user).await?;
+                auth.user_grant_role(grant(&name)).await?;
+                auth.user_grant_role(grant("shared")).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn permission(role: &str, key: &str) -> pb::AuthRoleGrantPermissionRequest {
+    let perm = folkmoot_proto::authpb::Permission { perm_type: 2, key: bytes(key), ..Default::default() };
+    pb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(perm) }
+}
+
+#[tokio::test]
+async fn users_and_roles_cannot_fill_the_memory() {
+    const STEPS: usize = 48;
+    use Growth::*;
+    for growth in [RoleNames, Permissions, PasswordHashes, Holders, RoleSets] {
+        let server = TestServer::start_with(|config| {
+            cheap_hashes(config);
+            with_long_request_timeout(config);
+            config.limits.memory_bytes = 1 << 30;
+        });
+        let (mut auth, long) = (server.auth().await, "x".repeat(VALUE_BYTES));
+        for name in (0..STEPS).map(|number| number.to_string()).chain(["shared".into(), long.clone()]) {
+            auth.role_add(pb::AuthRoleAddRequest { name }).await.unwrap();
+        }
+        auth.role_grant_permission(permission("shared", &long)).await.unwrap();
+        let results = join_all((0..STEPS).map(|number| growth.step(auth.clone(), number))).await;
+        let refusals: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+        assert!((1..STEPS).contains(&refusals.len()), "{growth:?}: {} refusals", refusals.len());
+        assert!(refusals.iter().all(|one| one.message().contains("--max-memory-bytes")), "{refusals:?}");
+        auth.role_delete(pb::AuthRoleDeleteRequest { role: "shared".into() }).await.unwrap();
+    }
 }
