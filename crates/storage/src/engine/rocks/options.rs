@@ -77,6 +77,10 @@ pub(super) fn family(
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
+        // The top level has one key for each partition, and each scan holds that of every file in level 0. With the
+        // default partitions of 4 KiB and long keys, it is half of a file. Pinned, it would grow with the history.
+        table.set_metadata_block_size(512 << 10);
+        table.set_pin_top_level_index_and_filter(false);
     }
     table.set_format_version(5);
     // No bloom filters. The `rev` family's keys are dense, so lookups rarely miss. The `idx` family is read by seeking
@@ -102,15 +106,17 @@ pub(super) fn family(
     // Full buffers stay in memory while flushes lag. A small cache indicates a machine that cannot afford many.
     let write_buffers = if engine.block_cache_bytes < 64 * MIB { 2 } else { 4 };
     let step_bytes = DiskSpace::step_bytes(path);
+    let mut file_bytes = if family == Family::Rev { 64 * MIB } else { 16 * MIB } as u64;
     if DiskSpace::of(path).is_ok_and(|space| (1..LARGE_DISK_BYTES).contains(&space.size_bytes)) {
         // A compaction frees its input only at its end, so its output must fit into the reserve of a full disk.
         options.set_max_bytes_for_level_base(step_bytes);
         options.set_max_compaction_bytes(2 * step_bytes);
-        options.set_target_file_size_base(step_bytes / 2);
+        file_bytes = file_bytes.min(step_bytes / 2);
         // One compaction may take all files of level 0.
         options.set_level_zero_slowdown_writes_trigger(10);
         options.set_level_zero_stop_writes_trigger(12);
     }
+    options.set_target_file_size_base(file_bytes);
     options.set_write_buffer_size(write_buffer_bytes.min(step_bytes as usize / 2));
     options.set_max_write_buffer_number(write_buffers);
     match family {
@@ -118,6 +124,8 @@ pub(super) fn family(
         // not change the files. The Rust bindings have no method for this option.
         Family::Rev => options
             .get_options_from_string("block_based_table_factory={index_block_search_type=kInterpolation}"),
-        _ => Ok(options),
+        // The index of a file is built in memory, so it must count towards the size. Long keys that compress well make
+        // it far larger than the rows.
+        _ => options.get_options_from_string("target_file_size_is_upper_bound=true"),
     }
 }

@@ -39,6 +39,23 @@ fn a_checkpoint_has_everything_written_before_it_and_nothing_after() {
 }
 
 #[test]
+fn the_memory_does_not_grow_with_the_history_of_long_keys() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let engine = open(dir.path());
+    // Two versions of a key differ only at the end, so the index cannot shorten them.
+    for _ in 0..1000 {
+        let mut key = vec![0; 16 << 10];
+        rand::fill(&mut key[..]);
+        for version in [b"1", b"2"] {
+            put(&engine, Family::Idx, &[&key[..], version].concat(), b"");
+        }
+    }
+    engine.compact_all().expect("compact");
+    engine.scan(Family::Idx, &[], None, &mut |_, _| ScanStep::Next).expect("scan");
+    assert!(engine.memory_bytes() < 4 << 20, "{} bytes", engine.memory_bytes());
+}
+
+#[test]
 fn a_second_engine_on_the_same_directory_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     let _engine = open(dir.path());
