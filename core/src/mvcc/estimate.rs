@@ -50,15 +50,6 @@ impl Reader {
         self.shared.state.read().tree.get(key).is_some()
     }
 
-    /// Returns whether any branch of a transaction of bounded depth puts a key that does not exist now.
-    pub fn may_add_key(&self, txn: &TxnRequest) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|op| match op {
-            RequestOp::Put(put) => !self.has_key(&put.key),
-            RequestOp::Txn(inner) => self.may_add_key(inner),
-            _ => false,
-        })
-    }
-
     /// Returns the bytes of stored data that applying a put would read or rewrite now.
     pub fn put_work_bytes(&self, put: &PutRequest) -> usize {
         if !put.ignore_value && !put.prev_kv {

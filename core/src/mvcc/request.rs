@@ -229,6 +229,17 @@ pub struct TxnRequest {
     pub failure: Vec<RequestOp>,
 }
 
+impl TxnRequest {
+    /// Returns whether any branch puts a key that matches. The depth of the transaction must be bounded.
+    pub fn puts_any(&self, matches: &impl Fn(&[u8]) -> bool) -> bool {
+        self.success.iter().chain(&self.failure).any(|op| match op {
+            RequestOp::Put(put) => matches(&put.key),
+            RequestOp::Txn(inner) => inner.puts_any(matches),
+            _ => false,
+        })
+    }
+}
+
 /// Response to one operation of a transaction. The variant matches that of the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ResponseOp {

@@ -101,6 +101,11 @@ impl ClientLimits {
         (self.memory_bytes / 16).clamp(16 << 20, folkmoot_core::limits::UNSTORED_BYTES_MAX as u64) as usize
     }
 
+    /// Returns the largest size of a key that may be written. RocksDB's memory is a large multiple of its longest keys.
+    pub(crate) fn key_bytes(&self) -> usize {
+        usize::try_from(self.memory_bytes >> 14).unwrap_or(usize::MAX).max(16 << 10)
+    }
+
     /// Checks that each limit is in the range in which a member can work.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         const ANY: usize = usize::MAX;

@@ -59,6 +59,8 @@ limits! {
     Pings = "pings" "--grpc-keepalive-min-time",
     /// Size of a request.
     RequestBytes = "request_bytes" "--max-request-bytes",
+    /// Size of a key.
+    KeyBytes = "key_bytes" "--max-memory-bytes",
     /// Operations of a transaction.
     TxnOps = "txn_ops" "--max-txn-ops",
     /// Levels of nested transactions.

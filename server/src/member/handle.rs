@@ -333,6 +333,11 @@ impl NodeHandle {
             limited(Limit::RequestBytes);
             return Err(Error::RequestTooLarge.into());
         }
+        let key_bytes_max = self.limits().key_bytes();
+        if command.body.len() > key_bytes_max && puts_any(command, &|key| key.len() > key_bytes_max) {
+            limited(Limit::KeyBytes);
+            return Err(CallError::KeyTooLong(key_bytes_max));
+        }
         // Reject anonymous commands now. They would be denied at apply time, but only after every member had written
         // them to disk.
         if *caller == Caller::Anonymous && command.kind != Kind::Login && self.authenticator().is_enabled() {
@@ -359,21 +364,15 @@ impl NodeHandle {
                 return Err(Error::TooManyRequests.into());
             }
         }
-        if self.status().memory_low() && self.adds_key_or_lease(command) {
+        if self.status().memory_low()
+            && (command.kind == Kind::LeaseGrant || puts_any(command, &|key| !self.reader().has_key(key)))
+        {
             return Err(exceeded(
                 Limit::Memory,
                 usize::try_from(self.limits().memory_bytes).unwrap_or(usize::MAX),
             ));
         }
         Ok(Some(turn))
-    }
-
-    fn adds_key_or_lease(&self, command: &Command) -> bool {
-        match command.kind {
-            Kind::Put => decode_put(command.body.clone()).is_ok_and(|put| !self.reader().has_key(&put.key)),
-            Kind::Txn => decode_txn(command.body.clone()).is_ok_and(|txn| self.reader().may_add_key(&txn)),
-            kind => kind == Kind::LeaseGrant,
-        }
     }
 
     fn has_quotas(&self) -> bool {
@@ -541,4 +540,13 @@ fn in_time(result: Result<Reply, WaitEnd>) -> Result<Reply, CallError> {
         WaitEnd::Failed(error) => CallError::Request(error),
         WaitEnd::Expired => CallError::Request(Error::Timeout),
     })
+}
+
+/// Returns whether any branch of a command puts a key that matches.
+fn puts_any(command: &Command, matches: &impl Fn(&[u8]) -> bool) -> bool {
+    match command.kind {
+        Kind::Put => decode_put(command.body.clone()).is_ok_and(|put| matches(&put.key)),
+        Kind::Txn => decode_txn(command.body.clone()).is_ok_and(|txn| txn.puts_any(matches)),
+        _ => false,
+    }
 }

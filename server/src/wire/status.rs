@@ -15,6 +15,8 @@ pub enum CallError {
     DeadlineExceeded,
     /// The request was rejected for exceeding a Folkmoot-specific limit. Holds its flag and its configured value.
     Limited(&'static str, usize),
+    /// The write was rejected because a key is longer than this many bytes.
+    KeyTooLong(usize),
     /// The write was rejected because it would exceed this quota.
     OverQuota(Arc<Quota>),
 }
@@ -33,6 +35,9 @@ pub fn status(error: impl Into<CallError>) -> Status {
         CallError::OverQuota(quota) => Status::resource_exhausted(format!(
             "folkmoot: write exceeds the quota of a prefix, delete keys below it or raise the quota: \
              --prefix-quotas={quota}"
+        )),
+        CallError::KeyTooLong(max) => Status::invalid_argument(format!(
+            "folkmoot: key is too long, move data into the value or raise --max-memory-bytes; max_bytes={max}"
         )),
         CallError::Limited(flag, value) => Status::resource_exhausted(format!(
             "folkmoot: request exceeds a limit of the member, use less or raise it: {flag}={value}"

@@ -5,6 +5,8 @@ use crate::common::{TestServer, bytes, put_request, with_long_request_timeout};
 use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
 use folkmoot_core::limits::SNAPSHOT_COPIES_MAX;
 use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::v3electionpb::{CampaignRequest, election_client::ElectionClient};
+use folkmoot_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use futures_util::future::{join_all, try_join_all};
 use pb::auth_client::AuthClient;
 use pb::lease_client::LeaseClient;
@@ -182,9 +184,9 @@ async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
     let mut kv = process.kv().await;
-    let (put, mut count) = (|number| put_request(&format!("k{number}{}", "x".repeat(200_000)), ""), 0);
+    let (put, mut count) = (|number| put_request(&format!("k{number}{}", "x".repeat(16_000)), ""), 0);
     let refusal = loop {
-        assert!(count * 200_000 < LIMIT_BYTES, "no key was refused");
+        assert!(count * 16_000 < LIMIT_BYTES, "no key was refused");
         match kv.put(put(count)).await {
             Ok(_) => count += 1,
             Err(refusal) => break refusal,
@@ -198,6 +200,32 @@ async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
     let some = pb::DeleteRangeRequest { key: bytes("k1"), range_end: bytes("l"), prev_kv: false };
     kv.delete_range(some).await.unwrap();
     while kv.put(put_request("new", "")).await.is_err() {}
+    process.signal(Signal::KILL);
+    process.wait();
+}
+
+#[tokio::test]
+async fn every_write_of_a_key_that_is_too_long_for_the_memory_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, (1 << 30).to_string())]);
+    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    LeaseClient::new(channel.clone()).lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
+    let (longest, long) = ("x".repeat(64 << 10), "x".repeat((64 << 10) + 1));
+    let otherwise = txn_of([Op::RequestPut(put_request(&long, ""))]).success;
+    let nested = txn_of([Op::RequestTxn(pb::TxnRequest { failure: otherwise, ..Default::default() })]);
+    let lock = LockRequest { name: bytes(&long), lease: 1 };
+    let campaign = CampaignRequest { name: bytes(&long), lease: 1, ..Default::default() };
+    for refusal in [
+        kv.put(put_request(&long, "")).await.unwrap_err(),
+        kv.txn(nested).await.unwrap_err(),
+        LockClient::new(channel.clone()).lock(lock).await.unwrap_err(),
+        ElectionClient::new(channel).campaign(campaign).await.unwrap_err(),
+    ] {
+        assert!(refusal.message().contains("max_bytes=65536"), "{refusal}");
+    }
+    kv.put(put_request(&longest, &long)).await.unwrap();
+    kv.delete_range(pb::DeleteRangeRequest { key: bytes(&long), ..Default::default() }).await.unwrap();
     process.signal(Signal::KILL);
     process.wait();
 }
