@@ -191,7 +191,10 @@ func (g generator) attack(ctx context.Context, s scenario, member *server, seen 
 	client := connectUntil(ctx, member.endpoint)
 	defer client.Close()
 	var tokens map[string]string
-	err := s.state.store(storing, client)
+	err := s.churn.run(storing, client)
+	if err == nil {
+		err = s.state.store(storing, client)
+	}
 	if err == nil && s.users {
 		tokens, err = addAttackers(storing, client)
 	}

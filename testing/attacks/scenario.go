@@ -23,6 +23,7 @@ type scenario struct {
 	engine string
 	// Whether authentication is enabled.
 	users  bool
+	churn  churn
 	state  state
 	groups []group
 }
@@ -36,6 +37,15 @@ type state struct {
 	deleted bool
 	// Whether one request deletes the keys halfway through the attack, under the open calls.
 	deletedLater bool
+}
+
+// churn describes long keys that are written and deleted before the state is stored. Its zero value has no keys.
+type churn struct {
+	keys, keyBytes int
+	// Whether the keys consist of zeros, which are escaped in the database and compress well.
+	zeros bool
+	// Whether the history is compacted after each deletion.
+	compacted bool
 }
 
 // A group is a set of connections that send requests of the same shape.
@@ -141,6 +151,11 @@ func newScenario(seed uint64, memoryBytes int) scenario {
 		}
 	}
 	s.state.deletedLater = !s.state.deleted && random.IntN(2) == 0
+	if random.IntN(12) == 1 {
+		// The third size is the limit for keys.
+		keyBytes := pick(random, 1000, 4000, memoryBytes/5*4>>14, memoryBytes/5*4>>14, 50_000, 1_000_000)
+		s.churn = churn{memoryBytes / 2 / keyBytes, keyBytes, random.IntN(2) == 0, random.IntN(2) == 0}
+	}
 	return s
 }
 
@@ -179,6 +194,9 @@ func (s scenario) newGroup(random *rand.Rand, method protoreflect.MethodDescript
 
 func (s scenario) String() string {
 	lines := []string{fmt.Sprintf("  %s users:%v %+v", s.engine, s.users, s.state)}
+	if s.churn.keys > 0 {
+		lines = append(lines, fmt.Sprintf("  churn %+v", s.churn))
+	}
 	for _, g := range s.groups {
 		call := fmt.Sprint(g.method.Parent().Name(), ".", g.method.Name(), g.request.text)
 		if g.transport.isPage() {

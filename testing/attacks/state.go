@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -57,6 +60,38 @@ func (s state) store(ctx context.Context, c *clientv3.Client) error {
 	}
 	if s.deleted {
 		return errorOf(c.Delete(ctx, attackedStart, clientv3.WithPrefix()))
+	}
+	return nil
+}
+
+// run writes the keys in eight rounds, and deletes them after each. It ends early if the member refuses their size.
+func (h churn) run(ctx context.Context, c *clientv3.Client) error {
+	const prefix, rounds = "churn/", 8
+	random, batch := rand.NewChaCha8([32]byte{}), max(1, min(128, 1_000_000/max(1, h.keyBytes)))
+	for round := 0; round < rounds && h.keys > 0; round++ {
+		for first := 0; first < h.keys/rounds; first += batch {
+			var puts []clientv3.Op
+			for range batch {
+				key := make([]byte, h.keyBytes-len(prefix))
+				if h.zeros {
+					random.Read(key[:8])
+				} else {
+					random.Read(key)
+				}
+				puts = append(puts, clientv3.OpPut(prefix+string(key), ""))
+			}
+			// Other refusals are temporary, as is a connection that the member closes above its memory limit.
+			if _, err := c.Txn(ctx).Then(puts...).Commit(); status.Code(err) == codes.InvalidArgument {
+				return nil
+			}
+		}
+		deletion, err := c.Delete(ctx, prefix, clientv3.WithPrefix())
+		if err == nil && h.compacted {
+			err = errorOf(c.Compact(ctx, deletion.Header.Revision))
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }
