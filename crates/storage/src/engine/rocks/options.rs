@@ -77,8 +77,8 @@ pub(super) fn family(
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
-        // The top level has one key for each partition, and each scan holds that of every file in level 0. With the
-        // default partitions of 4 KiB and long keys, it is half of a file. Pinned, it would grow with the history.
+        // The index's top level stores one key for each partition. With long keys and the default partitions of 4 KiB,
+        // it is half as large as its file. If it were pinned, the memory would grow with the history.
         table.set_metadata_block_size(512 << 10);
         table.set_pin_top_level_index_and_filter(false);
     }
@@ -106,6 +106,7 @@ pub(super) fn family(
     // Full buffers stay in memory while flushes lag. A small cache indicates a machine that cannot afford many.
     let write_buffers = if engine.block_cache_bytes < 64 * MIB { 2 } else { 4 };
     let step_bytes = DiskSpace::step_bytes(path);
+    // Smaller files bound the index that a compaction builds in memory. The keys of `rev` are short.
     let mut file_bytes = if family == Family::Rev { 64 * MIB } else { 16 * MIB } as u64;
     if DiskSpace::of(path).is_ok_and(|space| (1..LARGE_DISK_BYTES).contains(&space.size_bytes)) {
         // A compaction frees its input only at its end, so its output must fit into the reserve of a full disk.
@@ -124,8 +125,7 @@ pub(super) fn family(
         // not change the files. The Rust bindings have no method for this option.
         Family::Rev => options
             .get_options_from_string("block_based_table_factory={index_block_search_type=kInterpolation}"),
-        // The index of a file is built in memory, so it must count towards the size. Long keys that compress well make
-        // it far larger than the rows.
+        // Count the index towards the size of a file. With long keys that compress well, it exceeds the rows.
         _ => options.get_options_from_string("target_file_size_is_upper_bound=true"),
     }
 }
