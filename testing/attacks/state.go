@@ -5,11 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
@@ -81,11 +80,15 @@ func (h churn) run(ctx context.Context, c *clientv3.Client) error {
 				puts = append(puts, clientv3.OpPut(prefix+string(key), ""))
 			}
 			// Other refusals are temporary, as is a connection that the member closes above its memory limit.
-			if _, err := c.Txn(ctx).Then(puts...).Commit(); status.Code(err) == codes.InvalidArgument {
+			_, err := c.Txn(ctx).Then(puts...).Commit()
+			if err != nil && strings.Contains(err.Error(), "key is too long") {
 				return nil
 			}
 		}
 		deletion, err := c.Delete(ctx, prefix, clientv3.WithPrefix())
+		if err == nil && round == 0 && deletion.Deleted == 0 {
+			return errors.New("the member stored no long key")
+		}
 		if err == nil && h.compacted {
 			err = errorOf(c.Compact(ctx, deletion.Header.Revision))
 		}
