@@ -175,7 +175,7 @@ attacks-generated: build ## attack members with generated clients for ATTACK_TIM
 
 # testing/README.md describes these seeds. The limit on latency only detects hangs, because other tests share the CPU.
 attacks-dose: setup-test tools
-	! command -v go >/dev/null || $(GENERATE_ATTACKS) -wait 60s -retry $(abspath $(FOLKMOOT)) 2785 540
+	! command -v go >/dev/null || $(GENERATE_ATTACKS) -wait 60s -retry $(abspath $(FOLKMOOT)) 2785 540 38
 
 # Runs each fuzz target for FUZZ_SECONDS. ARGS selects targets by name; ARGS=--save updates the inputs that `make test`
 # replays.
