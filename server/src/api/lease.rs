@@ -71,6 +71,19 @@ async fn keep_alive(
     Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
 }
 
+/// Returns the remaining and granted time to live of a lease, and its keys if they are requested.
+pub async fn time_to_live(
+    node: &NodeHandle,
+    caller: &Caller,
+    pb::LeaseTimeToLiveRequest { id, keys }: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+    if let Some(lease) = LeaseId::from_wire(id) {
+        return Ok(node.lease_time_to_live(caller, lease, keys).await?);
+    }
+    node.authenticator().check_user(caller).map_err(status)?;
+    Ok(pb::LeaseTimeToLiveResponse { header: node.header_now(), id, ttl: -1, ..Default::default() })
+}
+
 #[tonic::async_trait]
 impl lease_server::Lease for Lease {
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
@@ -114,16 +127,9 @@ impl lease_server::Lease for Lease {
 
     async fn lease_time_to_live(
         &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
+        _: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Answer<pb::LeaseTimeToLiveResponse> {
-        let caller = caller_of(&request);
-        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        if let Some(lease) = LeaseId::from_wire(id) {
-            return Ok(Response::new(self.node.lease_time_to_live(&caller, lease, keys).await?));
-        }
-        self.node.authenticator().check_user(&caller).map_err(status)?;
-        let header = self.node.header_now();
-        Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }))
+        unreachable!("the router calls `time_to_live`, because tonic would encode the keys as a whole")
     }
 
     async fn lease_leases(

@@ -26,7 +26,7 @@ pub use cluster::Cluster;
 pub use election::Election;
 pub use health::Health;
 pub use kv::Kv;
-pub use lease::Lease;
+pub use lease::{Lease, time_to_live};
 pub use lock::Lock;
 pub use maintenance::Maintenance;
 pub use response_stream::in_etcds_words;

@@ -38,7 +38,7 @@ use crate::limits::{
 };
 use crate::member::NodeHandle;
 use crate::monitor;
-use crate::read::RangeOutput;
+use crate::read::{RangeOutput, frame_lease_keys};
 use crate::wire::{
     CallError, Method, Pieces, Received, ResponseBody, ResponseStream, ServiceName, decoded_bytes, failed,
     frame_message, grpc_response, has_too_many_ops, split_path, status, time_left,
@@ -304,7 +304,12 @@ impl Services {
             false => self.caller(method, &mut request).await?,
         };
         let Some(
-            method @ (Method::Put | Method::Range | Method::RangeStream | Method::Txn | Method::DeleteRange),
+            method @ (Method::Put
+            | Method::Range
+            | Method::RangeStream
+            | Method::Txn
+            | Method::DeleteRange
+            | Method::LeaseTimeToLive),
         ) = method
         else {
             request.extensions_mut().insert(caller);
@@ -313,7 +318,7 @@ impl Services {
         };
         let mut body = unbox(request).into_body();
         let encoded = receive_bytes(&mut body, self.receive_bytes_max).await?;
-        self.call_kv(method, &caller, encoded).await.map(grpc_response)
+        self.without_tonic(method, &caller, encoded).await.map(grpc_response)
     }
 
     /// Returns the caller of a request, from its token or certificate.
@@ -340,8 +345,13 @@ impl Services {
         caller
     }
 
-    /// Answers a call of the `KV` service without tonic, so that a command enters the log as it was received.
-    async fn call_kv(&self, method: Method, caller: &Caller, encoded: Bytes) -> Result<ResponseBody, Status> {
+    /// Answers a call without tonic, so that a command enters the log as it was received, and lists go out in pieces.
+    async fn without_tonic(
+        &self,
+        method: Method,
+        caller: &Caller,
+        encoded: Bytes,
+    ) -> Result<ResponseBody, Status> {
         match method {
             Method::Put => unary(encoded, |put| self.kv.put(caller, put)).await,
             Method::DeleteRange => unary(encoded, |delete| self.kv.delete_range(caller, delete)).await,
@@ -367,6 +377,11 @@ impl Services {
                 let (call, range) = (OngoingCall::current(), decode(encoded)?.message);
                 let messages = Box::pin(self.kv.range_stream(caller, range)).await?;
                 Ok(ResponseBody::Messages(frame_messages(call, messages)))
+            }
+            Method::LeaseTimeToLive => {
+                let response =
+                    Box::pin(api::time_to_live(&self.node, caller, decode(encoded)?.message)).await?;
+                Box::pin(frame_lease_keys(response)).await
             }
             other => unreachable!("tonic answers {other:?}"),
         }

@@ -22,6 +22,7 @@ use crate::member::NodeHandle;
 use crate::wire::{CallError, Pieces, status};
 
 use pieces::SizedListing;
+pub use pieces::frame_lease_keys;
 pub use stream::range_stream;
 
 /// Maximum number of keys in a read that runs directly on the runtime. Such a read takes at most a few hundred

@@ -1,20 +1,22 @@
-//! Encodes a large range response incrementally while sending it. The response is still a single gRPC message: the
-//! length prefix goes first, and each piece is read and encoded when the client is ready for it.
+//! Encodes a large list of keys incrementally while sending it. The response is still a single gRPC message: the length
+//! prefix goes first, and each piece is read and encoded when the client is ready for it.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use folkmoot_core::codec;
 use folkmoot_core::error::Failure;
 use folkmoot_core::limits::RESPONSE_KEY_BYTES;
 use folkmoot_core::mvcc::{Listing, RangeRequest, RangeResponse, Reader};
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
-use prost::Message as _;
+use prost::Message;
 use tonic::Status;
 
 use super::listing_bytes;
-use crate::limits::{Charge, DropInBackground, OngoingCall, WorkLength, current_usage, read_in_background};
+use crate::limits::{
+    Charge, DropInBackground, OngoingCall, WorkLength, acquire_permit, current_usage, read_in_background,
+};
 use crate::member::NodeHandle;
-use crate::wire::{PREFIX_BYTES, Pieces};
+use crate::wire::{Pieces, ResponseBody, frame_message};
 
 /// Bytes of keys and values in one piece. A larger key-value pair is a piece of its own.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
@@ -65,22 +67,47 @@ impl SizedListing {
             count: listing.count,
             kvs: Vec::new(),
         };
-        let message_bytes = head.encoded_len() + records_bytes;
-        let length = u32::try_from(message_bytes).map_err(|_| {
-            Status::resource_exhausted(format!(
-                "folkmoot: response too large for one message, read it in pages: bytes={message_bytes}"
-            ))
-        })?;
-        let mut first = BytesMut::with_capacity(PREFIX_BYTES + head.encoded_len());
-        first.put_u8(0);
-        first.put_u32(length);
-        // A `BytesMut` grows as needed.
-        head.encode(&mut first).expect("the buffer has room");
-
+        let first = frame_head(&head, head.encoded_len() + records_bytes)?;
         let (call, charge) = (OngoingCall::current(), current_usage().charge(self.memory_bytes));
         let rest = Remainder { node: node.clone(), call, listing, charge, records_bytes };
-        Ok(Box::pin(iter([Ok(first.freeze())]).chain(try_unfold(rest, Remainder::next))))
+        Ok(Box::pin(iter([Ok(first)]).chain(try_unfold(rest, Remainder::next))))
     }
+}
+
+/// Encodes the response to `LeaseTimeToLive`, in pieces if its keys are large.
+///
+/// # Errors
+/// `RESOURCE_EXHAUSTED` if the response is longer than a gRPC message can be.
+pub async fn frame_lease_keys(mut response: pb::LeaseTimeToLiveResponse) -> Result<ResponseBody, Status> {
+    let message_bytes = response.encoded_len();
+    if message_bytes <= PIECE_BYTES {
+        return Ok(ResponseBody::Message(frame_message(&response)));
+    }
+    // The list keeps its keys in memory even after they are deleted.
+    let charge = current_usage().charge(message_bytes + size_of_val(&response.keys[..]));
+    acquire_permit().await;
+    let mut keys = std::mem::take(&mut response.keys).into_iter();
+    let rest = std::iter::from_fn(move || {
+        let (_charge, mut piece, mut bytes) = (&charge, pb::LeaseTimeToLiveResponse::default(), 0);
+        while bytes < PIECE_BYTES
+            && let Some(key) = keys.next()
+        {
+            bytes += RESPONSE_KEY_BYTES + key.len();
+            piece.keys.push(key);
+        }
+        (bytes > 0).then(|| Ok(piece.encode_to_vec().into()))
+    });
+    Ok(ResponseBody::Pieces(Box::pin(iter([Ok(frame_head(&response, message_bytes)?)]).chain(iter(rest)))))
+}
+
+/// Returns the first piece of a message of `message_bytes`: the gRPC prefix and `head`.
+fn frame_head(head: &impl Message, message_bytes: usize) -> Result<Bytes, Status> {
+    let length = u32::try_from(message_bytes).map_err(|_| {
+        Status::resource_exhausted(format!(
+            "folkmoot: response too large for one message, read it in pages: bytes={message_bytes}"
+        ))
+    })?;
+    Ok([&[0][..], &length.to_be_bytes(), &head.encode_to_vec()].concat().into())
 }
 
 struct Remainder {

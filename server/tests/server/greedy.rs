@@ -180,6 +180,31 @@ async fn responses_with_many_keys_are_built_a_few_at_a_time() {
 }
 
 #[tokio::test]
+async fn the_long_keys_of_a_lease_are_sent_in_pieces() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, (4 * LIMIT_BYTES).to_string())]);
+    let (mut kv, address) = (process.kv().await, process.address().unwrap());
+    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    let mut lease = LeaseClient::new(channel).max_decoding_message_size(usize::MAX);
+    lease.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 3600 }).await.unwrap();
+    let keys: Vec<_> = (0..500).map(|number| format!("{number:03}{}", "x".repeat(32_000))).collect();
+    for key in &keys {
+        kv.put(pb::PutRequest { lease: 1, ..put_request(key, "") }).await.unwrap();
+    }
+    let request = pb::LeaseTimeToLiveRequest { id: 1, keys: true };
+    let (path, encoded) = ("/etcdserverpb.Lease/LeaseTimeToLive", request.encode_to_vec());
+    let _unread =
+        join_all((0..CONNECTIONS).map(|_| call_without_reading(&address, path, &encoded, CALLS))).await;
+    let mut response = lease.lease_time_to_live(request).await.unwrap().into_inner();
+    response.keys.sort();
+    assert!(response.granted_ttl == 3600 && response.keys == keys);
+    // Encoded as a whole, the unread responses would take 1 GB.
+    assert!(peak_bytes(&process) < 2 * LIMIT_BYTES, "{} MiB", peak_bytes(&process) >> 20);
+    process.signal(Signal::KILL);
+    process.wait();
+}
+
+#[tokio::test]
 async fn a_member_whose_keys_fill_the_memory_refuses_only_new_keys() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start_with(dir.path(), &[(MEMORY_BYTES_MAX, LIMIT_BYTES.to_string())]);
