@@ -101,7 +101,9 @@ func generate(args []string) int {
 // run attacks a new member, kills it, and starts it again. It leaves no process and no file behind.
 func (g generator) run(ctx context.Context, s scenario) (figures string, err error) {
 	login = ""
-	member, err := newServer(g.program, g.memoryBytes, "--storage-engine="+s.engine)
+	// Each key of the churn is stored four times, and two of these copies may be escaped to twice the size.
+	quota := fmt.Sprint("--quota-backend-bytes=", 2<<30+6*s.churn.keys*s.churn.keyBytes)
+	member, err := newServer(g.program, g.memoryBytes, "--storage-engine="+s.engine, quota)
 	if err != nil {
 		return "no member", err
 	}

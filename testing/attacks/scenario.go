@@ -141,6 +141,12 @@ func newScenario(seed uint64, memoryBytes int) scenario {
 	// The values may exceed the memory. The index may not.
 	stored := pick(random, memoryBytes/200, memoryBytes/12, memoryBytes/12, memoryBytes/4, memoryBytes/10*11, memoryBytes/10*11)
 	s.state.keys = max(1, min(stored/s.state.valueBytes, memoryBytes/16/(s.state.keyBytes+200))/s.state.versions)
+	// Fills the memory for keys with the longest ones. A separate source keeps the scenarios of other seeds unchanged.
+	keyBytesMax := memoryBytes / 5 * 4 >> 14
+	if rand.New(rand.NewPCG(seed, 1)).IntN(12) == 0 {
+		s.state = state{keys: memoryBytes / 8 / keyBytesMax, keyBytes: keyBytesMax, valueBytes: 10, versions: 1, leased: true}
+		s.groups = append(s.groups, s.newGroup(random, methods("LeaseTimeToLive")[0]))
+	}
 
 	// Most costs arise where a write meets a reader, so these methods are more likely than the others.
 	reader := methods(pick[protoreflect.Name](random, "Watch", "Watch", "Watch", "Range", "RangeStream"))[0]
@@ -152,8 +158,7 @@ func newScenario(seed uint64, memoryBytes int) scenario {
 	}
 	s.state.deletedLater = !s.state.deleted && random.IntN(2) == 0
 	if random.IntN(12) == 1 {
-		// The third size is the limit for keys.
-		keyBytes := pick(random, 1000, 4000, memoryBytes/5*4>>14, memoryBytes/5*4>>14, 50_000, 1_000_000)
+		keyBytes := pick(random, 1000, 4000, keyBytesMax, keyBytesMax, 50_000, 1_000_000)
 		s.churn = churn{memoryBytes / 2 / keyBytes, keyBytes, random.IntN(2) == 0, random.IntN(2) == 0}
 	}
 	return s
