@@ -37,7 +37,7 @@ const EVERYTHING = `
   session.on('state', () => {})
   const guard = await session.mutex('exits' + process.pid).lock()
   guard.lostSignal.addEventListener('abort', () => {})
-  await client.registry('exits').register({ service: 's', host: 'h' }, { healthCheck: () => 'up' })
+  await client.registry('exits').register({ service: 's', host: 'h', port: 1 }, { healthCheck: () => 'up' })
   await client.registry('exits').balancer('s')
   await client.config('exits').set('a', '1')
   const reader = await client.config('exits').typed((value) => value)

@@ -37,7 +37,7 @@ test('instances are registered, resolved, watched, drained and deregistered', as
     assert.deepEqual(instance?.ports, { metrics: 9090 })
     assert.deepEqual(instance?.attrs, { colour: 'green' })
     assert.deepEqual((await registry.resolve('users')).length, 1)
-    await assert.rejects(registry.register({ service: 'users', host: 'h', id: 'a' }), {
+    await assert.rejects(registry.register({ service: 'users', host: 'h', port: 1, id: 'a' }), {
       code: 'ALREADY_REGISTERED',
     })
     const draining = registration.drain(200)

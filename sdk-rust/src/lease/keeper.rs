@@ -258,7 +258,10 @@ impl Stream {
         self.entries.retain(|_, entry| {
             entry.deadline.tick(now);
             let over = entry.deadline.is_over();
-            if over && matches!(entry.deadline.state(), crate::session::SessionState::Lost(_)) {
+            if over
+                && entry.deadline.revoke_on_loss
+                && matches!(entry.deadline.state(), crate::session::SessionState::Lost(_))
+            {
                 give_up(&self.connections, &entry.deadline);
             }
             !over
@@ -461,7 +464,7 @@ pub(crate) async fn single(
 }
 
 /// Revokes a lease that this client considers lost, so that other clients need not wait for it to expire.
-fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
+pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
     if deadline.state() == crate::session::SessionState::Lost(LostReason::LeaseGone) {
         return;
     }

@@ -83,6 +83,8 @@ pub(crate) struct LeaseDeadline {
     pid: u32,
     pub lease: i64,
     pub ttl: Duration,
+    /// Whether the client revokes the lease when the session is lost.
+    pub revoke_on_loss: bool,
     times: Mutex<Times>,
     lost: watch::Sender<Option<Error>>,
     state: watch::Sender<SessionState>,
@@ -96,6 +98,7 @@ impl LeaseDeadline {
             pid: runtime::pid(),
             lease,
             ttl,
+            revoke_on_loss: true,
             times: Mutex::new(Times { deadline, last_keepalive: sent, down_since: None }),
             lost: watch::Sender::new(None),
             state: watch::Sender::new(SessionState::Active),

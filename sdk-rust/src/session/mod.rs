@@ -53,12 +53,13 @@ pub struct SessionOptions {
 pub struct SessionBuilder {
     client: Client,
     options: SessionOptions,
+    revoke_on_loss: bool,
 }
 
 impl Client {
     /// Returns a builder for a new session.
     pub fn session(&self) -> SessionBuilder {
-        SessionBuilder { client: self.clone(), options: SessionOptions::default() }
+        SessionBuilder { client: self.clone(), options: SessionOptions::default(), revoke_on_loss: true }
     }
 }
 
@@ -83,6 +84,12 @@ impl SessionBuilder {
         self
     }
 
+    /// Leaves the lease in the store when the session is lost, so that its keys can move to another session.
+    pub(crate) fn keep_lease_on_loss(mut self) -> Self {
+        self.revoke_on_loss = false;
+        self
+    }
+
     /// Opens the session.
     ///
     /// # Errors
@@ -91,7 +98,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
-        let Self { client, options } = self;
+        let Self { client, options, revoke_on_loss } = self;
         let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
@@ -105,7 +112,9 @@ impl SessionBuilder {
         // Read the clock before the first attempt, because any attempt could be the one that creates the lease.
         let sent = BootInstant::now();
         let lease = lease::grant(&connections, ttl, 0).await?;
-        let deadline = Arc::new(LeaseDeadline::new(lease.id, lease.ttl, sent));
+        let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
+        deadline.revoke_on_loss = revoke_on_loss;
+        let deadline = Arc::new(deadline);
         let kept = keeper::keep(&connections, &deadline);
         let inner = Inner {
             client,

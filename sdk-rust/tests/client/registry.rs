@@ -8,7 +8,7 @@ use crate::support::{self, eventually, soon};
 use folkmoot_client::recipes::registry::{
     Health, Instance, OnConflict, Outcome, Policy, RegistrationEvent, ServiceEvent, Subscription,
 };
-use folkmoot_client::{ErrorKind, Put};
+use folkmoot_client::{ErrorKind, Get, KeyValue, Put};
 use folkmoot_harness::Faults;
 use futures_util::StreamExt as _;
 
@@ -362,6 +362,48 @@ on_each! {
         client.put(key, "x").await.unwrap();
         let error = registry.set_health("gw", "one", Health::Up).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
+    }
+
+    async fn r_2_a_record_moves_to_a_new_lease_after_an_outage_without_being_deleted(server) {
+        let client = server.client().await;
+        let ttl = Duration::from_secs(10);
+        let mut registrations = Vec::new();
+        for _ in 0..20 {
+            registrations.push(client.registry("prod").register(Instance::new("gw", "h:1")).ttl(ttl).open().await.unwrap());
+        }
+        let later = client.session().ttl(ttl + ttl / 2).open().await.unwrap();
+        let records = async || client.get(Get::prefix("services/")).await.unwrap().kvs;
+        let before = records().await;
+        server.kill();
+        soon("the loss of all sessions", later.lost()).await;
+        server.restart();
+        for registration in &mut registrations {
+            soon("the new session", registration.event()).await.unwrap();
+        }
+        let created = |kvs: &[KeyValue]| kvs.iter().map(|kv| kv.create_revision).collect::<Vec<_>>();
+        assert_eq!(created(&records().await), created(&before));
+    }
+
+    async fn r_9_an_edited_record_gets_its_lease_back_or_is_not_healthy(server) {
+        let client = server.client().await;
+        let registry = client.registry("prod");
+        let register = || registry.register(Instance::new("gw", "h:1").id("one")).open();
+        let registration = register().await.unwrap();
+        let key = "services/prod/gw/one";
+        let record = String::from_utf8(client.get(key).await.unwrap().kvs[0].value.to_vec()).unwrap();
+        let edited = record.replace(r#""weight":100"#, r#""weight":5"#).replace(r#""UP""#, r#""DRAINING""#);
+        for value in [&*edited, "{", r#"{"Addr":"h:1"}"#] {
+            client.put(key, value).await.unwrap();
+            eventually("the lease", async || (client.get(key).await.unwrap().kvs[0].lease != 0).then_some(())).await;
+            let found = registry.resolve("gw").await.unwrap();
+            assert_eq!((found[0].health, found[0].weight), (Health::Draining, 5), "{value}");
+        }
+        registration.deregister().await.unwrap();
+        client.put(key, record).await.unwrap();
+        assert_eq!(registry.resolve("gw").await.unwrap()[0].health, Health::Down);
+        let error = registry.set_health("gw", "one", Health::Up).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FailedPrecondition);
+        register().await.expect("an orphaned record does not block its id");
     }
 
     async fn an_invalid_instance_is_rejected(server) {

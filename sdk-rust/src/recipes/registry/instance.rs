@@ -6,9 +6,13 @@
 use std::collections::BTreeMap;
 
 use rand::RngExt as _;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
+use super::address::{is_callable, split};
 use crate::error::{Error, Result};
+use crate::kv::KeyValue;
 
 /// Health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -47,7 +51,7 @@ pub struct Instance {
     /// Host name or IP address.
     #[serde(rename = "addr")]
     pub host: String,
-    /// Port; 0 if there is none.
+    /// Port; 0 if the record of another client has none.
     pub port: u16,
     /// Additional named ports.
     pub ports: BTreeMap<String, u16>,
@@ -86,16 +90,6 @@ impl Default for Instance {
             ttl: 0,
         }
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct Value {
-    #[serde(rename = "Op", default)]
-    op: u8,
-    #[serde(rename = "Addr", default)]
-    addr: String,
-    #[serde(rename = "Metadata", default)]
-    metadata: serde_json::Value,
 }
 
 impl Instance {
@@ -158,58 +152,114 @@ impl Instance {
 
     pub(crate) fn check(&self) -> Result<()> {
         for (what, text) in [("service", &self.service), ("id", &self.id)] {
-            if text.is_empty() || text.contains('/') {
+            if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
                 return Err(Error::invalid(format!(
-                    "instance {what} must not be empty or contain a slash {what}={text:?}"
+                    "instance {what} must not be empty or contain a slash or a control character {what}={text:?}"
                 )));
             }
         }
-        if self.host.is_empty() {
-            return Err(Error::invalid("instance has no address, set host:port"));
+        if !is_callable(&self.host) || self.port == 0 {
+            // The address is left out, because a URL can contain a password.
+            return Err(Error::invalid(format!(
+                "instance address cannot be called, set the host:port that callers use, such as 10.0.0.7:80 or \
+                 [fd00::7]:80, not a URL or 0.0.0.0 service={:?}",
+                self.service
+            )));
         }
-        Ok(())
+        match self.ports.iter().find(|(_, port)| **port == 0) {
+            Some((name, _)) => Err(Error::invalid(format!("named port must not be 0 name={name:?}"))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let metadata = serde_json::to_value(self).expect("texts and numbers are JSON");
-        serde_json::to_vec(&Value { op: 0, addr: self.addr(), metadata }).expect("texts and numbers are JSON")
+        format!(r#"{{"Op":0,"Addr":{},"Metadata":{}}}"#, json!(self.addr()), json!(self)).into_bytes()
     }
 
-    /// Decodes the value of a key. Returns `None` if it has no address.
+    /// Decodes the value of a key. Returns `None` if it has no address that can be called.
+    ///
+    /// Other clients store metadata in their own formats, so each field is read on its own (R-7).
     pub(crate) fn decode(namespace: &str, service: &str, id: &str, bytes: &[u8]) -> Option<Self> {
-        let value: Value = serde_json::from_slice(bytes).ok()?;
-        // Other clients may store metadata in their own format, or none at all.
-        let mut instance: Self = serde_json::from_value(value.metadata).unwrap_or_default();
-        if instance.host.is_empty() {
-            if value.addr.is_empty() {
-                return None;
-            }
-            (instance.host, instance.port) = split(&value.addr);
+        let record: Value = serde_json::from_slice(bytes).ok()?;
+        let fields = &record["Metadata"];
+        let (host, port) = match record["Addr"].as_str() {
+            None | Some("") => (text(&fields["addr"]), or_default(&fields["port"])),
+            Some(address) => split(address),
+        };
+        let entries = |name: &str| fields[name].as_object().into_iter().flatten();
+        let default = Self::default();
+        is_callable(&host).then(|| Self {
+            v: u32::deserialize(&fields["v"]).unwrap_or(default.v),
+            id: id.to_owned(),
+            service: service.to_owned(),
+            namespace: namespace.to_owned(),
+            host,
+            port,
+            ports: entries("ports")
+                .map(|(name, port)| (name.clone(), or_default(port)))
+                .filter(|(_, port)| *port != 0)
+                .collect(),
+            weight: fields.get("weight").map_or(default.weight, |weight| {
+                text(weight).parse().map_or(0, |weight: f64| weight.ceil() as u32)
+            }),
+            health: health(fields).unwrap_or(default.health),
+            version: text(&fields["version"]),
+            zone: text(&fields["zone"]),
+            attrs: entries("attrs").map(|(name, value)| (name.clone(), text(value))).collect(),
+            incarnation: text(&fields["incarnation"]),
+            ttl: or_default(&fields["ttl"]),
+        })
+    }
+
+    /// Returns the health that an encoded record states, if any.
+    pub(crate) fn stated_health(record: &[u8]) -> Option<Health> {
+        health(&serde_json::from_slice::<Value>(record).ok()?["Metadata"])
+    }
+
+    /// Decodes a key for the callers of a service. An orphaned record is never healthy.
+    pub(crate) fn read(namespace: &str, service: &str, id: &str, kv: &KeyValue) -> Option<Self> {
+        let mut instance = Self::decode(namespace, service, id, &kv.value)?;
+        if instance.is_orphaned(kv.lease) && matches!(instance.health, Health::Up | Health::Degraded) {
+            instance.health = Health::Down;
         }
-        id.clone_into(&mut instance.id);
-        service.clone_into(&mut instance.service);
-        namespace.clone_into(&mut instance.namespace);
         Some(instance)
+    }
+
+    /// Returns whether a process has registered this record, and a later `put` has removed its lease.
+    pub(crate) fn is_orphaned(&self, lease: i64) -> bool {
+        lease == 0 && !self.incarnation.is_empty()
     }
 
     /// Returns a copy of an encoded record with only its health changed. Returns `None` if the record or its metadata
     /// is not a JSON object. Missing or null metadata counts as an empty object.
     pub(crate) fn with_health(record: &[u8], health: Health) -> Option<Vec<u8>> {
-        let mut value: serde_json::Value = serde_json::from_slice(record).ok()?;
-        let metadata = value.as_object_mut()?.entry("Metadata").or_insert(serde_json::Value::Null);
+        let mut value: Value = serde_json::from_slice(record).ok()?;
+        let metadata = value.as_object_mut()?.entry("Metadata").or_insert(Value::Null);
         if metadata.is_null() {
-            *metadata = serde_json::json!({});
+            *metadata = json!({});
         }
         metadata.as_object_mut()?.insert("health".to_owned(), serde_json::to_value(health).ok()?);
         serde_json::to_vec(&value).ok()
     }
 }
 
-fn split(address: &str) -> (String, u16) {
-    match address.rsplit_once(':').map(|(host, port)| (host, port.parse())) {
-        Some((host, Ok(port))) => (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port),
-        _ => (address.to_owned(), 0),
+/// Returns the health that metadata states. An unknown state counts as down, so that states can be added.
+fn health(fields: &Value) -> Option<Health> {
+    // Go writes the field of a struct without tags as `Health`.
+    let name = text(fields.get("health").or(fields.get("Health"))?).to_ascii_uppercase();
+    Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
     }
+}
+
+fn or_default<T: DeserializeOwned + Default>(value: &Value) -> T {
+    T::deserialize(value).unwrap_or_default()
 }
 
 /// Returns a unique name that sorts by time: a 48-bit millisecond timestamp followed by 80 random bits.
@@ -228,7 +278,7 @@ mod tests {
     #[test]
     fn changing_the_health_preserves_other_fields() {
         let foreign = br#"{"Op":0,"Addr":"h:1","Metadata":{"health":"UP","more":[1,2]}}"#;
-        let json: serde_json::Value =
+        let json: Value =
             serde_json::from_slice(&Instance::with_health(foreign, Health::Draining).unwrap()).unwrap();
         assert_eq!(json["Metadata"]["health"], "DRAINING");
         assert_eq!(json["Metadata"]["more"][1], 2);
@@ -240,11 +290,28 @@ mod tests {
     }
 
     #[test]
+    fn r_7_a_damaged_field_changes_no_other_field() {
+        let instance = Instance::new("s", "h:1").id("i").health(Health::Draining).weight(7).attr("a", "b");
+        let intact = json!(instance);
+        let damages = json!([null, true, -1, 1.5, 1e30, "", "NEW", [], [1], {}, {"UP": null}, {"n": {}}]);
+        for field in intact.as_object().unwrap().keys() {
+            for damage in damages.as_array().unwrap() {
+                let mut record = json!({ "Addr": "h:1", "Metadata": intact });
+                record["Metadata"][field] = damage.clone();
+                let mut read = json!(Instance::decode("", "s", "i", record.to_string().as_bytes()).unwrap());
+                assert_eq!(read["health"], if field == "health" { "DOWN" } else { "DRAINING" }, "{record}");
+                read[field] = intact[field].clone();
+                assert_eq!(read, intact, "{record}");
+            }
+        }
+    }
+
+    #[test]
     fn a_record_round_trips_through_json() {
         let instance =
             Instance::new("gateway", "10.0.3.7:8080").id("gw").weight(7).zone("a").attr("p", "http");
         let text = instance.encode();
-        let json: serde_json::Value = serde_json::from_slice(&text).unwrap();
+        let json: Value = serde_json::from_slice(&text).unwrap();
         assert_eq!(json["Op"], 0);
         assert_eq!(json["Addr"], "10.0.3.7:8080");
         assert_eq!(json["Metadata"]["health"], "UP");

@@ -16,6 +16,7 @@
 //! An instance has the key `services/<namespace>/<service>/<id>`. etcd's naming package and its gRPC resolvers read and
 //! write the same value format.
 
+mod address;
 mod balance;
 mod health;
 mod instance;
@@ -33,7 +34,7 @@ pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Get, Is, Put, Txn};
+use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
 use crate::view::PrefixView;
 
 /// The service registry of a namespace.
@@ -81,9 +82,9 @@ impl Registry {
     pub async fn resolve(&self, service: &str) -> Result<Vec<Instance>> {
         let prefix = self.prefix(service)?;
         let response = self.client.get(Get::prefix(&prefix)).await?;
-        let read = |kv: &crate::kv::KeyValue| {
+        let read = |kv: &KeyValue| {
             let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
-            Instance::decode(&self.namespace, service, id, &kv.value)
+            Instance::read(&self.namespace, service, id, kv)
         };
         Ok(response.kvs.iter().filter_map(read).collect())
     }
@@ -97,8 +98,8 @@ impl Registry {
     ///
     /// # Errors
     /// - [`NotFound`](crate::ErrorKind::NotFound): the instance is not registered.
-    /// - [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition): other software wrote the record, in a format
-    ///   that has no health field.
+    /// - [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition): the record is invalid, its format has no
+    ///   health field, or it cannot be healthy because it has lost its lease.
     /// - [`Conflict`](crate::ErrorKind::Conflict): all 16 attempts raced with another writer.
     ///
     /// # Cancel safety
@@ -114,13 +115,16 @@ impl Registry {
                 let text = format!("instance not found service={service:?} id={id:?}");
                 return Err(Error::new(ErrorKind::NotFound, text));
             };
-            let Some(record) = Instance::with_health(&kv.value, health) else {
-                let text = format!("health not supported by the record format key={key:?}");
-                return Err(Error::new(ErrorKind::FailedPrecondition, text));
+            let has_health = |kv: &KeyValue| {
+                Instance::read(&self.namespace, service, id, kv).is_some_and(|read| read.health == health)
             };
-            if Instance::decode(&self.namespace, service, id, &kv.value)
-                .is_some_and(|known| known.health == health)
-            {
+            let record = Instance::with_health(&kv.value, health).unwrap_or_default();
+            if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
+                let text = "health not supported by the record, which is invalid or has lost its lease; register \
+                            the instance again";
+                return Err(Error::new(ErrorKind::FailedPrecondition, format!("{text} key={key:?}")));
+            }
+            if has_health(kv) {
                 return Ok(());
             }
             let same = Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision);

@@ -14,7 +14,9 @@ use super::instance::{Health, Instance, unique};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, EventKind, Get, Is, Put, Txn};
+use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
+use crate::lease::keeper;
+use crate::recipes::retry::or_lost;
 use crate::runtime;
 use crate::session::Session;
 
@@ -122,8 +124,8 @@ impl RegisterBuilder {
     ///
     /// # Errors
     /// [`AlreadyRegistered`](crate::ErrorKind::AlreadyRegistered) if another instance has the id and the policy is
-    /// [`OnConflict::Fail`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the instance has no host, or
-    /// if a name or id contains a slash.
+    /// [`OnConflict::Fail`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the address cannot be called,
+    /// or if a name or id contains a slash.
     ///
     /// # Cancel safety
     /// If the future is dropped, the instance is deregistered in the background.
@@ -146,7 +148,7 @@ impl RegisterBuilder {
         let (begun, begins) = oneshot::channel();
         let health = Arc::new(health);
         let (written, draining) = watch::channel(None);
-        let keeper = RegistrationTask {
+        let mut task = RegistrationTask {
             client: registry.client.clone(),
             instance,
             ttl,
@@ -155,8 +157,12 @@ impl RegisterBuilder {
             wanted,
             written,
             events,
+            sessions: Vec::new(),
         };
-        connections.handle.spawn(keeper.run(begun, stopped));
+        connections.handle.spawn(async move {
+            task.run(begun, stopped).await;
+            task.end_sessions();
+        });
         let id = begins
             .await
             .unwrap_or_else(|_| Err(Error::internal("registration task ended without a result")))?;
@@ -190,6 +196,9 @@ struct RegistrationTask {
     /// The last known health status in the stored record.
     written: watch::Sender<Option<Health>>,
     events: mpsc::Sender<RegistrationEvent>,
+    /// The sessions whose lease the record may have, oldest first. Revoking one before the record has moved
+    /// would remove a live instance.
+    sessions: Vec<Session>,
 }
 
 enum End {
@@ -208,21 +217,33 @@ impl RegistrationTask {
         format!("services/{}/{}/{}", self.instance.namespace, self.instance.service, self.instance.id).into()
     }
 
-    async fn run(mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
+    /// Puts the record with a live session. Returns that session and the revision.
+    async fn begin(&mut self, first: bool) -> Result<(Session, i64)> {
+        if self.sessions.last().is_none_or(|session| session.check().is_err()) {
+            let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
+            self.sessions.push(open.open().await?);
+        }
+        let session = self.sessions.last().expect("was just checked").clone();
+        let revision = self.register(&session, first).await?;
+        self.end_sessions();
+        Ok((session, revision))
+    }
+
+    /// Revokes the leases of the lost sessions. A live session ends with its last clone.
+    fn end_sessions(&mut self) {
+        for session in self.sessions.drain(..).filter(|session| session.check().is_err()) {
+            keeper::give_up(session.connections(), session.deadline());
+        }
+    }
+
+    async fn run(&mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
         let mut begun = Some(begun);
-        let mut backoff = Backoff::new(Duration::from_millis(50), (self.ttl / 3).min(Duration::from_secs(5)));
+        // After an outage of the store, the record must move before its old lease expires.
+        let mut backoff =
+            Backoff::new(Duration::from_millis(50), (self.ttl / 10).min(Duration::from_secs(5)));
         let mut epoch = 0;
         loop {
-            let begin = async {
-                let mut open = self.client.session().ttl(self.ttl);
-                if self.ttl < Duration::from_secs(5) {
-                    open = open.allow_short_ttl();
-                }
-                let session = open.open().await?;
-                let revision = self.register(&session, epoch == 0).await?;
-                Ok::<_, Error>((session, revision))
-            };
-            let (session, revision) = match begin.await {
+            let (session, revision) = match self.begin(epoch == 0).await {
                 Ok(registered) => registered,
                 Err(error) => {
                     if let Some(begun) = begun.take() {
@@ -261,6 +282,7 @@ impl RegistrationTask {
                 // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
                 None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
             }
+            self.sessions.push(session.clone());
             match self.keep(&session, revision, &mut stop).await {
                 End::Lost => {}
                 End::Taken => {
@@ -295,20 +317,12 @@ impl RegistrationTask {
                 return Ok(response.header.revision);
             }
             let Some(kv) = response.get(0).and_then(|get| get.first()) else { continue };
-            let known = Instance::decode(
-                &self.instance.namespace,
-                &self.instance.service,
-                &self.instance.id,
-                &kv.value,
-            );
-            // The key also counts as ours if an earlier session of this process wrote it and its lease has not expired
-            // yet.
-            let own = kv.lease == session.lease()
-                || known.is_some_and(|known| known.incarnation == self.instance.incarnation);
-            if own && self.adopt_operator_health(&kv.value) {
+            let own = self.owns(kv, session, first);
+            if own && (self.adopt_operator_fields(&kv.value) | self.adopt_operator_health(&kv.value)) {
                 continue;
             }
-            if own || (first && self.on_conflict == OnConflict::Takeover) {
+            let is_orphaned = self.decode(&kv.value).is_some_and(|record| record.is_orphaned(kv.lease));
+            if own || is_orphaned || (first && self.on_conflict == OnConflict::Takeover) {
                 let same = Compare::mod_revision(key, Is::Equal, kv.mod_revision);
                 let response = self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?;
                 if response.succeeded {
@@ -328,12 +342,33 @@ impl RegistrationTask {
         Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
     }
 
+    fn decode(&self, record: &[u8]) -> Option<Instance> {
+        Instance::decode(&self.instance.namespace, &self.instance.service, &self.instance.id, record)
+    }
+
+    /// Returns whether the stored record belongs to this instance. It may have the lease of an earlier session, or
+    /// none after an operator's `put`.
+    fn owns(&self, kv: &KeyValue, session: &Session, first: bool) -> bool {
+        let is_edited = kv.lease == 0 && !first;
+        kv.lease == session.lease()
+            || self.decode(&kv.value).map_or(is_edited, |record| {
+                record.incarnation == self.instance.incarnation
+                    || (is_edited && record.addr() == self.instance.addr())
+            })
+    }
+
+    /// Adopts an operator's changes of the weight and the labels. Returns whether there were any.
+    fn adopt_operator_fields(&mut self, record: &[u8]) -> bool {
+        let edited = self.decode(record).filter(|record| record.incarnation == self.instance.incarnation);
+        let Some(Instance { weight, version, zone, attrs, .. }) = edited else { return false };
+        let mut instance = self.instance.clone().weight(weight).version(version).zone(zone);
+        instance.attrs = attrs;
+        std::mem::replace(&mut self.instance, instance) != self.instance
+    }
+
     /// Adopts the stored record's health if an operator has changed it. Returns whether it was adopted.
     fn adopt_operator_health(&self, record: &[u8]) -> bool {
-        let Instance { namespace, service, id, .. } = &self.instance;
-        let Some(said) = Instance::decode(namespace, service, id, record).map(|record| record.health) else {
-            return false;
-        };
+        let Some(said) = Instance::stated_health(record) else { return false };
         let written = *self.written.borrow();
         let mut foreign = false;
         // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the record
@@ -354,13 +389,15 @@ impl RegistrationTask {
     }
 
     async fn keep(&mut self, session: &Session, mut revision: i64, stop: &mut mpsc::Receiver<Stop>) -> End {
-        let mut deleted = 0;
+        let mut was_deleted = false;
         let mut watcher = self.client.watch(crate::kv::Keys::from(self.key())).open_at(revision + 1).ok();
         let mut retry = Backoff::default();
         let mut dirty = false;
         // Whether the record must be re-read, because the watch ended and may have missed changes.
         let mut unseen = false;
         loop {
+            // The record after a change by another client; `Some(None)` if it was deleted.
+            let mut change = None;
             let event = async {
                 match &mut watcher {
                     Some(watcher) => watcher.next().await,
@@ -375,26 +412,8 @@ impl RegistrationTask {
                 () = retry.wait(), if dirty || unseen => {}
                 event = event => match event {
                     Some(Ok(batch)) => {
-                        let gone = batch.events.iter().any(|event| event.kind == EventKind::Delete);
-                        let other = batch.events.iter().any(|event| {
-                            event.kind == EventKind::Put && event.kv.lease != session.lease()
-                        });
-                        if other {
-                            return End::Taken;
-                        }
-                        let later = batch.events.iter().rfind(|event| {
-                            event.kind == EventKind::Put && event.kv.mod_revision > revision
-                        });
-                        if let Some(event) = later {
-                            self.adopt_operator_health(&event.kv.value);
-                        }
-                        if gone {
-                            deleted += 1;
-                            if deleted > 1 {
-                                return End::Taken;
-                            }
-                            dirty = true;
-                        }
+                        let later = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
+                        change = later.map(|event| (event.kind == EventKind::Put).then_some(event.kv));
                     }
                     Some(Err(error)) if error.kind() != ErrorKind::Closed => {
                         tracing::debug!(%error, "record watch ended");
@@ -408,21 +427,7 @@ impl RegistrationTask {
             if unseen {
                 match self.client.get(Get::new(self.key())).await {
                     Ok(response) => {
-                        match response.first() {
-                            Some(kv) if kv.lease != session.lease() => return End::Taken,
-                            Some(kv) => {
-                                if kv.mod_revision > revision {
-                                    self.adopt_operator_health(&kv.value);
-                                }
-                            }
-                            None => {
-                                deleted += 1;
-                                if deleted > 1 {
-                                    return End::Taken;
-                                }
-                                dirty = true;
-                            }
-                        }
+                        change = Some(response.first().cloned());
                         let keys = crate::kv::Keys::from(self.key());
                         watcher = self.client.watch(keys).open_at(response.header.revision + 1).ok();
                         unseen = false;
@@ -433,8 +438,27 @@ impl RegistrationTask {
                     Err(error) => tracing::debug!(%error, "record could not be read, will retry"),
                 }
             }
+            match change {
+                Some(Some(kv)) if !self.owns(&kv, session, false) => return End::Taken,
+                Some(Some(kv)) => {
+                    self.adopt_operator_fields(&kv.value);
+                    self.adopt_operator_health(&kv.value);
+                    self.instance.health = self.wanted.borrow().health;
+                    dirty |= kv.lease != session.lease()
+                        || self.decode(&kv.value).as_ref() != Some(&self.instance);
+                }
+                // The end of the lease deletes the record too, and is no conflict.
+                Some(None)
+                    if was_deleted
+                        && matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_))) =>
+                {
+                    return End::Taken;
+                }
+                Some(None) => (was_deleted, dirty) = (true, true),
+                None => {}
+            }
             if dirty {
-                match self.register(session, false).await {
+                match self.register(session, false).await.map_err(|error| or_lost(session, error)) {
                     Ok(now) => {
                         revision = now;
                         dirty = false;
@@ -516,7 +540,9 @@ impl Registration {
         let mut written = self.written.clone();
         runtime::within(&self.handle, async move {
             let draining = written.wait_for(|written| *written == Some(Health::Draining));
-            let _ = tokio::time::timeout(grace, draining).await;
+            if tokio::time::timeout(grace, draining).await.is_err() && !grace.is_zero() {
+                tracing::warn!("the store has not confirmed the drain, callers may still use this instance");
+            }
             tokio::time::sleep(grace).await;
         })
         .await;

@@ -106,7 +106,7 @@ impl Subscription {
     /// Decodes the instance stored under a key. Returns `None` if it is invalid or the filter rejects it.
     fn read(&mut self, kv: &KeyValue) -> Option<Instance> {
         let id = self.id(kv)?;
-        let instance = Instance::decode(&self.namespace, &self.service, id, &kv.value);
+        let instance = Instance::read(&self.namespace, &self.service, id, kv);
         self.skipped += u64::from(instance.is_none());
         instance.filter(|instance| (self.filter.0)(instance))
     }

@@ -1,0 +1,70 @@
+//! The address of an instance. Callers put it into URLs and into the configurations of proxies.
+
+use std::net::IpAddr;
+
+/// Splits `host:port` or `[IPv6]:port`. Any other text is returned whole, with the port 0.
+pub(super) fn split(address: &str) -> (String, u16) {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| {
+        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let port = port.parse().ok().filter(|number| *number != 0 && !port.starts_with('+'))?;
+        (host.contains(':') == bracketed.is_some()).then_some((bracketed.unwrap_or(host), port))
+    });
+    let (host, port) = parts.unwrap_or((address, 0));
+    (host.to_owned(), port)
+}
+
+/// Returns whether `host` is the IP address of one machine, or a host name (RFC 1123, and underscores).
+pub(super) fn is_callable(host: &str) -> bool {
+    if let Ok(address) = host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        return match address {
+            IpAddr::V4(ip) => !(ip.octets()[0] == 0 || ip.is_multicast() || ip.is_broadcast()),
+            IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_multicast() || ip.is_unicast_link_local()),
+        };
+    }
+    let name = host.strip_suffix('.').unwrap_or(host);
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    // Resolvers read `0`, `10.1` and `0x0` as IP addresses. The id of a container can have twelve digits.
+    let last = name.rsplit('.').next().unwrap_or(name).to_ascii_lowercase();
+    let number = last.strip_prefix("0x").map_or_else(|| last.parse(), |hex| u32::from_str_radix(hex, 16));
+    name.len() <= 253 && name.split('.').all(is_label) && number.is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use crate::recipes::registry::Instance;
+
+    fn is_accepted(address: &str) -> bool {
+        Instance::new("s", address).id("i").check().is_ok()
+    }
+
+    #[test]
+    fn r_8_only_an_address_that_can_be_called_is_accepted() {
+        for good in "h:1 10.0.0.1:65535 [::1]:80 a_b.example.:1 3com.example:1 912345678901:1".split(' ') {
+            assert!(is_accepted(good), "{good}");
+        }
+        let bad = "::1 ::1:80 h h: :1 h:0 h:65536 h:+1 [h]:1 0.0.0.0:1 [::]:1 [::ffff:0.0.0.0]:1 0:1 0x0:1 [fe80::1]:1 \
+                   224.0.0.1:1 255.255.255.255:1 1.2.3.256:1 *:1 a..b:1 -a:1 a;b:1 a\nb:1 http://h:1 u:p@h:1";
+        for bad in bad.split(' ') {
+            assert!(!is_accepted(bad), "{bad}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn r_8_an_accepted_address_is_stored_unchanged_and_fits_a_url(
+            address in r"\[?([a-c01]{1,2}|[.:]|::|[ -~\né]){1,4}\]?:[1-9][0-9]{0,4}",
+        ) {
+            if is_accepted(&address) {
+                prop_assert_eq!(&Instance::new("s", &address).addr(), &address);
+                let url: http::Uri = format!("http://{address}/").parse()?;
+                prop_assert_eq!(format!("{}:{}", url.host().unwrap(), url.port().unwrap()), address);
+            }
+        }
+    }
+}
