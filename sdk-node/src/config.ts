@@ -1,7 +1,7 @@
 /** Typed configuration. It keeps the last valid value, and reports when that may be stale. */
 
 import * as native from '../native.cjs'
-import { atOnce, type CallOptions, call } from './call.js'
+import { atOnce, type CallOptions, call, warn } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
@@ -24,8 +24,8 @@ export interface ConfigOptions<T> extends CallOptions {
   initialTimeoutMs?: number | undefined
   /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
   debounceMs?: number | undefined
-  /** Validates a new configuration, and throws to reject it. Its timeout is 5 s. */
-  validate?: ((old: T | undefined, candidate: T) => void | Promise<void>) | undefined
+  /** Validates a new configuration, and throws or returns `false` to reject it. Its timeout is 5 s. */
+  validate?: ((old: T | undefined, candidate: T) => unknown) | undefined
 }
 
 /** Source of a configuration: the store, or the disk cache if the store is unreachable. */
@@ -138,22 +138,39 @@ export class Config {
 async function checkCandidate<T>(
   request: native.CheckRequest,
   values: Values<T>,
-  validate: ((old: T | undefined, candidate: T) => void | Promise<void>) | undefined,
+  validate: ((old: T | undefined, candidate: T) => unknown) | undefined,
 ): Promise<void> {
   const why = (thrown: unknown) => (thrown instanceof Error ? thrown.message : String(thrown))
   let candidate: T
   try {
     candidate = values.of(request.document)
   } catch (thrown) {
-    return native.answerCandidate(request.number, undefined, why(thrown))
+    return native.answerCandidate(request.number, undefined, faults(thrown) ?? why(thrown))
   }
   try {
     const old = request.old ? values.of(request.old) : undefined
-    await validate?.(old, candidate)
-    native.answerCandidate(request.number)
+    const verdict = await validate?.(old, candidate)
+    native.answerCandidate(request.number, verdict === false ? 'validator returned false' : undefined)
   } catch (thrown) {
     native.answerCandidate(request.number, why(thrown))
   }
+}
+
+/** Describes the `issues` of a schema's error, as zod has them: one line for each, with its path. */
+function faults(thrown: unknown): string | undefined {
+  const issues = (thrown as { issues?: unknown } | undefined)?.issues
+  if (!Array.isArray(issues) || !issues.every((issue) => Array.isArray(issue?.path))) return undefined
+  return issues.map(({ message, path }) => `${message} path="${path.map(String).join('/')}"`).join('\n')
+}
+
+/** Returns the paths in `tree` that a schema has left out of `value`. */
+function unused(tree: unknown, value: unknown): string[] {
+  const isPlain = (one: unknown): one is Record<string, unknown> =>
+    Array.isArray(one) || (one != null && Object.getPrototypeOf(one) === Object.prototype)
+  if (!isPlain(tree) || !isPlain(value)) return []
+  return Object.keys(tree).flatMap((key) =>
+    Object.hasOwn(value, key) ? unused(tree[key], value[key]).map((path) => `${key}.${path}`) : key,
+  )
 }
 
 /** Converts documents to values. Recent ones are cached, so the same document yields the same object. */
@@ -165,7 +182,13 @@ class Values<T> {
     if (typeof parser === 'function') {
       this.#parse = parser
     } else if (typeof (parser as { parse?: unknown } | undefined)?.parse === 'function') {
-      this.#parse = (value) => parser.parse(value)
+      this.#parse = (tree) => {
+        const value = parser.parse(tree)
+        const paths = unused(tree, value).join(',')
+        const advice = 'to put a file at the root, name it _ as in _.yaml'
+        if (paths) warn(`the model has no field for these items; ${advice} unused=${paths}`)
+        return value
+      }
     } else {
       throw new TypeError('parser must be a function or an object with a method parse')
     }

@@ -298,20 +298,20 @@ def test_a_dataclass_is_built_field_by_field() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "path", "told"),
     [
-        ({"inner": {}}, "inner.rate: is missing"),
-        ({"inner": 7}, "inner: must be an object"),
-        ({"inner": {"rate": "x"}}, "inner.rate: must be a number, not 'x'"),
-        ({"inner": {"rate": True}}, "inner.rate: must be a number"),
-        ({"inner": {"rate": 1, "names": [1]}}, "inner.names[0]: must be a string"),
-        ({"by_name": {"x": {"rate": None}}}, "by_name.x.rate: must be a number"),
-        ({"colour": "blue"}, "colour: must be 'red'"),
-        ({"mode": "soft"}, "mode: must be 'fast' or 'slow'"),
-        ({"limit": "many"}, "limit: must be an integer"),
-        ({"folder": 7}, "folder: "),
+        ({"inner": {}}, "inner/rate", "is missing"),
+        ({"inner": 7}, "inner", "must be an object"),
+        ({"inner": {"rate": "x"}}, "inner/rate", "must be a number, not this str"),
+        ({"inner": {"rate": True}}, "inner/rate", "must be a number"),
+        ({"inner": {"rate": 1, "names": [1]}}, "inner/names/0", "must be a string"),
+        ({"by_name": {"x": {"rate": None}}}, "by_name/x/rate", "must be a number"),
+        ({"colour": "blue"}, "colour", "must be 'red'"),
+        ({"mode": "soft"}, "mode", "must be 'fast' or 'slow'"),
+        ({"limit": "many"}, "limit", "must be an integer"),
+        ({"folder": 7}, "folder", ""),
     ],
 )
-def test_errors_name_the_path_of_an_invalid_field(change: dict[str, Any], told: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(told)):
+def test_errors_name_the_path_of_an_invalid_field(change: dict[str, Any], path: str, told: str) -> None:
+    with pytest.raises(ValueError, match=f'{re.escape(told)}.* path="{path}"'):
         build(Outer, {"inner": {"rate": 1}, "by_name": {}} | change, "")

@@ -31,7 +31,6 @@ pub type Attachment = Arc<dyn Any + Send + Sync>;
 
 /// A configuration as `folkmoot-client` stores it: the JSON text, plus the attachment once the configuration has been
 /// accepted.
-#[derive(Debug)]
 struct Document {
     id: u64,
     json: Arc<str>,
@@ -60,10 +59,7 @@ pub struct ConfigDocument {
 
 impl fmt::Debug for ConfigDocument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConfigDocument")
-            .field("id", &self.id)
-            .field("json", &self.json)
-            .finish_non_exhaustive()
+        f.debug_struct("ConfigDocument").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -106,7 +102,8 @@ impl Candidate {
     }
 
     /// Rejects the configuration because it does not fit the caller's type. Readers receive `INVALID_CONFIG`, as for
-    /// text that cannot be parsed.
+    /// text that cannot be parsed. Each line of `why` should end with the place of its fault, as ` path="a/b"`: the
+    /// next candidate then has the other reading of that value, such as the text `"123"` for the number 123.
     pub fn misfit(&self, why: String) {
         self.decide(Err(recipe::Refusal::Misfit(why)));
     }

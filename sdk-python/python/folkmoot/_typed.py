@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import enum
 import inspect
 import json
+import logging
 import types
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from decimal import Decimal
 from typing import Any, Literal, TypeVar, Union, get_args, get_origin
 
 from ._native import Candidate
+
+log = logging.getLogger("folkmoot")
 
 T = TypeVar("T")
 
@@ -63,10 +67,14 @@ def checker(
                 candidate.accept(new)
 
         # Any exception of the user's code rejects the configuration, and is reported as the reason.
+        tree = json.loads(candidate.json())
         try:
             new = parse(candidate.json())
+            if isinstance(model, type) and (unused := ",".join(_unused(new, tree))):
+                advice = "to put a file at the root, name it _ as in _.yaml"
+                log.warning("the model has no field for these items; %s unused=%s", advice, unused)
         except BaseException as error:  # noqa: BLE001
-            candidate.misfit(_reason(error))
+            candidate.misfit(_faults(error, tree))
             return
         try:
             outcome = None if validate is None else validate(candidate.old(), new)
@@ -87,6 +95,50 @@ def checker(
         verdict.add_done_callback(done)
 
     return check
+
+
+def _unused(built: Any, tree: Any) -> Iterator[str]:
+    """Yield the paths in ``tree`` for which a dataclass or a pydantic model has no field."""
+    if isinstance(tree, list) and isinstance(built, (list, tuple)):
+        built, tree = dict(enumerate(built)), dict(enumerate(tree))
+    if isinstance(tree, dict):
+        fields = _fields(built)
+        for key, value in tree.items():
+            if fields is not None and key in fields:
+                yield from (f"{key}.{path}" for path in _unused(fields[key], value))
+            elif fields is not None and not isinstance(built, dict):
+                yield key
+
+
+def _fields(built: Any) -> dict[Any, Any] | None:
+    """Return the values of a model by the keys that it reads; ``None`` if these are not known."""
+    if isinstance(built, dict):
+        return built
+    if dataclasses.is_dataclass(built):
+        return {field.name: getattr(built, field.name) for field in dataclasses.fields(built) if field.init}
+    if getattr(built, "model_extra", {}) is not None or built.__pydantic_root_model__:
+        return None
+    fields: dict[Any, Any] = {}
+    for name in built.model_fields_set:
+        alias = built.__class__.model_fields[name].validation_alias
+        for key in [name, *getattr(alias, "choices", [alias])]:
+            fields[getattr(key, "path", [key])[0]] = getattr(built, name)
+    return fields
+
+
+def _faults(error: Any, tree: Any) -> str:
+    """Describe why a configuration does not fit: one line for each fault, with its path."""
+    if not type(error).__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
+        return _reason(error)
+    lines: list[str] = []
+    for fault in error.errors():
+        at, path = tree, ""
+        for name in fault["loc"]:
+            # A location also names the members of unions, which are not in the tree.
+            with contextlib.suppress(LookupError, TypeError):
+                at, path = at if fault["type"] == "missing" else at[name], _join(path, str(name))
+        lines.append(f'{fault["msg"]} path="{path}"')
+    return "\n".join(lines)
 
 
 def _reason(error: BaseException) -> str:
@@ -176,10 +228,7 @@ def _build_scalar(kind: Any, value: Any, path: str) -> Any:
             # Keep the decimal digits of the JSON text, not the exact binary fraction.
             return kind(repr(value) if kind is Decimal and isinstance(value, float) else value)
         except (TypeError, ValueError, ArithmeticError) as error:
-            raise ValueError(f"{path or 'value'}: {error}") from error
-    if kind is str and isinstance(value, (bool, int, float)):
-        hint = "to store the item as a string, end its name with .txt"
-        raise ValueError(f"{path or 'value'}: must be a string, not {value!r}; {hint}")
+            raise ValueError(f'{error} path="{path}"') from error
     names = {bool: "true or false", str: "a string", int: "an integer", float: "a number"}
     raise _misfit(path, names.get(kind, str(kind)), value)
 
@@ -193,12 +242,12 @@ def _build_sequence(container: Any, args: tuple[Any, ...], value: Any, path: str
             raise _misfit(path, f"a list of {len(args)}", value)
         return tuple(
             [
-                build(kind, item, f"{path}[{at}]")
+                build(kind, item, f"{path}/{at}")
                 for at, (kind, item) in enumerate(zip(args, items, strict=True))
             ]
         )
     kind = args[0] if args else Any
-    built = [build(kind, item, f"{path}[{at}]") for at, item in enumerate(items)]
+    built = [build(kind, item, f"{path}/{at}") for at, item in enumerate(items)]
     return built if container in (list, Sequence) else container(built)
 
 
@@ -209,7 +258,7 @@ def _build_union(kinds: tuple[Any, ...], value: Any, path: str) -> Any:
             return build(kind, value, path)
         except ValueError as error:
             errors.append(str(error))
-    raise ValueError("; or ".join(errors))
+    raise ValueError("\nor ".join(errors))
 
 
 def _build_dataclass(kind: type[Any], value: Any, path: str) -> Any:
@@ -224,17 +273,14 @@ def _build_dataclass(kind: type[Any], value: Any, path: str) -> Any:
         if field.name in entries:
             arguments[field.name] = build(hints[field.name], entries[field.name], _join(path, field.name))
         elif field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING:
-            raise ValueError(f"{_join(path, field.name)}: is missing")
-    # Unknown fields are ignored: they may be for newer programs that read the same configuration.
+            raise ValueError(f'value is missing path="{_join(path, field.name)}"')
+    # Unknown fields are no error: they may be for newer programs that read the same configuration.
     return kind(**arguments)
 
 
 def _join(path: str, name: str) -> str:
-    return f"{path}.{name}" if path else name
+    return f"{path}/{name}" if path else name
 
 
 def _misfit(path: str, wanted: str, value: object) -> ValueError:
-    shown = repr(value)
-    if len(shown) > 60:
-        shown = shown[:57] + "..."
-    return ValueError(f"{path or 'value'}: must be {wanted}, not {shown}")
+    return ValueError(f'must be {wanted}, not this {type(value).__name__} path="{path}"')

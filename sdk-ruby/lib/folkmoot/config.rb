@@ -40,7 +40,7 @@ module Folkmoot
       decode = decoder(type)
       Arg.optional(:callable, validate, :validate)
       Calls.scoped(block) do
-        ConfigWatch.new(Calls.await { @handle.open_reader(_1, options, callback(decode, validate)) }, decode)
+        ConfigWatch.new(Calls.await { @handle.open_reader(_1, options, callback(type, decode, validate)) }, decode)
       end
     end
 
@@ -59,10 +59,17 @@ module Folkmoot
       type.new(**items.slice(*type.members))
     end
 
-    def callback(decode, validate)
+    def warn_of_unused(type, json)
+      unused = type.respond_to?(:members) ? JSON.parse(json).keys - type.members.map(&:name) : []
+      advice = "to put a file at the root, name it _ as in _.yaml"
+      Calls.log(:warn, "the model has no field for these items; #{advice} unused=#{unused.join(",")}") if unused.any?
+    end
+
+    def callback(type, decode, validate)
       Dispatcher.current.callback do |candidate|
         value = decode.call(candidate.new_json)
         is_decoded = true
+        warn_of_unused(type, candidate.new_json)
         is_rejected = validate&.call(decode.call(candidate.old_json), value) == false
         is_rejected ? candidate.reject("it returned false") : candidate.accept
       rescue Exception => e
@@ -94,6 +101,9 @@ module Folkmoot
 
     # Stops updating the configuration once the streams of {#watch} are closed too.
     def close = @handle.stop
+
+    # Omits the values, which may be secrets.
+    def inspect = "#<#{self.class}>"
 
     private
 

@@ -16,7 +16,7 @@ use similar::{Algorithm, ChangeTag};
 use super::Context;
 use super::kv::value_from_stdin;
 use crate::failure::{Failure, Result};
-use crate::output::plain;
+use crate::output::{note, plain};
 use crate::signals::StopRequests;
 
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
@@ -25,8 +25,9 @@ const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 /// Read, change and watch configuration
 ///
 /// A namespace contains items, which together form one tree of values. The path of an item is its place
-/// in the tree, and the suffix its format: .json, .yaml, .yml, .toml, or .txt for plain text. An item
-/// without a suffix is a boolean, a number or a text.
+/// in the tree, and the suffix its format: .json, .yaml, .yml, .toml, .properties, .env, or .txt for plain
+/// text. An item without a suffix is a text, unless a boolean or a number prints exactly the same. A file
+/// named _, such as _.yaml, is placed at the root.
 #[derive(Args)]
 pub struct ConfigArgs {
     #[command(subcommand)]
@@ -240,7 +241,11 @@ impl LayerArgs {
     async fn open(&self, config: &Config) -> Result<ConfigWatch<Value>> {
         let typed = config.typed::<Value>();
         let typed = self.extends.iter().fold(typed, |typed, namespace| typed.extends(namespace));
-        Ok(typed.open().await?)
+        let watch = typed.open().await?;
+        if watch.current().as_object().is_some_and(Map::is_empty) {
+            note("configuration namespace has no values, check its name");
+        }
+        Ok(watch)
     }
 }
 

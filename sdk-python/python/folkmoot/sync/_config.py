@@ -63,9 +63,6 @@ class TypedConfig(Held, Generic[T]):
     def __init__(self, reader: native.ConfigReader) -> None:
         self._native = reader
 
-    def __repr__(self) -> str:
-        return f"TypedConfig({self.current!r})"
-
     @property
     def current(self) -> T:
         """The last valid configuration."""

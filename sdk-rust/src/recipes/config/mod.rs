@@ -17,14 +17,18 @@
 //! [`typed`](Config::typed) for how items are combined into a typed value.
 
 mod cache;
+mod formats;
+mod model;
+mod properties;
 mod reader;
+mod redact;
 mod tree;
 mod watcher;
 
 pub use reader::ConfigWatch;
 pub use watcher::{ConfigBuilder, ConfigChange, ConfigEvent, Rejection, Source};
 #[doc(hidden)]
-pub use watcher::{ConfigOptions, Refusal};
+pub use {model::Refusal, watcher::ConfigOptions};
 
 use bytes::Bytes;
 
@@ -119,12 +123,19 @@ impl Config {
 }
 
 /// A batch of item changes that take effect together.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "nothing is published until it is committed"]
 pub struct Publish {
     config: Config,
     changes: Vec<(String, Option<Bytes>)>,
     based_on: Option<i64>,
+}
+
+/// Omits the values, which may be secrets.
+impl std::fmt::Debug for Publish {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Publish").field("namespace", &self.config.namespace).finish_non_exhaustive()
+    }
 }
 
 impl Publish {
@@ -177,7 +188,7 @@ impl Publish {
                     return Err(Error::invalid(text));
                 }
                 Some(value) => {
-                    tree::parse(path, value)?;
+                    formats::parse(path, value, formats::Reading::Default)?;
                     txn.and_then(Put::new(key, value))
                 }
             };

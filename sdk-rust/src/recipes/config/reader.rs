@@ -13,7 +13,6 @@ use super::watcher::{ConfigChange, ConfigEvent, Rejection, Source};
 use crate::error::{Error, Result};
 use crate::runtime;
 
-#[derive(Debug)]
 pub(super) struct Loaded<T> {
     pub value: Arc<T>,
     pub tree: Value,
@@ -22,7 +21,6 @@ pub(super) struct Loaded<T> {
     pub layers: BTreeMap<String, Items>,
 }
 
-#[derive(Debug)]
 pub(super) struct State<T> {
     pub loaded: Arc<Loaded<T>>,
     /// The most recently rejected update, with its sequence number.
@@ -41,7 +39,6 @@ impl Drop for Task {
 }
 
 /// A configuration that is kept in sync with the store. Each clone receives the events independently.
-#[derive(Debug)]
 pub struct ConfigWatch<T> {
     current: Arc<ArcSwap<T>>,
     states: watch::Receiver<State<T>>,
@@ -50,6 +47,13 @@ pub struct ConfigWatch<T> {
     was_stale: bool,
     pid: u32,
     _task: Arc<Task>,
+}
+
+/// Omits the values, which may be secrets.
+impl<T> std::fmt::Debug for ConfigWatch<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfigWatch").finish_non_exhaustive()
+    }
 }
 
 impl<T> Clone for ConfigWatch<T> {

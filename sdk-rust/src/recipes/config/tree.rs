@@ -1,303 +1,17 @@
 //! Builds one tree of values from the items of a namespace. Performs no I/O.
 //!
-//! An item's path determines its position in the tree, and its suffix determines its format: `.json`, `.yaml`, `.yml`,
-//! `.toml`, or `.txt` for plain text. An item without a suffix is parsed as a boolean or a number if possible, and is a
-//! string otherwise. The contents of an item named `_`, such as `_.yaml`, are merged directly into its parent folder.
+//! [`Config::typed`](super::Config::typed) describes the places and formats of items.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
-use serde_saphyr::Spanned;
 
+use super::formats::{Reading, parse};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Items by path.
 pub(crate) type Items = BTreeMap<String, Bytes>;
-
-/// A value parsed from any supported format. Parsing rejects duplicate keys.
-struct Strict(Value);
-
-impl<'de> Deserialize<'de> for Strict {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(StrictVisitor).map(Strict)
-    }
-}
-
-struct StrictVisitor;
-
-impl<'de> Visitor<'de> for StrictVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
-        match serde_json::Number::from_f64(value) {
-            Some(number) => Ok(number.into()),
-            None => Err(E::custom("number is not finite")),
-        }
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
-        let mut values = Vec::new();
-        while let Some(Strict(value)) = sequence.next_element()? {
-            values.push(value);
-        }
-        Ok(values.into())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut map = Map::new();
-        while let Some((key, Strict(value))) = entries.next_entry::<String, Strict>()? {
-            // The TOML parser represents dates and times as a map with such a key.
-            if key.starts_with("$__toml_private") {
-                return Ok(value);
-            }
-            insert(&mut map, key, value).map_err(de::Error::custom)?;
-        }
-        Ok(map.into())
-    }
-}
-
-fn scalar(text: &str) -> Result<Value, String> {
-    let trimmed = text.trim();
-    match trimmed {
-        "true" => return Ok(true.into()),
-        "false" => return Ok(false.into()),
-        _ => {}
-    }
-    if is_integer(trimmed) {
-        return integer(trimmed).ok_or_else(|| too_large(trimmed, "end the item's name with .txt"));
-    }
-    let numeric = trimmed.starts_with(|first: char| first.is_ascii_digit() || first == '-');
-    Ok(match trimmed.parse::<f64>() {
-        Ok(number) if numeric && number.is_finite() => number.into(),
-        _ => trimmed.into(),
-    })
-}
-
-/// Returns whether a number is written as a decimal integer.
-fn is_integer(text: &str) -> bool {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Returns the value of a decimal integer, or `None` if it needs more than 64 bits.
-fn integer(text: &str) -> Option<Value> {
-    let signed = text.parse::<i64>().map(Value::from);
-    signed.or_else(|_| text.parse::<u64>().map(Value::from)).ok()
-}
-
-/// Returns the error for an integer of more than 64 bits. Converting it to a float would silently lose precision.
-fn too_large(number: &str, remedy: &str) -> String {
-    format!("integer exceeds 64 bits; to store it as a string, {remedy} number={number}")
-}
-
-const QUOTE: &str = "put it in quotes";
-
-/// Rejects JSON containing an integer that exceeds 64 bits, because the parser silently converts it to a float.
-fn check_json_integers(text: &str) -> Result<(), String> {
-    let bytes = text.as_bytes();
-    let mut at = 0;
-    while at < bytes.len() {
-        let start = at;
-        at += 1;
-        match bytes[start] {
-            b'"' => {
-                while at < bytes.len() && bytes[at] != b'"' {
-                    at += if bytes[at] == b'\\' { 2 } else { 1 };
-                }
-                at += 1;
-            }
-            b'-' | b'0'..=b'9' => {
-                let ends = |byte: &u8| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-                at = bytes[start..].iter().position(ends).map_or(bytes.len(), |length| start + length);
-                let number = &text[start..at];
-                if is_integer(number) && integer(number).is_none() {
-                    let line = text[..start].matches('\n').count() + 1;
-                    let column = start - text[..start].rfind('\n').map_or(0, |end| end + 1) + 1;
-                    return Err(format!("{} line={line} column={column}", too_large(number, QUOTE)));
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// A YAML value and its position in the source text. The parser turns an integer into a float if it has a leading zero
-/// or exceeds 64 bits, so [`resolve`] reparses such numbers from the source.
-type SpannedYaml = Spanned<Yaml>;
-
-enum Yaml {
-    Float(f64),
-    Scalar(Value),
-    Sequence(Vec<SpannedYaml>),
-    Mapping(Vec<(String, SpannedYaml)>),
-}
-
-impl<'de> Deserialize<'de> for Yaml {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(YamlVisitor)
-    }
-}
-
-struct YamlVisitor;
-
-impl<'de> Visitor<'de> for YamlVisitor {
-    type Value = Yaml;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Yaml, E> {
-        Ok(Yaml::Float(value))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(value.into()))
-    }
-
-    fn visit_unit<E>(self) -> Result<Yaml, E> {
-        Ok(Yaml::Scalar(Value::Null))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Yaml, A::Error> {
-        let mut values = Vec::new();
-        while let Some(value) = sequence.next_element()? {
-            values.push(value);
-        }
-        Ok(Yaml::Sequence(values))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Yaml, A::Error> {
-        let mut map = Vec::new();
-        while let Some(entry) = entries.next_entry()? {
-            map.push(entry);
-        }
-        Ok(Yaml::Mapping(map))
-    }
-}
-
-/// Converts a parsed YAML value. `text` is the text that it was parsed from.
-fn resolve(SpannedYaml { value, defined, .. }: SpannedYaml, text: &str) -> Result<Value, String> {
-    Ok(match value {
-        Yaml::Scalar(value) => value,
-        Yaml::Float(value) => {
-            let span = defined.span();
-            let from = span.byte_offset().unwrap_or(0) as usize;
-            let written = from..from + span.byte_len().unwrap_or(0) as usize;
-            let written = text.get(written).unwrap_or_default().trim();
-            match integer(written) {
-                Some(integer) => integer,
-                None if is_integer(written) => {
-                    let (line, column) = (defined.line(), defined.column());
-                    return Err(format!("{} line={line} column={column}", too_large(written, QUOTE)));
-                }
-                None => value.into(),
-            }
-        }
-        Yaml::Sequence(values) => {
-            values.into_iter().map(|value| resolve(value, text)).collect::<Result<Vec<_>, _>>()?.into()
-        }
-        Yaml::Mapping(entries) => {
-            let mut map = Map::new();
-            for (key, value) in entries {
-                let value = resolve(value, text)?;
-                insert(&mut map, key, value)?;
-            }
-            map.into()
-        }
-    })
-}
-
-fn insert(map: &mut Map<String, Value>, key: String, value: Value) -> Result<(), String> {
-    match map.contains_key(&key) {
-        true => Err(format!("duplicate key {key:?}")),
-        false => {
-            map.insert(key, value);
-            Ok(())
-        }
-    }
-}
-
-/// Parses one item. Returns its place in the tree and its value.
-pub(crate) fn parse(path: &str, bytes: &[u8]) -> Result<(String, Value)> {
-    let refuse = |why: String| Error::new(ErrorKind::InvalidConfig, format!("{why} path={path:?}"));
-    let text = std::str::from_utf8(bytes).map_err(|error| refuse(format!("item is not UTF-8: {error}")))?;
-    let name = path.rsplit('/').next().unwrap_or(path);
-    let (place, suffix) = match name.rsplit_once('.') {
-        Some((_, suffix @ ("json" | "yaml" | "yml" | "toml" | "txt"))) => {
-            (&path[..path.len() - suffix.len() - 1], suffix)
-        }
-        _ => (path, ""),
-    };
-    // Some editors write a byte order mark, which is not part of the text.
-    let text = if suffix == "txt" { text } else { text.strip_prefix('\u{feff}').unwrap_or(text) };
-    let value = match suffix {
-        "json" => {
-            let Strict(value) = serde_json::from_str(text).map_err(|error| refuse(error.to_string()))?;
-            check_json_integers(text).map_err(refuse)?;
-            value
-        }
-        "toml" => toml::from_str::<Strict>(text).map_err(|error| refuse(error.message().to_owned()))?.0,
-        "yaml" | "yml" => {
-            // In YAML 1.2, only `true` and `false` are booleans; `no`, `on` and `y` are strings.
-            let options = serde_saphyr::options! { strict_booleans: true };
-            let value = serde_saphyr::from_str_with_options::<SpannedYaml>(text, options)
-                .map_err(|error| refuse(error.to_string()))?;
-            resolve(value, text).map_err(refuse)?
-        }
-        "txt" => text.into(),
-        _ => scalar(text).map_err(refuse)?,
-    };
-    Ok((place.to_owned(), value))
-}
 
 /// Merges `over` into `base`. Objects are merged key by key, and any other value is replaced.
 pub(crate) fn overlay(base: &mut Value, over: Value) {
@@ -311,6 +25,27 @@ pub(crate) fn overlay(base: &mut Value, over: Value) {
             }
         }
         (base, over) => *base = over,
+    }
+}
+
+/// Returns whether [`overlay`] would discard a value of `base`.
+fn overrides(base: &Value, over: &Value) -> bool {
+    match (base, over) {
+        (Value::Object(base), Value::Object(over)) => {
+            over.iter().any(|(key, over)| base.get(key).is_some_and(|base| overrides(base, over)))
+        }
+        _ => !base.is_null(),
+    }
+}
+
+/// Copies the single value at `path` from `other`, which has the same shape. Returns whether that changed `tree`.
+pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
+    let pointer = format!("/{}", path.replace('~', "~0"));
+    match (tree.pointer_mut(&pointer), other.pointer(&pointer)) {
+        (Some(value), Some(other)) if !other.is_object() && !other.is_array() => {
+            std::mem::replace(value, other.clone()) != *other
+        }
+        _ => false,
     }
 }
 
@@ -333,7 +68,7 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
     let is_new = !is_folder && at.as_object().is_some_and(Map::is_empty) && !names.is_empty();
     match (&*at, &value) {
         _ if is_new => *at = value,
-        (Value::Object(_), Value::Object(_)) => overlay(at, value),
+        (Value::Object(_), Value::Object(_)) if !overrides(at, &value) => overlay(at, value),
         _ => return false,
     }
     true
@@ -352,7 +87,7 @@ impl ItemConflict {
         let Self { path, other } = self;
         let text = match other {
             Some(other) => format!(
-                "item conflicts with another one, because a path has either a value or items below it; change or \
+                "item conflicts with another one, because a path has either one value or items below it; change or \
                  remove one of them path={path:?} other={other:?}"
             ),
             None => format!("item `_` of a folder must be an object path={path:?}"),
@@ -385,10 +120,10 @@ fn assemble(items: &Parsed<'_>) -> Result<Value, ItemConflict> {
 }
 
 /// Builds the tree of one namespace.
-pub(crate) fn build(items: &Items) -> Result<Value> {
+pub(crate) fn build(items: &Items, reading: Reading) -> Result<Value> {
     let mut parsed = Parsed::new();
     for (path, bytes) in items {
-        let (place, value) = parse(path, bytes)?;
+        let (place, value) = parse(path, bytes, reading)?;
         parsed.push((path, place, value));
     }
     assemble(&parsed).map_err(ItemConflict::into_error)
@@ -399,7 +134,7 @@ pub(crate) fn build(items: &Items) -> Result<Value> {
 pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
     let mut parsed = Parsed::new();
     for (path, bytes) in items {
-        if let Ok((place, value)) = parse(path, bytes) {
+        if let Ok((place, value)) = parse(path, bytes, Reading::Default) {
             parsed.push((path, place, value));
         }
     }
@@ -441,6 +176,10 @@ fn differ(old: &Value, new: &Value, at: String, paths: &mut Vec<String>) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    fn build(items: &Items) -> Result<Value> {
+        super::build(items, Reading::Default)
+    }
 
     fn items(items: &[(&str, &str)]) -> Items {
         items.iter().map(|(path, text)| ((*path).to_owned(), Bytes::from((*text).to_owned()))).collect()
@@ -492,6 +231,7 @@ mod tests {
             [("a", "1"), ("a/b", "2")],
             [("limits.json", "{\"rps\":1}"), ("limits/rps", "2")],
             [("a.json", "1"), ("a.yaml", "1")],
+            [("a.toml", "x = 1"), ("a.yaml", "x: 2")],
             [("_.yaml", "a: 1"), ("a/b/c", "2")],
         ];
         for pair in clashes {
@@ -535,7 +275,6 @@ mod tests {
             ("a.json", "{\"s\":\"\\\\\\\"9\",\n\"id\":", "}"),
             ("a.yaml", "s: é\nid: ", "\n"),
             ("a.toml", "id = ", "\n"),
-            ("a", "", ""),
         ] {
             let read = |number: &str| build(&items(&[(path, &format!("{before}{number}{after}"))]));
             for exact in [&most, &least] {
@@ -547,7 +286,7 @@ mod tests {
             for large in [huge, "18446744073709551616", "-9223372036854775809"] {
                 let error = read(large).unwrap_err();
                 assert!(error.message().contains(&format!("path={path:?}")), "{error}");
-                assert!(error.message().contains(large) || path == "a.toml", "{error}");
+                assert!(!error.message().contains(large), "{error}");
             }
             assert!(read("1.5e300").unwrap().to_string().contains("1.5e+300"));
         }

@@ -12,10 +12,11 @@ use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::cache::{Cache, Cached};
+use super::formats::Reading;
+use super::model::{self, Refusal, Validate};
 use super::reader::{ConfigWatch, Loaded, State};
 use super::tree::{self, Items};
 use super::{Config, items_prefix};
@@ -28,7 +29,6 @@ use crate::view::{PrefixView, ViewEvent};
 
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const DEBOUNCE: Duration = Duration::from_millis(50);
-const VALIDATE_MAX: Duration = Duration::from_secs(5);
 
 /// Origin of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,39 +77,6 @@ pub enum ConfigEvent<T> {
     Fresh,
 }
 
-/// Why a [`ConfigBuilder::check`] callback rejected a configuration. Language bindings use that callback both to build
-/// their typed value and to validate it.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The configuration does not fit the type.
-    Misfit(String),
-    /// The configuration fits the type, but the validator rejected it.
-    Rejected(String),
-}
-
-impl Refusal {
-    /// Wraps a validator's error message.
-    pub fn rejected(why: impl std::fmt::Display) -> Self {
-        Self::Rejected(format!("configuration rejected by the validator: {why}"))
-    }
-
-    /// Converts to an [`Error`]. A `From` impl would break type inference for `?` in callers' async blocks.
-    fn into_error(self) -> Error {
-        match self {
-            Self::Misfit(why) => Error::new(ErrorKind::InvalidConfig, misfit(why)),
-            Self::Rejected(why) => Error::new(ErrorKind::Rejected, why),
-        }
-    }
-}
-
-fn misfit(why: impl std::fmt::Display) -> String {
-    format!("configuration does not fit its type: {why}")
-}
-
-/// Starts the validation of a new configuration. Takes the previous configuration, if any, and the new one.
-type Validate<T> = Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<(), Refusal>> + Send + Sync>;
-
 /// Options of a typed configuration as one record, for language bindings.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -144,9 +111,12 @@ impl Config {
     /// Reads the namespace as a value of type `T`, and follows its changes.
     ///
     /// The items are combined into one tree. An item's path determines its position in the tree, and its suffix
-    /// determines its format: `.json`, `.yaml`, `.yml`, `.toml`, or `.txt` for plain text. An item without a suffix is
-    /// parsed as a boolean or a number if possible, and is a string otherwise. The contents of an item named `_`, such
-    /// as `_.yaml`, are merged directly into its parent folder.
+    /// determines its format: `.json`, `.yaml`, `.yml`, `.toml`, `.properties`, `.env`, or `.txt` for plain text. The
+    /// contents of an item named `_`, such as `_.yaml`, are merged directly into its parent folder.
+    ///
+    /// An item without a suffix is a string, unless a boolean or a number prints exactly the same. The type of its
+    /// field has the last word: a `String` takes `123456`, and an `f64` takes `0.50`. An empty namespace, and items for
+    /// which `T` has no field, are logged as warnings.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> ConfigBuilder<T> {
         ConfigBuilder {
             client: self.client.clone(),
@@ -312,17 +282,6 @@ fn is_store_unavailable(kind: ErrorKind) -> bool {
         || matches!(kind, ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected)
 }
 
-/// Formats the location of a deserialization error as a slash-separated path, such as `limits/rps`.
-fn place_of(path: &serde_path_to_error::Path) -> String {
-    use serde_path_to_error::Segment;
-    let name = |segment: &Segment| match segment {
-        Segment::Map { key } => Some(key.clone()),
-        Segment::Seq { index } => Some(index.to_string()),
-        Segment::Enum { .. } | Segment::Unknown => None,
-    };
-    path.iter().filter_map(name).collect::<Vec<_>>().join("/")
-}
-
 /// Notifies readers when the connection to the store is lost or restored.
 fn report_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
     state.send_if_modified(|state| {
@@ -372,7 +331,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     }
 
     /// Builds the configuration from `views`, which holds a local copy of each namespace's keys.
-    async fn load(&self, old: Option<Arc<T>>) -> Result<Loaded<T>> {
+    async fn load(&self, old: Option<&Loaded<T>>) -> Result<Loaded<T>> {
         let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
         self.decode(self.layers(), revision, Source::Live, old).await
     }
@@ -383,48 +342,31 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         layers: BTreeMap<String, Items>,
         revision: i64,
         source: Source,
-        old: Option<Arc<T>>,
+        old: Option<&Loaded<T>>,
     ) -> Result<Loaded<T>> {
         let locate = |error: Error, namespace: &str| {
             let text = format!("{} namespace={namespace:?} revision={revision}", error.message());
             Error::new(error.kind(), text)
         };
-        let mut tree = Value::Object(serde_json::Map::new());
-        for namespace in &self.namespaces {
-            if let Some(items) = layers.get(namespace) {
-                let layer = tree::build(items).map_err(|error| locate(error, namespace))?;
-                tree::overlay(&mut tree, layer);
+        let build = |reading| {
+            let mut tree = Value::Object(serde_json::Map::new());
+            for (namespace, items) in self.namespaces.iter().filter_map(|name| layers.get_key_value(name)) {
+                tree::overlay(
+                    &mut tree,
+                    tree::build(items, reading).map_err(|error| locate(error, namespace))?,
+                );
+            }
+            Ok::<_, Error>(tree)
+        };
+        for (namespace, items) in &layers {
+            if items.is_empty() && old.is_none_or(|old| old.layers.get(namespace) != Some(items)) {
+                tracing::warn!(namespace, "configuration namespace has no items, check its name");
             }
         }
-        let value = self.accept(&tree, old).await.map_err(|error| locate(error, self.namespace()))?;
+        let (mut tree, alternative) = (build(Reading::Default)?, build(Reading::Alternative)?);
+        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
+        let value = value.map_err(|error| locate(error, self.namespace()))?;
         Ok(Loaded { value, tree, revision, source, layers })
-    }
-
-    /// Deserializes the tree, and runs the validator.
-    async fn accept(&self, tree: &Value, old: Option<Arc<T>>) -> Result<Arc<T>> {
-        let value: T = serde_path_to_error::deserialize(tree).map_err(|error| {
-            // An item that looks like a number is parsed as one, unless its name ends in `.txt`.
-            let hint = match error.inner().to_string().contains("expected a string") {
-                true => "; to store the item as a string, end its name with .txt",
-                false => "",
-            };
-            let why = format!("{}{hint} path={:?}", error.inner(), place_of(error.path()));
-            Error::new(ErrorKind::InvalidConfig, misfit(why))
-        })?;
-        let value = Arc::new(value);
-        if let Some(validate) = self.validate.clone() {
-            let mut check = validate(old, value.clone());
-            let refuse = |why: &str| Err(Error::new(ErrorKind::Rejected, why));
-            match tokio::time::timeout(VALIDATE_MAX, &mut check).await {
-                Ok(Ok(verdict)) => verdict.map_err(Refusal::into_error)?,
-                Ok(Err(_)) => return refuse("validator panicked"),
-                Err(_) => {
-                    check.abort();
-                    return refuse("validator timed out after 5 s");
-                }
-            }
-        }
-        Ok(value)
     }
 
     async fn load_cached(&self) -> Option<Loaded<T>> {
@@ -518,7 +460,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                     }
                 }
             }
-            match self.load(Some(loaded.value.clone())).await {
+            match self.load(Some(&loaded)).await {
                 Ok(fresh) => {
                     refused = None;
                     let has_changed = fresh.tree != loaded.tree || loaded.source != Source::Live;

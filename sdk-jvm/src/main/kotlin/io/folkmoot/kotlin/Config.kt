@@ -12,11 +12,21 @@ import kotlinx.coroutines.flow.emitAll
 import kotlinx.coroutines.flow.filterIsInstance
 import kotlinx.coroutines.flow.flow
 import kotlinx.serialization.DeserializationStrategy
+import kotlinx.serialization.SerializationException
 import kotlinx.serialization.json.Json
 import kotlinx.serialization.serializer
 
-// Ignore unknown items: a publisher may add one before every reader has a field for it.
+// Unknown items are no error: a publisher may add one before every reader has a field for it.
 private val json = Json { ignoreUnknownKeys = true }
+
+private fun <T> decode(deserializer: DeserializationStrategy<T>, text: String): T = try {
+    json.decodeFromString(deserializer, text)
+} catch (error: SerializationException) {
+    // The further lines quote the input. The native client expects the path in its own form.
+    val fault = error.message.orEmpty().lineSequence().first()
+    val path = fault.substringAfterLast(" at path: $", "").replace(Regex("""\['?(.*?)'?]|\."""), "/$1").drop(1)
+    throw SerializationException("${fault.substringBeforeLast(" at path: $")} path=\"$path\"")
+}
 
 /** The configuration items of one namespace. */
 public class Config internal constructor(private val java: io.folkmoot.Config) {
@@ -54,7 +64,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         debounce: Duration? = null,
         validate: ((old: T?, new: T) -> Unit)? = null,
     ): ConfigWatch<T> {
-        val builder = java.typed { json.decodeFromString(deserializer, it) }
+        val builder = java.typed { decode(deserializer, it) }
             .initialTimeout(initialTimeout?.toJavaDuration())
             .debounce(debounce?.toJavaDuration())
         extends.forEach(builder::extending)
