@@ -51,6 +51,7 @@ fn main() -> ExitCode {
 fn run(words: Vec<OsString>) -> Result<()> {
     match program::select(words) {
         Program::Server(words) => serve::run(words),
+        Program::Watchdog => Ok(child::watchdog::run()?),
         Program::Proxy(words) => proxy::run(words),
         Program::Command(words) => match command_line::parse(words) {
             Ok(cli) => run_command(cli),

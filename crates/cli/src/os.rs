@@ -3,6 +3,9 @@
 //! The other modules of this crate use only interfaces that Linux and macOS share.
 
 use std::io;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, test_kill_process_group};
 
 /// Disables transparent huge pages. mimalloc reserves memory in large blocks and touches little of each; huge pages
 /// would make all of it resident. A failure just costs memory, so it is ignored.
@@ -22,4 +25,24 @@ pub fn lock_memory() -> io::Result<()> {
 #[cfg(not(target_os = "linux"))]
 pub fn lock_memory() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "supported on Linux only"))
+}
+
+/// Returns the path of this binary. On Linux it stays valid when an upgrade replaces the file.
+pub fn own_program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+}
+
+/// Returns whether a process group has a member. On Linux, zombies do not count: many containers never reap them.
+pub fn is_group_running(group: Pid) -> bool {
+    if test_kill_process_group(group) == Err(rustix::io::Errno::SRCH) {
+        return false;
+    }
+    let Ok(processes) = std::fs::read_dir("/proc") else { return true };
+    let group = group.as_raw_nonzero().to_string();
+    processes.flatten().filter_map(|entry| std::fs::read(entry.path().join("stat")).ok()).any(|stat| {
+        // proc_pid_stat(5): the name is followed by the state, the parent, the group, and later the thread count.
+        let stat = String::from_utf8_lossy(&stat);
+        let fields: Vec<_> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+        fields.get(2) == Some(&&*group) && (fields[0] != "Z" || fields.get(17) != Some(&"1"))
+    })
 }

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use crate::child::watchdog;
 use crate::serve;
 
 /// Program that a command line runs.
@@ -13,6 +14,8 @@ pub enum Program {
     Server(Vec<OsString>),
     /// Runs `gateway` or `grpc-proxy`. The arguments include the program name.
     Proxy(Vec<OsString>),
+    /// Guards the child process of a command.
+    Watchdog,
     /// Runs any other command. The arguments include the program name.
     Command(Vec<OsString>),
 }
@@ -30,6 +33,7 @@ pub fn select(words: Vec<OsString>) -> Program {
     let after = |count: usize| words.iter().skip(count).cloned().collect();
     match name.to_str().unwrap_or_default() {
         _ if matches!(first, "gateway" | "grpc-proxy") => Program::Proxy(words),
+        watchdog::NAME => Program::Watchdog,
         "etcd" => Program::Server(after(1)),
         "etcdctl" | "etcdutl" => Program::Command(words),
         _ if first == "serve" => Program::Server(after(2)),

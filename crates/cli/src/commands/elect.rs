@@ -25,8 +25,7 @@ const REVISION_VARIABLE: &str = "FOLKMOOT_LEADER_REV";
 ///
 /// With a command: runs it while leading, prints nothing itself, and exits with the command's exit code.
 /// FOLKMOOT_LEADER_KEY contains the key of the leadership, and FOLKMOOT_LEADER_REV the fencing token, a
-/// number that grows with every leader. If the leadership is lost, the command receives SIGTERM, and
-/// SIGKILL if it does not exit.
+/// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -54,7 +53,7 @@ pub struct ElectArgs {
 
 impl ElectArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let mut stop_requests = StopRequests::listen()?;
+        let mut stop_requests = StopRequests::listen_to_all()?;
         let Some(value) = self.value.clone() else {
             return tokio::select! {
                 end = observe(context, &self.name) => end,
@@ -100,9 +99,15 @@ impl ElectArgs {
                 let revision = OsString::from(leadership.token().revision.to_string());
                 let key = (KEY_VARIABLE, OsStr::from_bytes(leadership.key()));
                 let lost = async { lost("leadership", &leadership.lost().await) };
-                Running::start(&self.command, [key, (REVISION_VARIABLE, &revision)])?
-                    .run_while_held(lost, stop_requests, self.child.kill_after)
-                    .await
+                Running::run_while_held(
+                    &self.command,
+                    [key, (REVISION_VARIABLE, &revision)],
+                    session,
+                    lost,
+                    stop_requests,
+                    self.child.kill_after,
+                )
+                .await
             }
         };
         if leadership.check().is_ok() {

@@ -29,8 +29,11 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 ///
 /// With a command: runs it while holding the lock, and exits with the command's exit code.
 /// FOLKMOOT_LOCK_KEY contains the key of the lock, and FOLKMOOT_LOCK_REV the fencing token, a number that
-/// grows with every holder. If the lock is lost, the command receives SIGTERM, and SIGKILL if it does not
-/// exit. Ctrl-C and SIGTERM also stop the command; the lock is released after it has exited.
+/// grows with every holder.
+///
+/// The lock is released after the command's whole process group has ended. The group receives SIGTERM,
+/// and later SIGKILL, when the command exits, the lock is lost, or folkmoot receives a signal. If folkmoot
+/// is killed, paused or cut off from the store, the group is killed before the TTL ends.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +79,7 @@ impl SessionArgs {
 
 impl LockArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let mut stop_requests = StopRequests::listen()?;
+        let mut stop_requests = StopRequests::listen_to_all()?;
         let open = async {
             let store = context.store().await?;
             self.session.open(&store).await
@@ -120,9 +123,15 @@ impl LockArgs {
                 let key = KEY_VARIABLES.map(|name| (name, OsStr::from_bytes(guard.key())));
                 let variables = key.into_iter().chain(REVISION_VARIABLES.map(|name| (name, &*revision)));
                 let lost = async { lost("lock", &guard.lost().await) };
-                Running::start(&self.command, variables)?
-                    .run_while_held(lost, stop_requests, self.child.kill_after)
-                    .await
+                Running::run_while_held(
+                    &self.command,
+                    variables,
+                    session,
+                    lost,
+                    stop_requests,
+                    self.child.kill_after,
+                )
+                .await
             }
         };
         // A lost lock needs no unlocking, and the server may be unreachable.

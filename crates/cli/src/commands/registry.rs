@@ -151,13 +151,13 @@ fn attribute(text: &str) -> std::result::Result<(String, String), String> {
 
 fn named_port(text: &str) -> std::result::Result<(String, u16), String> {
     let (name, port) = attribute(text).map_err(|_| "expected a name and a port, such as metrics=9090")?;
-    let port = port.parse().map_err(|_| format!("expected a port from 0 to 65535, not {port:?}"))?;
+    let port = port.parse().map_err(|_| format!("expected a port from 1 to 65535, not {port:?}"))?;
     Ok((name, port))
 }
 
 impl RegistryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let mut stop_requests = StopRequests::listen()?;
+        let mut stop_requests = StopRequests::listen_to_all()?;
         let namespace = self.namespace;
         let registry = async { Ok::<_, Failure>(context.store().await?.registry(namespace)) };
         match self.command {
@@ -201,12 +201,6 @@ impl RegisterArgs {
             .weight(self.weight)
             .zone(&self.zone)
             .version(&self.version);
-        if instance.host.is_empty() || instance.port == 0 {
-            return Err(Failure::usage(format!(
-                "expected an address with host and port; address={:?}",
-                self.address
-            )));
-        }
         for (name, value) in &self.attributes {
             instance = instance.attr(name, value);
         }
@@ -259,8 +253,8 @@ impl RegisterArgs {
                     () = stop_requests.next() => {
                         tokio::select! {
                             drained = self.drain(&registration, stop_requests) => drained?,
-                            // Ctrl-C reaches the command directly, so it may exit during the drain.
-                            status = running.wait() => return outcome(status?),
+                            // The command may have received the signal too.
+                            _ = running.wait() => {}
                         }
                         outcome(running.stop(self.child.kill_after).await?)
                     }

@@ -1,5 +1,6 @@
 //! End-to-end tests that run the CLI as a user would, against members in separate processes.
 
+mod children;
 mod cluster;
 mod commands;
 mod etcdctl;

@@ -37,7 +37,8 @@ fn a_command_receives_sigterm_when_its_lock_is_lost() {
     server.text(["del", &key]);
     assert_eq!(lines.next(), "stopped");
     assert_eq!(holder.wait().code(), Some(1));
-    assert!(holder.errors().starts_with("Error: the lock was lost: "));
+    // The shell first reports that its `sleep` was terminated.
+    assert!(holder.errors().contains("Error: the lock was lost: "));
 }
 
 #[test]
@@ -94,9 +95,7 @@ fn invalid_names_and_times_are_usage_errors() {
     failure(&server.run(["lock", "--frob", "l", "true"]), 2);
     failure(&server.run(["elect", "e", "v", "--ttl", "x"]), 2);
     assert!(failure(&server.run(["registry", "list", "a/b"]), 2).contains("service=\"a/b\""));
-    assert!(
-        failure(&server.run(["registry", "register", "a", "nowhere"]), 2).contains("address=\"nowhere\"")
-    );
+    assert!(failure(&server.run(["registry", "register", "a", "nowhere"]), 2).contains("cannot be called"));
     assert!(failure(&server.run(["config", "get", "a/b"]), 2).contains("namespace=\"a/b\""));
     failure(&server.run(["config", "get", "a", "--extends", "b"]), 2);
 }

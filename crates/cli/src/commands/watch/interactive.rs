@@ -25,7 +25,7 @@ enum InputLine {
 /// Runs the watches until standard input ends or the process receives a stop request. An invalid line, or a watch that
 /// fails, is reported and does not affect the others.
 pub async fn run(context: &Context) -> Result<()> {
-    let mut stop_requests = StopRequests::listen()?;
+    let mut stop_requests = StopRequests::listen_to_all()?;
     let mut lines = lines()?;
     let mut watches: FuturesUnordered<LocalBoxFuture<'_, Result<()>>> = FuturesUnordered::new();
     loop {

@@ -82,7 +82,7 @@ impl WatchArgs {
 
     /// Prints the changes until the process receives a stop request.
     async fn follow(self, context: &Context) -> Result<()> {
-        let mut stop_requests = StopRequests::listen()?;
+        let mut stop_requests = StopRequests::listen_to_all()?;
         let (store, mut watcher) = tokio::select! {
             opened = self.open(context) => opened?,
             () = stop_requests.next() => return Ok(()),

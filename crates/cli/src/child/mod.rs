@@ -1,0 +1,235 @@
+//! Child processes of commands such as `lock`, `elect` and `watch`: start, signals and exit code.
+//!
+//! A child runs in a process group of its own, and stopping it ends the whole group. A process that leaves the group,
+//! as with `setsid`, is not tracked.
+
+mod terminal;
+pub mod watchdog;
+
+use std::ffi::{OsStr, OsString};
+use std::future::Future;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use folkmoot_client::Session;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+use self::terminal::Terminal;
+use self::watchdog::Watchdog;
+use crate::args::duration;
+use crate::etcd_tools;
+use crate::failure::{Failure, Result};
+use crate::os;
+use crate::output::note;
+use crate::signals::StopRequests;
+
+/// Interval for checking the state of a process group, whose changes the system does not report.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Options of commands that run a child process.
+#[derive(Args, Clone, Debug)]
+pub struct ChildArgs {
+    /// Time from SIGTERM until SIGKILL when the command is stopped
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    pub kill_after: Duration,
+}
+
+/// A running child process. Dropping it kills its process group.
+pub struct Running {
+    group: Group,
+    watchdog: Watchdog,
+}
+
+impl Running {
+    /// Starts the command with `variables` added to the environment of this process.
+    ///
+    /// # Errors
+    /// Fails if the program does not exist or cannot be run; an empty command is a usage error.
+    pub fn start<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+    ) -> Result<Self> {
+        Self::spawn(command, variables, Stdio::inherit(), None)
+    }
+
+    /// Starts the command like [`Running::start`], with `input` on its standard input.
+    ///
+    /// # Errors
+    /// As [`Running::start`].
+    pub fn start_with_input<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        input: Bytes,
+    ) -> Result<Self> {
+        let mut running = Self::spawn(command, variables, Stdio::piped(), None)?;
+        let stdin = running.group.leader.stdin.take();
+        // Write in a separate task, because the child may not read its input right away. It is not an error if the
+        // child exits without reading it.
+        tokio::spawn(async move {
+            if let Some(mut stdin) = stdin {
+                let _ = stdin.write_all(&input).await;
+            }
+        });
+        Ok(running)
+    }
+
+    fn spawn<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        stdin: Stdio,
+        time: Option<Duration>,
+    ) -> Result<Self> {
+        let Some((program, arguments)) = command.split_first() else {
+            return Err(Failure::usage("no command after --"));
+        };
+        let failed = |error: io::Error| {
+            Failure::new(format!("cannot run command: {error}; command={}", program.to_string_lossy()))
+        };
+        let mut command = Command::new(program);
+        command.args(arguments).envs(variables).stdin(stdin);
+        let mut watchdog = Watchdog::guard(command.as_std_mut(), time).map_err(failed)?;
+        let leader = command.spawn().inspect_err(|_| watchdog.dismiss()).map_err(failed)?;
+        let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("was not waited for");
+        Ok(Self { group: Group { leader, id, terminal: Terminal::open(id) }, watchdog })
+    }
+
+    /// Waits for the child to exit. Processes that it has left in the background continue.
+    ///
+    /// # Cancel safety
+    /// May be dropped and called again.
+    pub async fn wait(&mut self) -> Result<ExitStatus> {
+        self.group.wait_for_leader().await.inspect(|_| self.watchdog.dismiss())
+    }
+
+    /// Sends SIGTERM to the process group, and SIGKILL after `kill_after`. Returns when the group has ended.
+    pub async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
+        self.group.stop(kill_after).await.inspect(|_| self.watchdog.dismiss())
+    }
+
+    /// Runs the child under a lock or leadership of `session`, and returns when its process group has ended (M-12).
+    ///
+    /// The group is stopped when the child exits, on a stop request, when `lost` resolves, and shortly before the
+    /// session would expire. The exit code is converted by [`outcome`].
+    pub async fn run_while_held<'a>(
+        command: &[OsString],
+        variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
+        session: &Session,
+        lost: impl Future<Output = Failure>,
+        stop_requests: &mut StopRequests,
+        kill_after: Duration,
+    ) -> Result<()> {
+        let Self { mut group, mut watchdog } =
+            Self::spawn(command, variables, Stdio::inherit(), Some(session.remaining()))?;
+        // Another program of a pipeline may need the terminal. The child then gets it only on demand.
+        if io::stdin().is_terminal() && io::stdout().is_terminal() {
+            group.terminal.iter().for_each(Terminal::lend);
+        }
+        let expired = || Failure::new("command stopped, because the session was not renewed in time");
+        let run = async {
+            let mut is_finished = false;
+            let failure = tokio::select! {
+                biased;
+                failure = lost => Some(failure),
+                () = until_remaining(session, kill_after.min(session.ttl() / 10), drop) => Some(expired()),
+                () = stop_requests.next() => None,
+                status = group.wait_for_leader() => {
+                    is_finished = status?.success();
+                    None
+                }
+            };
+            if is_finished && os::is_group_running(group.id) {
+                note("stopping the command's background processes; start a daemon with setsid");
+            }
+            let status = group.stop(kill_after).await?;
+            failure.map_or_else(|| outcome(status), Err)
+        };
+        let result = tokio::select! {
+            result = run => result,
+            () = until_remaining(session, Duration::ZERO, |time| watchdog.allow(time)) => {
+                group.stop(Duration::ZERO).await.and(Err(expired()))
+            }
+        };
+        watchdog.dismiss();
+        result
+    }
+}
+
+/// Waits until the session has only `least` left. Reports the remaining time well before each earlier report expires.
+async fn until_remaining(session: &Session, least: Duration, mut report: impl FnMut(Duration)) {
+    while let Some(time) = session.remaining().checked_sub(least).filter(|time| !time.is_zero()) {
+        report(time);
+        sleep(time / 8).await;
+    }
+}
+
+/// The process group of a child.
+struct Group {
+    leader: Child,
+    id: Pid,
+    terminal: Option<Terminal>,
+}
+
+impl Group {
+    async fn wait_for_leader(&mut self) -> Result<ExitStatus> {
+        loop {
+            tokio::select! {
+                status = self.leader.wait() => return Ok(status?),
+                () = sleep(POLL_INTERVAL), if self.terminal.is_some() => {
+                    self.terminal.iter().for_each(Terminal::handle_stop);
+                }
+            }
+        }
+    }
+
+    async fn wait(&mut self) -> Result<ExitStatus> {
+        let status = self.wait_for_leader().await?;
+        while os::is_group_running(self.id) {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(status)
+    }
+
+    async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
+        // Signalling fails if the group has ended, or belongs to another user. Waiting is right in both cases.
+        let _ = kill_process_group(self.id, Signal::TERM);
+        let _ = kill_process_group(self.id, Signal::CONT);
+        let _ = timeout(kill_after, self.wait()).await;
+        // Also after a successful wait, which can miss a process that was just started.
+        let _ = kill_process_group(self.id, Signal::KILL);
+        self.wait().await
+    }
+}
+
+/// Converts the child's exit status into this process's result: the same exit code or, as in a shell, 128 plus the
+/// signal number.
+pub fn outcome(status: ExitStatus) -> Result<()> {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    match code {
+        0 => Ok(()),
+        code => {
+            if etcd_tools::is_active() {
+                note(&format!("Error: exit status {code}"));
+            }
+            Err(Failure::silent(u8::try_from(code).unwrap_or(1)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_code_of_the_child_is_propagated() {
+        assert_eq!(outcome(ExitStatus::from_raw(0)), Ok(()));
+        assert_eq!(outcome(ExitStatus::from_raw(3 << 8)), Err(Failure::silent(3)));
+        assert_eq!(outcome(ExitStatus::from_raw(15)), Err(Failure::silent(143)));
+    }
+}

@@ -1,0 +1,56 @@
+//! Job control for a command's process group. Only the group in the foreground may use the terminal.
+
+use std::fs::File;
+
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_current_process_group, kill_process_group, waitid,
+};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+
+/// The controlling terminal of this process. Dropping it takes the terminal back from the group.
+pub(super) struct Terminal {
+    device: File,
+    group: Pid,
+}
+
+impl Terminal {
+    /// Returns `None` if this process has no terminal.
+    pub fn open(group: Pid) -> Option<Self> {
+        File::open("/dev/tty").ok().map(|device| Self { device, group })
+    }
+
+    /// Continues the group, in the foreground if this process is there.
+    pub fn lend(&self) {
+        self.pass(getpgrp(), self.group);
+        let _ = kill_process_group(self.group, Signal::CONT);
+    }
+
+    /// Lends the terminal to a command that was stopped for using it. After Ctrl-Z, or in the background, this
+    /// process first stops too, until the user's shell continues it.
+    pub fn handle_stop(&self) {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        if let Ok(Some(_)) = waitid(WaitId::Pid(self.group), options) {
+            if tcgetpgrp(&self.device) != Ok(getpgrp()) {
+                let _ = kill_current_process_group(Signal::TSTP);
+            }
+            self.lend();
+        }
+    }
+
+    fn pass(&self, from: Pid, to: Pid) {
+        if tcgetpgrp(&self.device) == Ok(from) {
+            // SAFETY: this program has no handler for SIGTTOU, which would stop it here while it is in the background.
+            unsafe {
+                let before = libc::signal(libc::SIGTTOU, libc::SIG_IGN);
+                let _ = tcsetpgrp(&self.device, to);
+                libc::signal(libc::SIGTTOU, before);
+            }
+        }
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        self.pass(self.group, getpgrp());
+    }
+}

@@ -1,0 +1,79 @@
+//! A process that kills a command's process group when `folkmoot` cannot, because it was killed or is paused.
+//!
+//! The watchdog is this binary under another name. It reads numbers of four bytes from its standard input: the id of
+//! the group, and then how many more milliseconds the group may run. The end of the input ends the group at once.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, getpid, kill_process_group};
+
+use crate::os;
+
+/// The name lacks "folkmoot", so that `pkill -9 -f folkmoot` spares the watchdog.
+pub const NAME: &str = "command-watchdog";
+
+/// A running watchdog. Dropping it kills the group, unless it was dismissed.
+pub(super) struct Watchdog {
+    process: Child,
+    socket: UnixStream,
+}
+
+impl Watchdog {
+    /// Starts a watchdog, and prepares `command` to run in a new process group under it, for `time` or without a limit.
+    pub fn guard(command: &mut Command, time: Option<Duration>) -> io::Result<Self> {
+        let (socket, input) = UnixStream::pair()?;
+        socket.set_nonblocking(true)?;
+        let process = Command::new(os::own_program()?)
+            .arg0(NAME)
+            .process_group(0)
+            .stdin(OwnedFd::from(input))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        // The child reports its id itself, so that it never runs unguarded.
+        let mut output = socket.try_clone()?;
+        let report = move || {
+            output.write_all(&getpid().as_raw_nonzero().get().to_ne_bytes())?;
+            time.map_or(Ok(()), |time| output.write_all(&encode(time)))
+        };
+        // SAFETY: the closure only makes system calls, and neither allocates nor locks.
+        unsafe { command.process_group(0).pre_exec(report) };
+        Ok(Self { process, socket })
+    }
+
+    /// Lets the group run for `time` from now.
+    pub fn allow(&mut self, time: Duration) {
+        // An error means that the watchdog has ended. The caller enforces the same deadline.
+        let _ = self.socket.write_all(&encode(time));
+    }
+
+    /// Ends the watchdog, and leaves the group alone.
+    pub fn dismiss(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+fn encode(time: Duration) -> [u8; 4] {
+    i32::try_from(time.as_millis()).unwrap_or(i32::MAX).max(1).to_ne_bytes()
+}
+
+/// Runs this process as a watchdog.
+pub fn run() -> io::Result<()> {
+    // systemd signals all processes of a unit, and the command may take its time to exit.
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
+    let input = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let next = || {
+        let mut number = [0; 4];
+        (&input).read_exact(&mut number).map(|()| i32::from_ne_bytes(number))
+    };
+    let group = Pid::from_raw(next()?).ok_or(io::ErrorKind::InvalidInput)?;
+    let allow = |time: i32| input.set_read_timeout(Some(Duration::from_millis(time.unsigned_abs().into())));
+    while next().and_then(allow).is_ok() {}
+    Ok(kill_process_group(group, Signal::KILL)?)
+}
