@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
-use crate::transport::endpoint::ConfiguredEndpoint;
+use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
 use crate::transport::names::Resolver;
 use crate::transport::options::Options;
 use crate::transport::tls::Tls;
@@ -257,6 +257,8 @@ impl ClientBuilder {
         let Self { endpoints, namespace, mut options } = self;
         let tls = options.tls.is_some();
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
+        // All are checked first, because a comma in a password splits its endpoint.
+        endpoints.iter().try_for_each(|endpoint| check_no_credentials(endpoint))?;
         options.endpoints.clear();
         for endpoint in endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty()) {
             let endpoint = ConfiguredEndpoint::parse(endpoint, tls)?;

@@ -165,7 +165,7 @@ def tls(value: object) -> TlsTuple | None:
             return None, value
         if isinstance(value, (str, os.PathLike)):
             return os.fsdecode(value), None
-        raise fail(argument, "the path of a file, or its text as bytes", value)
+        raise fail(argument, "the path of a file, or its text", value)
 
     name = optional_text(value.server_name, "tls.server_name")
     skip = flag(value.skip_verify, "tls.skip_verify")

@@ -36,15 +36,15 @@ ConfigSource = Literal["live", "disk_cache"]
 class Tls:
     """TLS settings.
 
-    Each PEM value is the path of a file (``str``) or its text (``bytes``). Without ``ca``, the system's
+    Each PEM value is the path of a file or its text. Without ``ca``, the system's
     certificate authorities are trusted.
 
     Files are read when the client is created, and again for new connections if they have changed.
     """
 
-    ca: str | bytes | None = None
+    ca: str | bytes | None = field(default=None, repr=False)
     """Trusted certificate authorities."""
-    cert: str | bytes | None = None
+    cert: str | bytes | None = field(default=None, repr=False)
     """Client certificate; requires ``key``."""
     key: str | bytes | None = field(default=None, repr=False)
     """Private key of the client certificate."""

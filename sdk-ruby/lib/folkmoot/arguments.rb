@@ -37,7 +37,7 @@ module Folkmoot
     def member(id) = integer(id, :id, 0...2**64)
 
     def flag(value, name)
-      [true, false].include?(value) ? value : raise(TypeError, "#{name} must be true or false, not #{value.inspect}")
+      [true, false].include?(value) ? value : raise(TypeError, "#{name} must be true or false, not #{value.class}")
     end
 
     # The generated bindings represent a duration as a +Time+: its offset from the Unix epoch.
@@ -58,7 +58,7 @@ module Folkmoot
     def health(value, name) = choice({ true => :up, false => :down }.fetch(value, value), Raw::Health, name)
 
     def callable(value, name)
-      value.respond_to?(:call) ? value : raise(TypeError, "#{name} must respond to call, not be #{value.inspect}")
+      value.respond_to?(:call) ? value : raise(TypeError, "#{name} must respond to call, not be a #{value.class}")
     end
 
     def optional(kind, value, name) = value.nil? ? nil : send(kind, value, name)

@@ -243,6 +243,16 @@ const NO_TLS: &str = "this build has no TLS, enable the feature `tls` of folkmoo
 /// Whether this build supports SRV records.
 const HAS_SRV: bool = cfg!(feature = "srv");
 
+/// Rejects `user:password@host` and `?password=` before any message can repeat them.
+pub(crate) fn check_no_credentials(endpoint: &str) -> Result<()> {
+    if endpoint.contains(['@', '?']) && UnixEndpoint::parse(endpoint.trim()).is_none() {
+        return Err(Error::invalid(
+            "endpoint contains credentials or a query, pass user and password as options instead",
+        ));
+    }
+    Ok(())
+}
+
 fn refuse<T>(endpoint: &str, why: &str) -> Result<T> {
     Err(Error::invalid(format!("{why} endpoint={endpoint:?}")))
 }
@@ -256,6 +266,7 @@ pub(super) fn parse(url: &str) -> Result<Uri> {
 
 /// Converts `host:port`, `http://…`, `https://…`, `unix://…` or `dns:///…` to the URL of one member.
 pub(crate) fn normalize(endpoint: &str, tls: bool) -> Result<String> {
+    check_no_credentials(endpoint)?;
     let endpoint = endpoint.trim();
     if let Some(UnixEndpoint { path, is_encrypted }) = UnixEndpoint::parse(endpoint) {
         return match tls || is_encrypted {

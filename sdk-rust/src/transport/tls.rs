@@ -21,12 +21,19 @@ impl std::fmt::Debug for Pem {
 
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
 impl Pem {
+    /// Takes a path, or PEM text that was passed in its place.
+    fn at(path: &Path) -> Self {
+        match path.to_str().filter(|text| text.contains("-----BEGIN ")) {
+            Some(text) => Self::Bytes(text.into()),
+            None => Self::File(path.to_owned()),
+        }
+    }
+
     pub fn read(&self) -> Result<Vec<u8>> {
         match self {
             Self::Bytes(bytes) => Ok(bytes.clone()),
             Self::File(path) => fs::read(path).map_err(|error| {
-                Error::invalid(format!("cannot read TLS file: {error} path={}", path.display()))
-                    .caused_by(error)
+                Error::invalid(format!("cannot read TLS file: {error} {}", self.place())).caused_by(error)
             }),
         }
     }
@@ -38,10 +45,17 @@ impl Pem {
     /// Describes where the data came from, for error messages.
     pub fn place(&self) -> String {
         match self {
+            Self::File(path) if may_be_a_key(path) => "path=<hidden, it looks like a key>".to_owned(),
             Self::File(path) => format!("path={}", path.display()),
             Self::Bytes(bytes) => format!("bytes={}", bytes.len()),
         }
     }
+}
+
+/// Returns whether a path may be a private key in base64 or hex, of which the shortest has 43 characters.
+fn may_be_a_key(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    text.len() >= 43 && !text.contains('.') && !path.exists()
 }
 
 /// Authorities that may sign the certificates of members.
@@ -60,7 +74,7 @@ pub(super) enum Trust {
 /// The certificate and key files are read when the client is created, and creation fails if one is missing or invalid.
 /// They are re-read for each new connection, which picks up rotated certificates. If they become unusable, for example
 /// because a certificate does not match its key, the client logs a warning and keeps the last valid set. Changes to the
-/// system trust store are not detected.
+/// system trust store are not detected. PEM text is accepted in place of any path.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
 pub struct Tls {
@@ -78,7 +92,7 @@ impl Tls {
 
     /// Trusts only the authorities in this PEM file.
     pub fn from_files(ca: impl AsRef<Path>) -> Self {
-        Self { trust: Trust::Authorities(Pem::File(ca.as_ref().to_owned())), ..Self::default() }
+        Self { trust: Trust::Authorities(Pem::at(ca.as_ref())), ..Self::default() }
     }
 
     /// Trusts only the authorities in this PEM text.
@@ -96,7 +110,7 @@ impl Tls {
 
     /// Sets the client certificate and its key, both as PEM files.
     pub fn identity(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        let files = (Pem::File(certificate.as_ref().to_owned()), Pem::File(key.as_ref().to_owned()));
+        let files = (Pem::at(certificate.as_ref()), Pem::at(key.as_ref()));
         self.identity = Some(files);
         self
     }
@@ -135,6 +149,27 @@ mod tests {
                 assert_eq!(error.code(), "INVALID_ARGUMENT");
                 assert!(error.to_string().contains("no CA certificate found"), "{error}");
                 assert!(error.to_string().contains(&place), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn c_11_a_key_in_place_of_a_path_is_accepted_or_not_repeated() {
+        let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+        let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let builder = |[ca, cert, key]: [&str; 3]| {
+            Client::builder().endpoints(["h:1"]).tls(Tls::from_files(ca).identity(cert, key))
+        };
+        builder([&cert, &cert, &key]).connect_lazy().unwrap();
+        let line = key.lines().nth(2).unwrap();
+        for damaged in
+            [&key, &key[1..], &key[..key.len() - 9], &key.replace('\n', "\\n"), &key.replace('\n', " "), line]
+        {
+            for argument in 0..3 {
+                let mut arguments = [&*cert, &cert, &key];
+                arguments[argument] = damaged;
+                let printed = format!("{:?} {:?}", builder(arguments), builder(arguments).connect_lazy());
+                assert!(!printed.contains(&line[..16]), "{printed}");
             }
         }
     }
