@@ -20,7 +20,7 @@ $(JVM)/arguments: sdk-jvm/pom.xml $(shell find sdk-jvm/src)
 jvm-dev: ffi-dev $(JVM)/arguments
 
 # Tests of the SDKs for Java and Kotlin. They need Java 21 for virtual threads; the scenarios run on the default Java.
-# The large heap keeps the garbage collector from releasing locks that a cancelled call has leaked.
+# The large heap keeps the garbage collector from ending sessions that a cancelled call has leaked.
 jvm: tools jvm-dev ## test the SDKs for Java and Kotlin
 	java=$$(scripts/setup which-java) && \
 		$(WITH_LIBRARY) $(MAVEN) -Djvm="$$java" -DargLine='$(JAVA_FLAGS) -Xmn1g' $(ARGS) surefire:test

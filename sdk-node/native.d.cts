@@ -97,26 +97,21 @@ export declare class ConfigStream {
 }
 
 export declare class Election {
-  campaign(value: Buffer, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<Leadership>
+  campaign(value: Buffer, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<Held>
   leader(cancel?: number | undefined | null): Promise<Leader | undefined | null>
   observe(cancel?: number | undefined | null): Promise<LeaderStream>
 }
 
-export declare class Guard {
+export declare class Held {
   token(): Token
   check(): void
   commit(txn: TxnIn, cancel?: number | undefined | null): Promise<TxnOut>
-  unlock(cancel?: number | undefined | null): Promise<boolean>
+  release(cancel?: number | undefined | null): Promise<boolean>
   detach(): void
-  onLost(callback: (arg: string) => void): void
-}
-
-export declare class Leadership {
-  token(): Token
-  check(): void
-  commit(txn: TxnIn, cancel?: number | undefined | null): Promise<TxnOut>
+  leave(): Promise<undefined>
   proclaim(value: Buffer, cancel?: number | undefined | null): Promise<undefined>
-  resign(cancel?: number | undefined | null): Promise<boolean>
+  handOver(): void
+  /** Calls the function once with the error after a loss, but not after a release. */
   onLost(callback: (arg: string) => void): void
 }
 
@@ -130,8 +125,8 @@ export declare class LeaderStream {
 }
 
 export declare class Mutex {
-  lock(timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<Guard>
-  tryLock(cancel?: number | undefined | null): Promise<Guard>
+  lock(timeoutMs: number | undefined | null, caller: number, cancel?: number | undefined | null): Promise<Held>
+  tryLock(cancel?: number | undefined | null): Promise<Held>
   contenders(cancel?: number | undefined | null): Promise<Array<Contender>>
 }
 

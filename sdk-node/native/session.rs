@@ -26,6 +26,14 @@ stream!(StateStream(StateStream) -> String, |now| state(now).to_owned());
 #[napi]
 pub struct Session(pub(crate) bridge::Session);
 
+/// TypeScript keeps open sessions, so this runs when a worker thread ends. Its locks must end with it.
+impl Drop for Session {
+    fn drop(&mut self) {
+        let session = self.0.clone();
+        drop(bridge::detached(async move { session.end().await }));
+    }
+}
+
 #[napi]
 impl Session {
     #[napi]
@@ -99,16 +107,17 @@ impl Mutex {
         &self,
         env: &'e Env,
         timeout_ms: Option<f64>,
+        caller: i64,
         cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, Guard>> {
+    ) -> Result<PromiseRaw<'e, Held>> {
         let (mutex, timeout) = (self.0.clone(), maybe_millis(timeout_ms)?);
-        call(env, cancel, async move { mutex.lock(timeout).await }, Guard)
+        call(env, cancel, async move { mutex.lock(timeout, caller).await }, Held)
     }
 
     #[napi]
-    pub fn try_lock<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, Guard>> {
+    pub fn try_lock<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, Held>> {
         let mutex = self.0.clone();
-        call(env, cancel, async move { mutex.try_lock().await }, Guard)
+        call(env, cancel, async move { mutex.try_lock().await }, Held)
     }
 
     #[napi]
@@ -132,10 +141,10 @@ impl Mutex {
 }
 
 #[napi]
-pub struct Guard(bridge::Guard);
+pub struct Held(bridge::Held);
 
 #[napi]
-impl Guard {
+impl Held {
     #[napi]
     pub fn token(&self) -> Result<Token> {
         Ok(self.0.token().map_err(fail)?.into())
@@ -153,42 +162,51 @@ impl Guard {
         txn: TxnIn,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, TxnOut>> {
-        let (guard, txn) = (self.0.clone(), bridge::Txn::try_from(&txn)?);
-        call(env, cancel, async move { guard.commit(txn).await }, TxnOut::from)
+        let (held, txn) = (self.0.clone(), bridge::Txn::try_from(&txn)?);
+        call(env, cancel, async move { held.commit(txn).await }, TxnOut::from)
     }
 
     #[napi]
-    pub fn unlock<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, bool>> {
-        let guard = self.0.clone();
-        call(env, cancel, async move { guard.unlock().await }, |held| held)
+    pub fn release<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, bool>> {
+        call(env, cancel, self.0.release(), |held| held)
     }
 
     #[napi]
     pub fn detach(&self) -> Result<()> {
         self.0.detach().map_err(fail)
     }
-}
 
-/// Calls the function once with the error when the lock or leadership is lost, but not when it is released. The
-/// callback does not keep the guard alive.
-macro_rules! on_lost {
-    ($held:expr, $callback:expr) => {{
-        let callback = weak(&$callback)?;
-        let lost = $held.watch_lost().map_err(fail)?;
+    #[napi]
+    pub fn leave<'e>(&self, env: &'e Env) -> Result<PromiseRaw<'e, ()>> {
+        call(env, None, self.0.leave(), |()| ())
+    }
+
+    #[napi]
+    pub fn proclaim<'e>(
+        &self,
+        env: &'e Env,
+        value: Buffer,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, ()>> {
+        let (held, value) = (self.0.clone(), bytes(&value));
+        call(env, cancel, async move { held.proclaim(value).await }, |()| ())
+    }
+
+    #[napi]
+    pub fn hand_over(&self) {
+        self.0.hand_over();
+    }
+
+    /// Calls the function once with the error after a loss, but not after a release.
+    #[napi]
+    pub fn on_lost(&self, callback: Function<String, ()>) -> Result<()> {
+        let (callback, lost) = (weak(&callback)?, self.0.lost());
         bridge::runtime().map_err(fail)?.spawn(async move {
-            if let Ok(Some(why)) = lost.wait().await {
+            if let Ok(Some(why)) = lost.await {
                 callback.call(text(&why), ThreadsafeFunctionCallMode::NonBlocking);
             }
         });
         Ok(())
-    }};
-}
-
-#[napi]
-impl Guard {
-    #[napi]
-    pub fn on_lost(&self, callback: Function<String, ()>) -> Result<()> {
-        on_lost!(self.0, callback)
     }
 }
 
@@ -253,9 +271,9 @@ impl Election {
         value: Buffer,
         timeout_ms: Option<f64>,
         cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, Leadership>> {
+    ) -> Result<PromiseRaw<'e, Held>> {
         let (election, value, timeout) = (self.0.clone(), bytes(&value), maybe_millis(timeout_ms)?);
-        call(env, cancel, async move { election.campaign(value, timeout).await }, Leadership)
+        call(env, cancel, async move { election.campaign(value, timeout).await }, Held)
     }
 
     #[napi]
@@ -268,54 +286,5 @@ impl Election {
     pub fn observe<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, LeaderStream>> {
         let election = self.0.clone();
         call(env, cancel, async move { election.observe().await }, LeaderStream)
-    }
-}
-
-#[napi]
-pub struct Leadership(bridge::Leadership);
-
-#[napi]
-impl Leadership {
-    #[napi]
-    pub fn token(&self) -> Result<Token> {
-        Ok(self.0.token().map_err(fail)?.into())
-    }
-
-    #[napi]
-    pub fn check(&self) -> Result<()> {
-        self.0.check().map_err(fail)
-    }
-
-    #[napi]
-    pub fn commit<'e>(
-        &self,
-        env: &'e Env,
-        txn: TxnIn,
-        cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, TxnOut>> {
-        let (leadership, txn) = (self.0.clone(), bridge::Txn::try_from(&txn)?);
-        call(env, cancel, async move { leadership.commit(txn).await }, TxnOut::from)
-    }
-
-    #[napi]
-    pub fn proclaim<'e>(
-        &self,
-        env: &'e Env,
-        value: Buffer,
-        cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, ()>> {
-        let (leadership, value) = (self.0.clone(), bytes(&value));
-        call(env, cancel, async move { leadership.proclaim(value).await }, |()| ())
-    }
-
-    #[napi]
-    pub fn resign<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, bool>> {
-        let leadership = self.0.clone();
-        call(env, cancel, async move { leadership.resign().await }, |held| held)
-    }
-
-    #[napi]
-    pub fn on_lost(&self, callback: Function<String, ()>) -> Result<()> {
-        on_lost!(self.0, callback)
     }
 }

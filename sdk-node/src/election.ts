@@ -49,7 +49,7 @@ export class Election {
     const proclaimed = check.bytes('value', value)
     const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
     const won = await call(options, (cancel) => this.#native.campaign(proclaimed, timeout, cancel))
-    return new Leadership(won, this.name)
+    return new Leadership(won)
   }
   /** Returns the current leader; `undefined` if there is none. */
   async leader(options?: CallOptions): Promise<Leader | undefined> {
@@ -61,7 +61,8 @@ export class Election {
   }
   /**
    * Runs `work` while this process is the leader, and then resigns, even if `work` throws. Rejects with
-   * `NOT_LEADER` or `SESSION_LOST` if the leadership was lost meanwhile. An error thrown by `work` takes precedence.
+   * `NOT_LEADER` or `SESSION_LOST` as soon as the leadership is lost. JavaScript cannot stop `work`, so pass
+   * `lostSignal` to all that it awaits.
    */
   async lead<T>(
     value: Bytes,
@@ -75,11 +76,11 @@ export class Election {
 
 /** A held leadership. Resign with `await using` or {@link Leadership.resign}. */
 export class Leadership extends Held {
-  readonly #native: native.Leadership
+  readonly #native: native.Held
 
   /** @internal */
-  constructor(leadership: native.Leadership, name: string) {
-    super(leadership, name, 'NOT_LEADER')
+  constructor(leadership: native.Held) {
+    super(leadership)
     this.#native = leadership
   }
   /** Changes the published value, without losing the leadership. */
@@ -92,13 +93,6 @@ export class Leadership extends Held {
    * continues in the background.
    */
   resign(options?: CallOptions): Promise<boolean> {
-    return giveBack(options, (cancel) => {
-      this.over()
-      return this.#native.resign(cancel)
-    })
-  }
-  /** @internal */
-  protected leave(): Promise<boolean> {
-    return this.resign()
+    return giveBack(options, (cancel) => this.#native.release(cancel))
   }
 }

@@ -1,10 +1,15 @@
 /** Locks. */
 
+import { AsyncLocalStorage } from 'node:async_hooks'
 import type * as native from '../native.cjs'
 import { atOnce, type CallOptions, call, giveBack } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
 import { during, Held, type WaitOptions } from './held.js'
+
+/** The ids of the enclosing `withLock` calls, by the name of their lock. */
+const callers = new AsyncLocalStorage<ReadonlyMap<string, { id: number }>>()
+let lastCaller = 0
 
 /** Options of a lock. */
 export interface MutexOptions {
@@ -42,13 +47,14 @@ export class Mutex {
 
   /** Acquires the lock. A call that is cancelled or times out leaves no key in the queue. */
   async lock(options?: WaitOptions): Promise<LockGuard> {
+    const caller = callers.getStore()?.get(this.name)?.id ?? 0
     check.known('options of lock', options, ['timeoutMs', 'signal'])
     const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
-    return new LockGuard(await call(options, (cancel) => this.#native.lock(timeout, cancel)), this.name)
+    return new LockGuard(await call(options, (cancel) => this.#native.lock(timeout, caller, cancel)))
   }
   /** Acquires the lock if it has no holder and no waiters, and otherwise rejects with `WOULD_BLOCK`. */
   async tryLock(options?: CallOptions): Promise<LockGuard> {
-    return new LockGuard(await call(options, (cancel) => this.#native.tryLock(cancel)), this.name)
+    return new LockGuard(await call(options, (cancel) => this.#native.tryLock(cancel)))
   }
   /** Returns the holder and the waiters, in the order of the queue. */
   contenders(options?: CallOptions): Promise<Contender[]> {
@@ -56,21 +62,29 @@ export class Mutex {
   }
   /**
    * Runs `work` while the lock is held, and then releases it, even if `work` throws. Rejects with `NOT_HELD`
-   * or `SESSION_LOST` if the lock was lost meanwhile. An error thrown by `work` takes precedence.
+   * or `SESSION_LOST` as soon as the lock is lost. JavaScript cannot stop `work`, so pass
+   * `lostSignal` to all that it awaits.
    */
   async withLock<T>(work: (guard: LockGuard) => Promise<T> | T, options?: WaitOptions): Promise<T> {
     check.callable('work', work)
-    return during(await this.lock(options), work)
+    const caller = { id: callers.getStore()?.get(this.name)?.id || ++lastCaller }
+    try {
+      const scope = new Map(callers.getStore()).set(this.name, caller)
+      return await callers.run(scope, async () => during(await this.lock(options), work))
+    } finally {
+      // Timers that the work has started inherit its context, but not its lock.
+      caller.id = 0
+    }
   }
 }
 
 /** A held lock. Release it with `await using` or {@link LockGuard.unlock}. */
 export class LockGuard extends Held {
-  readonly #native: native.Guard
+  readonly #native: native.Held
 
   /** @internal */
-  constructor(guard: native.Guard, name: string) {
-    super(guard, name, 'NOT_HELD')
+  constructor(guard: native.Held) {
+    super(guard)
     this.#native = guard
   }
   /**
@@ -78,18 +92,10 @@ export class LockGuard extends Held {
    * until the session ends. If the call is cancelled, the lock is released in the background.
    */
   unlock(options?: CallOptions): Promise<boolean> {
-    return giveBack(options, (cancel) => {
-      this.over()
-      return this.#native.unlock(cancel)
-    })
+    return giveBack(options, (cancel) => this.#native.release(cancel))
   }
-  /** Keeps the lock until the session ends, even if this object is garbage-collected. */
+  /** Keeps the lock until the session ends, without a warning if this object is dropped. */
   detach(): void {
-    this.over()
     atOnce(() => this.#native.detach())
-  }
-  /** @internal */
-  protected leave(): Promise<boolean> {
-    return this.unlock()
   }
 }

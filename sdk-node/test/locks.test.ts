@@ -5,7 +5,6 @@ import {
   type Client,
   DeadlineExceededError,
   type Held,
-  type LockError,
   NotHeldError,
   NotLeaderError,
   prefix,
@@ -94,36 +93,30 @@ test('withLock releases the lock, also if the work throws', async () => {
 test('withLock and lead reject if the lock or leadership was lost during the work', async () => {
   const session = await client.session()
   const [mutex, election] = [session.mutex('end/lock'), session.election('end/election')]
-  let token = 0n
   const lose = async (held: Held) => {
-    token = held.token
     await client.delete(held.fencingToken.key)
   }
-  const told = (kind: typeof LockError, text: string) => (thrown: unknown) => {
-    assert.ok(thrown instanceof kind, String(thrown))
-    assert.equal(thrown.message, `${text} token=${token}`)
-    return true
-  }
-  const [noLock, noLeader] = [
-    told(NotHeldError, 'lock was lost before it was released name=end/lock'),
-    told(NotLeaderError, 'leadership was lost before it was resigned name=end/election'),
-  ]
-  await assert.rejects(mutex.withLock(lose), noLock)
-  await assert.rejects(election.lead('me', lose), noLeader)
+  const loseAndGoOn = (held: Held) => lose(held).then(() => new Promise(() => {}))
+  // A wait for the loss alone does not keep the process alive.
+  const alive = setInterval(() => {}, 1000)
+  await Promise.all([
+    assert.rejects(mutex.withLock(loseAndGoOn), NotHeldError),
+    assert.rejects(election.lead('me', loseAndGoOn), NotLeaderError),
+  ]).finally(() => clearInterval(alive))
   const [guard, leadership] = [await mutex.lock(), await election.campaign('me')]
   await lose(guard)
-  await assert.rejects(guard[Symbol.asyncDispose](), noLock)
+  await assert.rejects(guard[Symbol.asyncDispose](), NotHeldError)
   await lose(leadership)
-  await assert.rejects(leadership[Symbol.asyncDispose](), noLeader)
+  await assert.rejects(leadership[Symbol.asyncDispose](), NotLeaderError)
 
   // The callback's error takes precedence, and the lost lock is reported only as a warning.
   const warned = warnings()
-  const failing = mutex.withLock(async (guard) => {
-    await lose(guard)
+  const failing = mutex.withLock(() => {
+    session.detach()
     throw new Error('oops')
   })
   await assert.rejects(failing, { message: 'oops' })
-  await warned('release failed: lock was lost before it was released name=end/lock')
+  await warned('release failed: the session is closed')
   await session.close()
 })
 
@@ -185,7 +178,7 @@ test('a release continues after its call was cancelled', async () => {
     const [session, other] = [await client.session(), await client.session()]
     const guard = await session.mutex('back/lock').lock()
     const leadership = await session.election('back/election').campaign('me')
-    const registration = await client.registry('back').register({ service: 's', host: 'h' })
+    const registration = await client.registry('back').register({ service: 's', host: 'h', port: 1 })
     const controller = new AbortController()
     const { signal } = controller
     if (early) controller.abort('no patience')
@@ -288,17 +281,27 @@ test('stall_keeps_lease: the event loop is blocked for longer than the TTL', asy
   await session.close()
 })
 
-test('gc_releases_guard', async () => {
+test('M-10: a lock that is garbage-collected stays held', async () => {
   const session = await client.session()
   const warned = warnings()
   const signal = await (async () => (await session.mutex('gc/lock').lock()).lostSignal)()
+  const collecting = setInterval(() => global.gc?.(), 20)
+  await warned('keep a reference and release it key=gc/lock/').finally(() => clearInterval(collecting))
+  assert.equal(await count(client, 'gc/lock/'), 1)
   assert.equal(signal.aborted, false)
-  await until('the guard to be collected', async () => {
-    global.gc?.()
-    return (await count(client, 'gc/lock/')) === 0
-  })
-  await warned('releasing it now; keep a reference until it is released name=gc/lock')
-  assert.ok(signal.reason instanceof NotHeldError, `${signal.reason}`)
+  await session.close()
+  await until('the loss', async () => signal.aborted)
+})
+
+test('M-11: work cannot wait for its own lock, but other work can', async () => {
+  const session = await client.session()
+  const mutex = session.mutex('again')
+  const work = () =>
+    assert.rejects(
+      mutex.withLock(() => {}),
+      /already held by this task/,
+    )
+  await Promise.all([mutex.withLock(work), mutex.withLock(work)])
   await session.close()
 })
 

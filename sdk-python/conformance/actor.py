@@ -270,7 +270,9 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
         why = await actor.opened(a, "lock", "lead").it.lost()
         return None if why is None else error(why)
     if op == "guard.drop":
-        actor.taken(a, "lock", "lead")
+        leaving = asyncio.ensure_future(actor.taken(a, "lock", "lead").it.__aexit__(None, None, None))
+        await asyncio.sleep(0)
+        leaving.cancel()
         return {}
     raise Fault(f"there is no operation {op}")
 

@@ -24,7 +24,7 @@ macro_rules! class {
 }
 pub(crate) use class;
 
-class! { Session Mutex Guard Election Leadership }
+class! { Session Mutex Election Held }
 
 calls! { Session {
     lost();
@@ -69,16 +69,32 @@ calls! { Session {
 } }
 
 calls! { Mutex {
-    lock(timeout: Option<f64> => durations(timeout)?);
+    lock(timeout: Option<f64> => durations(timeout)?, caller: i64);
     try_lock();
     contenders();
 } }
 
-calls! { Guard {
+calls! { Held {
     commit(txn: Txn => txn.0);
     lost();
-    unlock() as detached;
 } and {
+    fn release(&self, py: Python<'_>) -> PyResult<Pending> {
+        start(py, self.0.release())
+    }
+
+    fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
+        start(py, self.0.leave())
+    }
+
+    fn proclaim(&self, py: Python<'_>, value: &[u8]) -> PyResult<Pending> {
+        let (held, value) = (self.0.clone(), bytes(value));
+        start(py, async move { held.proclaim(value).await })
+    }
+
+    fn hand_over(&self) {
+        self.0.hand_over();
+    }
+
     fn token(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.token().raise(py)?.to_py(py)
     }
@@ -99,24 +115,5 @@ calls! { Election {
     fn campaign(&self, py: Python<'_>, value: &[u8], timeout: Option<f64>) -> PyResult<Pending> {
         let (election, value, timeout) = (self.0.clone(), bytes(value), durations(timeout)?);
         start(py, async move { election.campaign(value, timeout).await })
-    }
-} }
-
-calls! { Leadership {
-    commit(txn: Txn => txn.0);
-    lost();
-    resign() as detached;
-} and {
-    fn token(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.token().raise(py)?.to_py(py)
-    }
-
-    fn check(&self, py: Python<'_>) -> PyResult<()> {
-        self.0.check().raise(py)
-    }
-
-    fn proclaim(&self, py: Python<'_>, value: &[u8]) -> PyResult<Pending> {
-        let (leadership, value) = (self.0.clone(), bytes(value));
-        start(py, async move { leadership.proclaim(value).await })
     }
 } }

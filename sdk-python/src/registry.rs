@@ -92,6 +92,10 @@ calls! { Registration {
     drain(grace: f64 => duration(grace)?);
     deregister() as detached;
 } and {
+    fn hand_over(&self) {
+        self.0.hand_over();
+    }
+
     fn id(&self, py: Python<'_>) -> PyResult<String> {
         self.0.id().raise(py)
     }

@@ -29,12 +29,23 @@ async def keys_of(client: Client, prefix: str) -> int:
     return (await client.get_range(Keys.prefix(prefix), count_only=True)).count
 
 
-async def test_a_garbage_collected_lock_is_released_with_a_warning(client: Client) -> None:
+async def test_m_11_a_task_cannot_wait_for_its_own_lock(client: Client) -> None:
     async with client.session() as session:
-        with pytest.warns(ResourceWarning, match="was garbage-collected while held"):
-            await session.mutex("m").lock()
-        async with session.mutex("m").lock(timeout=20):
-            pass
+        async with session.mutex("m").lock():
+            with pytest.raises(folkmoot.FailedPrecondition, match="already held by this task"):
+                await session.mutex("m").lock()
+            other = asyncio.create_task(session.mutex("m").lock())
+        await (await other).unlock()
+        await (await session.mutex("m").lock()).unlock()
+
+
+async def test_m_4_a_call_that_has_timed_out_is_no_contender(client: Client) -> None:
+    async with client.session() as holder, client.session() as waiter, holder.mutex("m").lock():
+        mutex = waiter.mutex("m")
+        for turn in range(50):
+            with pytest.raises(TimeoutError):
+                await mutex.lock(timeout=turn / 5000)
+            assert len(await mutex.contenders()) == 1
 
 
 async def test_lock_can_run_as_a_task_and_tokens_compare_like_numbers(client: Client) -> None:

@@ -50,8 +50,8 @@ async def test_cancel_leaks_nothing(folkmoot_server: Store, name: str, what: str
                     held: Any = await session.mutex("x").lock()
                 else:
                     held = await session.election("x").campaign("me")
-                # Dropping the guard releases it.
-                del held
+                # A cancellation must hit the acquisition, so do not wait for the release.
+                held._native.release()
 
             # Moving average of a call's duration, used to spread cancellations over all stages of the call.
             usual = 0.001
@@ -204,29 +204,31 @@ def test_fork_child_gets_error(store: Store, name: str, flavour: str) -> None:
     assert printed.split() == ["child", "parent"]
 
 
-async def test_gc_releases_guard(client: Client) -> None:
+async def test_m_10_garbage_collection_releases_nothing(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
     async with client.session() as session:
         guard: Any = await session.mutex("x").lock()
         lead: Any = await session.election("y").campaign()
         registration: Any = await client.registry("prod").register("users", port=1)
-        watch: Any = await client.watch("w").open()
-        assert await count(client, "x/") == await count(client, "y/") == 1
-        assert client._native.watch_stream_count() > 0
         # Only the garbage collector frees objects in a cycle.
-        cycle: list[Any] = [guard, lead, registration, watch]
+        cycle: list[Any] = [guard, lead, registration]
         cycle.append(cycle)
-        del guard, lead, registration, watch, cycle
+        del guard, lead, registration, cycle
         gc.collect()
-        await eventually("the lock to be released", lambda: none_left(client, "x/"))
-        await eventually("the leadership to end", lambda: none_left(client, "y/"))
-        await eventually("the instance to be deregistered", lambda: none_left(client, "services/"))
-        lease = session.lease_id
-    session = await client.session().open()
-    lease = session.lease_id
-    del session
-    gc.collect()
-    await eventually("the lease to be revoked", lambda: _gone(client, lease))
+        lease = (await client.session().open()).lease_id
 
+        async def warned() -> bool:
+            nouns = "lock", "leadership", "registration", "session"
+            return all(f"{noun} was garbage-collected" in caplog.text for noun in nouns)
+
+        await eventually("the warnings", warned)
+        assert [await count(client, prefix) for prefix in ("x/", "y/", "services/")] == [1, 1, 1]
+        assert await client.lease_ttl(lease) is not None
+    assert await none_left(client, "x/")
+
+
+async def test_an_abandoned_watch_is_closed(client: Client) -> None:
     async def broken() -> None:
         async for _ in client.watch(Keys.prefix("w/"), from_revision=revision):
             break
@@ -235,10 +237,6 @@ async def test_gc_releases_guard(client: Client) -> None:
     await broken()
     gc.collect()
     await eventually("the streams to be closed", lambda: _no_streams(client))
-
-
-async def _gone(client: Client, lease: int) -> bool:
-    return await client.lease_ttl(lease) is None
 
 
 async def _no_streams(client: Client) -> bool:
@@ -425,14 +423,12 @@ def test_no_loop_needed_to_close(store: Store, name: str) -> None:
     lease = session.lease_id
     watch.stop()
     config.stop()
-    del guard
-    eventually_sync("the lock to be released", lambda: not observer.get_prefix("m/").kvs)
-    del registration
-    eventually_sync("the instance to be deregistered", lambda: not observer.registry("prod").resolve("users"))
-    del session
-    gc.collect()
-    eventually_sync("the lease to be revoked", lambda: observer.lease_ttl(lease) is None)
     client.close()
+    eventually_sync("the session to end", lambda: session.state == "closed")
+    # Dropping needs no event loop either, and the lease of a closed client is left to expire.
+    del guard, registration
+    gc.collect()
+    assert observer.lease_revoke(lease)
     observer.close()
 
     # Closed event loops leave no file descriptors open.
@@ -519,7 +515,7 @@ def test_uvloop_is_supported(store: Store, name: str) -> None:
                 assert sorted(got) == sorted(f"w/{n}".encode() for n in range(100))
                 async with session.mutex("m").lock() as guard:
                     with pytest.raises(TimeoutError):
-                        await session.mutex("m").lock(timeout=0.05)
+                        await asyncio.create_task(session.mutex("m").lock(timeout=0.05))
                     await guard.txn().put("x", "1").commit()
                 for _ in range(50):
                     with contextlib.suppress(asyncio.TimeoutError):

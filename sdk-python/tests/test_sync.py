@@ -29,8 +29,8 @@ def test_the_synchronous_client_has_the_same_functions(sync_client: SyncClient, 
         assert watch.get(timeout=20).events[0].kv.value == b"z"
     assert list(watch) == []
     with client.session(ttl=10) as session, session.mutex("m").lock(timeout=20) as guard:
-        with pytest.raises(TimeoutError):
-            session.mutex("m").lock(timeout=0.05)
+        with client.session() as other, pytest.raises(TimeoutError):
+            other.mutex("m").lock(timeout=0.05)
         guard.txn().put("cursor", "1").commit()
         assert guard.lost(timeout=0.01) is None
     assert guard.lost() is None

@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "folkmoot"
+require "logger"
 require "minitest/autorun"
 require "net/http"
 require "timeout"
@@ -68,7 +69,7 @@ class ClientTest < Minitest::Test
 
   def test_random_thread_kills_leak_nothing
     @client.session(ttl: 300) do |session|
-      # The garbage collector would release a leaked lock, and so hide the leak.
+      # The garbage collector would end a leaked session, and so hide the leak.
       GC.disable
       kill_at_random { session.mutex("m").synchronize { nil } }
       kill_at_random { session.mutex("m#{rand}").try_lock { nil } }
@@ -81,14 +82,32 @@ class ClientTest < Minitest::Test
     GC.enable
   end
 
-  def test_garbage_collection_releases_unclosed_objects
+  def test_garbage_collection_releases_nothing
+    Folkmoot.logger = Logger.new(log = StringIO.new)
     # The collector scans stacks conservatively, so create the objects in a thread whose stack then goes away.
     Thread.new do
       held = [@client.session.mutex("m").lock, register(health: -> { true })]
       assert_equal held.size, key_count
       held.clear
     end.join
-    eventually { GC.start || (key_count.zero? && @client.leases.empty?) }
+    eventually { GC.start || %w[lock registration].all? { log.string.include?("#{_1} was garbage-collected") } }
+    assert_equal 2, key_count
+  ensure
+    Folkmoot.logger = nil
+  end
+
+  def test_a_loss_ends_a_block_that_rescues_errors
+    mutex = @client.session.mutex("m")
+    assert_raises(Folkmoot::NotHeld) do
+      mutex.synchronize do |guard|
+        assert_raises(Folkmoot::FailedPrecondition) { mutex.lock }
+        @client.delete(guard.key)
+        sleep
+      rescue StandardError
+        flunk "the work has rescued its interruption"
+      end
+    end
+    assert_equal(1, mutex.synchronize { key_count })
   end
 
   def test_forked_child_uses_the_client_but_not_the_locks_of_its_parent
@@ -106,13 +125,11 @@ class ClientTest < Minitest::Test
 
   def test_holder_sees_a_lost_session
     session = @client.session(ttl: 5)
-    assert_raises(Folkmoot::SessionLost) do
-      session.mutex("m").synchronize do |guard|
-        @client.lease_revoke(session.lease)
-        assert_kind_of Folkmoot::Error, guard.lost
-        assert_kind_of Folkmoot::SessionLost, session.lost
-      end
-    end
+    guard = session.mutex("m").lock
+    @client.lease_revoke(session.lease)
+    assert_kind_of Folkmoot::Error, guard.lost
+    assert_kind_of Folkmoot::SessionLost, session.lost
+    assert_raises(Folkmoot::SessionLost) { guard.close }
   end
 
   def test_exit_releases_the_locks_of_other_threads_and_calls_work_in_signal_handlers

@@ -6,7 +6,7 @@
 //!
 //! # Types
 //!
-//! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Guard`], [`Election`], [`Leadership`], [`Registry`],
+//! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Election`], [`Held`], [`Registry`],
 //! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Auth`]. They are `Clone + Send + Sync`,
 //! and clones refer to the same object. Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
@@ -29,9 +29,9 @@
 //! A consumer calls `take` in a loop. On `None`, it exits if `done` is true, and otherwise awaits `ready`. If `take`
 //! returns an error, the stream has ended.
 //!
-//! **Guards**: [`Guard`], [`Leadership`], [`Registration`], [`Pick`]. Each represents a held resource. When the last
-//! clone is dropped, the resource is released in the background. A guard therefore does not leak if its caller is
-//! cancelled just before receiving it, and a forgotten guard is released when it is garbage-collected.
+//! **Guards**: [`Held`] and [`Registration`]. A binding calls `hand_over` when it passes one to the caller. Before that,
+//! dropping the last clone releases the resource, so a cancelled call leaks nothing. After that, the resource stays
+//! until it is released or its session ends, so the garbage collector cannot end a lock under running work.
 //!
 //! **Callbacks**: [`ConfigCheck`] and [`HealthCheck`] are traits that bindings implement. They are called on a thread
 //! that may block, for example to wait for an interpreter lock. They report their result through their argument,
@@ -59,6 +59,7 @@ mod config;
 mod election;
 mod error;
 mod ffi_guard;
+mod held;
 mod kv;
 mod log;
 mod mutex;
@@ -75,7 +76,7 @@ pub use config::{
     Attachment, Candidate, Config, ConfigCheck, ConfigDocument, ConfigEventRecord, ConfigReader, ConfigState,
     ConfigStream,
 };
-pub use election::{Election, LeaderStream, Leadership};
+pub use election::{Election, LeaderStream};
 pub use error::BridgeError;
 pub use ffi_guard::{detached, runtime};
 pub use folkmoot_client::kv::{GetOptions, PutOptions};
@@ -92,8 +93,9 @@ pub use folkmoot_client::{
     Member, MemberStatus, Op, OpResponse, Permission, Put, PutResponse, SessionState, SortBy, Txn,
     TxnResponse, WatchBatch,
 };
+pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};
-pub use mutex::{Guard, LostWatch, Mutex};
+pub use mutex::Mutex;
 pub use registry::{
     Balancer, HealthCheck, Pick, Probe, Registration, RegistrationStream, Registry, ServiceStream,
 };

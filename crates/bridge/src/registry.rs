@@ -9,6 +9,7 @@ use bytes::Bytes;
 use folkmoot_client::recipes::registry::{
     self as recipe, Health, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
 };
+use futures_util::FutureExt as _;
 use parking_lot::Mutex as Lock;
 use tokio::sync::{oneshot, watch};
 
@@ -185,13 +186,36 @@ struct Entry {
     events: RegistrationStream,
     /// Set when the deregistration starts, which ends a running [`Registration::drain`].
     over: watch::Sender<bool>,
+    is_handed_over: AtomicBool,
 }
 
-/// A registered instance. Dropping the last clone deregisters it in the background.
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if let Some(registration) = self.registration.get_mut().take()
+            && *self.is_handed_over.get_mut()
+            && registration.ended().now_or_never().is_none()
+        {
+            tracing::warn!(
+                id = self.id,
+                "registration was garbage-collected, and stays until its client closes"
+            );
+            tokio::spawn(async move { registration.ended().await });
+        }
+    }
+}
+
+/// A registered instance. Until [`Registration::hand_over`], dropping the last clone deregisters it.
 #[derive(Clone, Debug)]
 pub struct Registration(Arc<OwnedByProcess<Entry>>);
 
 impl Registration {
+    /// As [`Held::hand_over`](crate::Held::hand_over).
+    pub fn hand_over(&self) {
+        if let Ok(entry) = self.0.get() {
+            entry.is_handed_over.store(true, Ordering::Relaxed);
+        }
+    }
+
     fn new(mut registration: recipe::Registration) -> Self {
         let events = RegistrationStream(Cell::new(RegistrationEvents(registration.events())));
         let id = registration.id().to_owned();
@@ -201,6 +225,7 @@ impl Registration {
             registration,
             events,
             over: watch::Sender::new(false),
+            is_handed_over: AtomicBool::new(false),
         })))
     }
 

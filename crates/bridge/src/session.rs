@@ -1,6 +1,7 @@
 //! Sessions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use folkmoot_client as sdk;
@@ -9,6 +10,7 @@ use folkmoot_client::session::{SessionOptions, StateWatch};
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
+use crate::held::{Holders, Queue};
 use crate::stream::{Cell, Source, stream};
 
 #[derive(Debug)]
@@ -28,10 +30,32 @@ stream! {
     StateStream(States) -> sdk::SessionState
 }
 
-/// A lease that is renewed in the background. When the last clone is dropped and no lock or candidacy uses the
-/// session, the lease is revoked in the background.
+#[derive(Debug)]
+struct State {
+    session: sdk::Session,
+    holders: Holders,
+    /// Whether the caller has read the id of the lease, and so may have attached keys to it.
+    is_lease_used: AtomicBool,
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        if *self.is_lease_used.get_mut() && self.session.check().is_ok() {
+            let session = self.session.clone();
+            let lease = format!("{:x}", session.lease());
+            tracing::warn!(
+                lease,
+                "session was garbage-collected while open, and stays open until its client closes"
+            );
+            tokio::spawn(async move { session.lost().await });
+        }
+    }
+}
+
+/// A lease that is renewed in the background. It is revoked when the last clone is dropped, unless a lock or
+/// candidacy uses it, or [`Session::lease`] was called (M-10).
 #[derive(Clone, Debug)]
-pub struct Session(Arc<OwnedByProcess<sdk::Session>>);
+pub struct Session(Arc<OwnedByProcess<State>>);
 
 impl Client {
     /// Opens a session.
@@ -42,7 +66,8 @@ impl Client {
         let client = self.sdk()?;
         ffi_future(async {
             let session = client.session().options(options).open().await?;
-            Ok(Session(Arc::new(OwnedByProcess::new(session))))
+            let state = State { session, holders: Holders::default(), is_lease_used: AtomicBool::new(false) };
+            Ok(Session(Arc::new(OwnedByProcess::new(state))))
         })
         .await
     }
@@ -50,11 +75,17 @@ impl Client {
 
 impl Session {
     pub(crate) fn sdk(&self) -> Result<&sdk::Session> {
-        self.0.get()
+        Ok(&self.0.get()?.session)
+    }
+
+    pub(crate) fn queue(&self, name: String) -> Result<Queue> {
+        let State { session, holders, .. } = self.0.get()?;
+        Ok(Queue { session: session.clone(), name, holders: holders.clone() })
     }
 
     /// Returns the id of the lease.
     pub fn lease(&self) -> Result<i64, BridgeError> {
+        self.0.get()?.is_lease_used.store(true, Ordering::Relaxed);
         Ok(self.sdk()?.lease())
     }
 

@@ -127,9 +127,9 @@ on_each! {
         let client = client(&server);
         let (a, b) = (session(&client).await, session(&client).await);
         let lock = |session: &Session| session.mutex("m/x".into(), MutexOptions::default()).expect("no fork");
-        let first = lock(&a).lock(None).await.expect("locks");
+        let first = lock(&a).lock(None, 0).await.expect("locks");
         assert_eq!(lock(&b).try_lock().await.expect_err("is taken").code, "WOULD_BLOCK");
-        let late = lock(&b).lock(Some(Duration::from_millis(50))).await.expect_err("is taken");
+        let late = lock(&b).lock(Some(Duration::from_millis(50)), 0).await.expect_err("is taken");
         assert_eq!((late.code.as_str(), late.retryable, late.maybe_applied), ("DEADLINE_EXCEEDED", true, false));
         eventually("the waiter leaves the queue", async || {
             (count(&client, "m/x/").await == 1).then_some(())
@@ -139,9 +139,9 @@ on_each! {
         let txn = || Txn::new().and_then(put("cursor", "1"));
         first.commit(txn()).await.expect("is held");
         let waiting = { let first = first.clone(); tokio::spawn(async move { first.lost().await }) };
-        let next = { let mutex = lock(&b); tokio::spawn(async move { mutex.lock(None).await }) };
-        assert!(first.unlock().await.expect("unlocks"));
-        assert!(!first.unlock().await.expect("does nothing"));
+        let next = { let mutex = lock(&b); tokio::spawn(async move { mutex.lock(None, 0).await }) };
+        assert!(first.release().await.expect("unlocks"));
+        assert!(!first.release().await.expect("does nothing"));
         assert_eq!(soon("the end", waiting).await.expect("no panic"), Ok(None), "not lost, but released");
         assert_eq!(first.commit(txn()).await.expect_err("was released").code, "NOT_HELD");
         let second = soon("the lock", next).await.expect("no panic").expect("locks");
@@ -153,7 +153,7 @@ on_each! {
         assert_eq!(why.code, "NOT_HELD");
         assert_eq!(second.commit(txn()).await.expect_err("is lost").code, "NOT_HELD");
 
-        let third = lock(&a).lock(None).await.expect("locks");
+        let third = lock(&a).lock(None, 0).await.expect("locks");
         drop(third.clone());
         assert_eq!(count(&client, "m/x/").await, 1, "a clone is the same guard");
         drop(third);
@@ -172,7 +172,7 @@ on_each! {
             // Spawn the call as a language binding would, so that it can complete without its result ever being
             // collected.
             let mutex = mutex.clone();
-            let task = tokio::spawn(async move { mutex.lock(None).await });
+            let task = tokio::spawn(async move { mutex.lock(None, 0).await });
             // The timers of tokio are too coarse for a fast store.
             tokio::task::block_in_place(|| std::thread::sleep(delay));
             task.abort();
@@ -186,7 +186,7 @@ on_each! {
             }
         }
         eventually("an empty queue", async || (count(&client, "m/y/").await == 0).then_some(())).await;
-        soon("the lock", mutex.lock(None)).await.expect("is free");
+        soon("the lock", mutex.lock(None, 0)).await.expect("is free");
     }
 
     async fn leaders_are_elected_and_observed(server) {
@@ -210,7 +210,7 @@ on_each! {
         leader.proclaim(text("a2")).await.expect("leads");
         assert!(matches!(next!(observer), LeaderEvent::Updated(seen) if seen.value == "a2"));
         leader.check().expect("leads");
-        assert!(leader.resign().await.expect("resigns"));
+        assert!(leader.release().await.expect("resigns"));
         assert_eq!(leader.check().expect_err("was resigned").code, "NOT_LEADER");
         assert_eq!(leader.proclaim(text("a3")).await.expect_err("was resigned").code, "NOT_LEADER");
         assert_eq!(leader.lost().await, Ok(None));
@@ -315,7 +315,7 @@ on_each! {
         let client = client(&server);
         let session = session(&client).await;
         let mutex = session.mutex("m/f".into(), MutexOptions::default()).expect("no fork");
-        let guard = mutex.lock(None).await.expect("locks");
+        let guard = mutex.lock(None, 0).await.expect("locks");
         let watch = client.watch(Keys::all(), WatchOptions::default()).await.expect("watches");
         // SAFETY: the child only uses functions that are allowed after a fork, and exits without returning from here.
         let pid = unsafe { libc::fork() };
@@ -323,7 +323,7 @@ on_each! {
             let foreign = |error: Option<BridgeError>| error.is_some_and(|error| error.code == "FORKED");
             let child = || {
                 let mut ok = foreign(session.check().err()) && foreign(guard.check().err());
-                ok &= foreign(watch.take().err()) && foreign(block_on(mutex.lock(None)).err());
+                ok &= foreign(watch.take().err()) && foreign(block_on(mutex.lock(None, 0)).err());
                 ok &= block_on(client.put(put("child", "1"))).is_ok();
                 ok &= block_on(client.session(SessionOptions::default())).is_ok();
                 drop((session, mutex, guard, watch, client));

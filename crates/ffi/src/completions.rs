@@ -122,6 +122,7 @@ pub(crate) fn start(call: i64, task: Task, work: Work) {
         let reply = work.await.unwrap_or_else(Reply::failed);
         let is_wanted = task == Task::Detached || queue.running.lock().remove(&call).is_some();
         if is_wanted {
+            reply.hand_over();
             queue.push(call, reply);
         }
     };

@@ -70,7 +70,7 @@ impl NativeRegistry {
 }
 
 #[derive(uniffi::Object)]
-pub struct NativeRegistration(bridge::Registration);
+pub struct NativeRegistration(pub(crate) bridge::Registration);
 
 impl From<bridge::Registration> for NativeRegistration {
     fn from(handle: bridge::Registration) -> Self {

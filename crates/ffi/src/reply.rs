@@ -75,7 +75,7 @@ replies! {
     }
     objects {
         Session: NativeSession = Session,
-        Held: NativeHeld = Guard | Leadership,
+        Held: NativeHeld = Held,
         Stream: NativeStream = WatchStream | LeaderStream | ServiceStream | SnapshotStream,
         Registration: NativeRegistration = Registration,
         Balancer: NativeBalancer = Balancer,
@@ -84,6 +84,15 @@ replies! {
 }
 
 impl Reply {
+    /// Passes the ownership of a guard to the SDK, which must deliver it or call [`discard_reply`].
+    pub(crate) fn hand_over(&self) {
+        match self {
+            Self::Held { value } => value.0.hand_over(),
+            Self::Registration { value } => value.0.hand_over(),
+            _ => {}
+        }
+    }
+
     pub(crate) fn failed(error: BridgeError) -> Self {
         Self::Failed { value: error.into() }
     }

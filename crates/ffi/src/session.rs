@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use folkmoot_bridge::{self as bridge, BridgeError, Bytes};
-use folkmoot_client::ErrorKind;
+use folkmoot_bridge::{self as bridge, Bytes};
 
 use crate::completions::{Task, start, start_call};
 use crate::error::Result;
@@ -70,8 +69,8 @@ pub struct NativeMutex(bridge::Mutex);
 
 #[uniffi::export]
 impl NativeMutex {
-    pub fn lock(&self, call: i64, timeout: Option<Duration>) {
-        start_call!(call, self.0 => lock(timeout));
+    pub fn lock(&self, call: i64, timeout: Option<Duration>, caller: i64) {
+        start_call!(call, self.0 => lock(timeout, caller));
     }
 
     pub fn try_lock(&self, call: i64) {
@@ -103,79 +102,50 @@ impl NativeElection {
 
 /// A held lock or leadership.
 #[derive(uniffi::Object)]
-pub enum NativeHeld {
-    Lock(bridge::Guard),
-    Leadership(bridge::Leadership),
-}
+pub struct NativeHeld(pub(crate) bridge::Held);
 
-impl From<bridge::Guard> for NativeHeld {
-    fn from(guard: bridge::Guard) -> Self {
-        Self::Lock(guard)
+impl From<bridge::Held> for NativeHeld {
+    fn from(handle: bridge::Held) -> Self {
+        Self(handle)
     }
-}
-
-impl From<bridge::Leadership> for NativeHeld {
-    fn from(leadership: bridge::Leadership) -> Self {
-        Self::Leadership(leadership)
-    }
-}
-
-/// Evaluates the same expression for a lock or for a leadership.
-macro_rules! either {
-    ($self:ident, $held:ident => $body:expr) => {
-        match $self {
-            NativeHeld::Lock($held) => $body,
-            NativeHeld::Leadership($held) => $body,
-        }
-    };
 }
 
 #[uniffi::export]
 impl NativeHeld {
     pub fn token(&self) -> Result<bridge::FencingToken> {
-        Ok(either!(self, held => held.token())?)
+        Ok(self.0.token()?)
     }
 
     pub fn check(&self) -> Result<()> {
-        Ok(either!(self, held => held.check())?)
+        Ok(self.0.check()?)
     }
 
     pub fn commit(&self, call: i64, txn: bridge::Txn) {
-        either!(self, held => start_call!(call, held => commit(txn)));
+        start_call!(call, self.0 => commit(txn));
     }
 
     pub fn lost(&self, call: i64) {
-        either!(self, held => start_call!(call, held => lost()));
+        start_call!(call, self.0 => lost());
     }
 
     /// Unlocks or resigns.
     pub fn release(&self, call: i64) {
-        match self {
-            Self::Lock(guard) => start_call!(call, guard => unlock(), Detached),
-            Self::Leadership(leadership) => start_call!(call, leadership => resign(), Detached),
-        }
+        let done = self.0.release();
+        start(call, Task::Detached, Box::pin(async { Ok(done.await?.into()) }));
     }
 
-    /// For a lock only.
+    /// Ends a scope.
+    pub fn leave(&self, call: i64) {
+        let done = self.0.leave();
+        start(call, Task::Detached, Box::pin(async { Ok(done.await?.into()) }));
+    }
+
     pub fn detach(&self) -> Result<()> {
-        match self {
-            Self::Lock(guard) => Ok(guard.detach()?),
-            Self::Leadership(_) => Err(wrong_kind().into()),
-        }
+        Ok(self.0.detach()?)
     }
 
     /// For a leadership only.
     pub fn proclaim(&self, call: i64, value: Bytes) {
-        match self {
-            Self::Lock(_) => start(call, Task::Own, Box::pin(async { Err(wrong_kind()) })),
-            Self::Leadership(leadership) => start_call!(call, leadership => proclaim(value)),
-        }
+        start_call!(call, self.0 => proclaim(value));
     }
-}
-
-fn wrong_kind() -> BridgeError {
-    BridgeError::new(
-        ErrorKind::Internal,
-        "the SDK has confused a lock with a leadership, please report this bug",
-    )
 }

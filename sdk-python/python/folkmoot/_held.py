@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import warnings
+import itertools
+from weakref import WeakKeyDictionary
 
 from . import _convert as conv
 from . import _encode as enc
@@ -11,30 +12,25 @@ from ._encode import Text
 from ._errors import Closed
 from ._types import FencingToken, SessionState
 
+_CALLERS: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+_CALLER_IDS = itertools.count(1)
+
+
+def caller_id(caller: object) -> int:
+    """Return a number for a task or thread. Unlike ``id``, it is never reused."""
+    return 0 if caller is None else _CALLERS.setdefault(caller, next(_CALLER_IDS))
+
 
 class Fenced:
     """A held lock or leadership, with its fencing token."""
 
-    def __init__(self, held: native.Guard | native.Leadership) -> None:
-        self._held = held
+    def __init__(self, held: native.Held) -> None:
+        self._native = held
         self._token = conv.token(held.token())
+        held.hand_over()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(key={self.key!r}, token={self._token.revision})"
-
-    def __del__(self) -> None:
-        try:
-            self._held.check()
-        except Exception:  # noqa: BLE001
-            # Nothing to release: it was already released or lost, or `__init__` failed.
-            return
-        text = (
-            f"{type(self).__name__} was garbage-collected while held, releasing it now; use a with block "
-            f"or keep a reference key={self.key!r} token={self._token.revision}"
-        )
-        # Drop the native handle to release it now, because a recorded warning may keep this object alive.
-        self.__dict__.clear()
-        warnings.warn(text, ResourceWarning, stacklevel=2)
 
     @property
     def token(self) -> FencingToken:
@@ -47,8 +43,8 @@ class Fenced:
         return self._token.key
 
     def check(self) -> None:
-        """Raise an error if the lock or leadership was released or the session is lost. Sends no request."""
-        self._held.check()
+        """Raise an error if the lock or leadership was released or is known to be lost. Sends no request."""
+        self._native.check()
 
 
 class SessionBase:

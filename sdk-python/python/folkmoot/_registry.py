@@ -76,12 +76,12 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    Leaving ``async with`` drains and deregisters it. If the object is garbage-collected, the instance is
-    deregistered without draining.
+    Leaving ``async with`` drains and deregisters it. Dropping the object does not.
     """
 
     def __init__(self, registration: native.Registration, grace: float) -> None:
         self._native = registration
+        registration.hand_over()
         self._grace = grace
 
     def __repr__(self) -> str:

@@ -14,8 +14,8 @@ from . import _encode as enc
 from . import _native as native
 from ._call import Call, run, same
 from ._encode import Text
-from ._errors import FolkmootError, NotHeld, NotLeader
-from ._held import Fenced, SessionBase
+from ._errors import FolkmootError
+from ._held import Fenced, SessionBase, caller_id
 from ._ops import Compare, Keys, Op, TxnBase
 from ._stream import Stream
 from ._types import Contender, Leader, LeaderEvent, SessionState, TxnResult
@@ -23,6 +23,7 @@ from ._types import Contender, Leader, LeaderEvent, SessionState, TxnResult
 log = logging.getLogger("folkmoot")
 
 H = TypeVar("H", bound="Held")
+E = TypeVar("E", bound="Exclusive")
 
 
 class Txn(TxnBase):
@@ -63,7 +64,7 @@ class Txn(TxnBase):
 
 
 class Held(ABC):
-    """Base class of objects that are released at the end of ``async with``, or by garbage collection."""
+    """Base class of objects that are released at the end of ``async with``."""
 
     @abstractmethod
     async def _leave(self) -> None:
@@ -175,30 +176,52 @@ class CancelOnLost:
             raise why from error
 
 
-class LockGuard(Fenced, Held):
-    """A held lock.
+class Exclusive(Fenced, Held):
+    """A held lock or leadership. A loss cancels its ``async with`` block, which then raises the reason."""
 
-    It is unlocked at the end of ``async with``, by ``unlock()``, or when the last reference to it is gone.
-    """
-
-    def __init__(self, guard: native.Guard) -> None:
-        super().__init__(guard)
-        self._native = guard
+    _scope: CancelOnLost | None = None
 
     def txn(self) -> Txn:
-        """Create a transaction whose commit raises ``NotHeld`` unless the lock is still held."""
+        """Create a transaction whose commit raises ``NotHeld`` or ``NotLeader`` after a loss."""
         return Txn(self._native.commit)
 
     async def lost(self) -> FolkmootError | None:
-        """Wait until the lock is lost, and return the reason; ``None`` if it was released by its holder."""
+        """Wait for the loss, and return the reason; ``None`` after a release by the holder."""
         return await run(Call(self._native.lost(), same))
 
     def cancel_on_lost(self) -> CancelOnLost:
-        """Return an async context manager that cancels its block when the lock is lost.
+        """Return an async context manager that cancels its block on a loss, for work in another task.
 
         Leaving the block then raises the reason, for example ``SessionLost``.
         """
         return CancelOnLost(self.lost)
+
+    async def __aenter__(self: E) -> E:
+        self._scope = await self.cancel_on_lost().__aenter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        scope, self._scope = self._scope, None
+        try:
+            if scope is not None:
+                await scope.__aexit__(kind, error, trace)
+        except FolkmootError as lost:
+            error = lost
+            raise
+        finally:
+            await super().__aexit__(kind, error, trace)
+
+    async def _leave(self) -> None:
+        await run(Call(self._native.leave(), same))
+
+
+class LockGuard(Exclusive):
+    """A held lock.
+
+    It is unlocked at the end of ``async with``, by ``unlock()``, or with its session.
+    """
 
     async def unlock(self) -> bool:
         """Release the lock, and return whether it was still held. The lock of a newer holder is not affected.
@@ -206,20 +229,11 @@ class LockGuard(Fenced, Held):
         If the store does not respond, the call keeps waiting until the session ends. If the wait is
         cancelled, the lock is released in the background.
         """
-        return await run(Call(self._native.unlock(), same))
+        return await run(Call(self._native.release(), same))
 
     def detach(self) -> None:
-        """Keep the lock until the session ends, even if this object is garbage-collected."""
+        """Keep the lock until the session ends, without a warning if this object is dropped."""
         self._native.detach()
-
-    async def _leave(self) -> None:
-        try:
-            self._native.check()
-        except NotHeld:
-            # Released within the block, or detached.
-            return
-        if not await self.unlock():
-            raise NotHeld(f"lock was lost before it was released token={self._token.revision}")
 
 
 class Mutex:
@@ -249,7 +263,8 @@ class Mutex:
         seconds = enc.optional_seconds(timeout, "timeout")
 
         async def acquire() -> LockGuard:
-            return LockGuard(await run(Call(self._native.lock(seconds), same)))
+            caller = caller_id(asyncio.current_task())
+            return LockGuard(await run(Call(self._native.lock(seconds, caller), same)))
 
         return Acquire(acquire)
 
@@ -266,47 +281,19 @@ class Mutex:
         return await run(Call(self._native.contenders(), conv.contenders))
 
 
-class Leadership(Fenced, Held):
+class Leadership(Exclusive):
     """A held leadership.
 
-    It is resigned at the end of ``async with``, by ``resign()``, or when the last reference to it is gone.
+    It is resigned at the end of ``async with``, by ``resign()``, or with its session.
     """
-
-    def __init__(self, leadership: native.Leadership) -> None:
-        super().__init__(leadership)
-        self._native = leadership
-
-    def txn(self) -> Txn:
-        """Create a transaction whose commit raises ``NotLeader`` unless the leadership is still held."""
-        return Txn(self._native.commit)
 
     async def proclaim(self, value: Text) -> None:
         """Change the published value, without losing the leadership."""
         await run(Call(self._native.proclaim(enc.data(value, "value")), same))
 
-    async def lost(self) -> FolkmootError | None:
-        """Wait until the leadership is lost, and return the reason; ``None`` if it was resigned."""
-        return await run(Call(self._native.lost(), same))
-
-    def cancel_on_lost(self) -> CancelOnLost:
-        """Return an async context manager that cancels its block when the leadership is lost.
-
-        Leaving the block then raises the reason, for example ``SessionLost``.
-        """
-        return CancelOnLost(self.lost)
-
     async def resign(self) -> bool:
         """Resign, and return whether the leadership was still held."""
-        return await run(Call(self._native.resign(), same))
-
-    async def _leave(self) -> None:
-        try:
-            self._native.check()
-        except NotLeader:
-            # Resigned within the block.
-            return
-        if not await self.resign():
-            raise NotLeader(f"leadership was lost before it was resigned token={self._token.revision}")
+        return await run(Call(self._native.release(), same))
 
 
 class LeaderWatch(Stream[LeaderEvent]):

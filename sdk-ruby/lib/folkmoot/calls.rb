@@ -146,6 +146,26 @@ module Folkmoot
       uninterrupted(&release) if release
     end
 
+    # Like {scoped}, for a lock or leadership whose loss ends +body+.
+    def holding(body, &open) = scoped(body && ->(held) { until_lost(held) { body.call(held) } }, &open)
+
+    def until_lost(held)
+      worker = Thread.current
+      # Under a fiber scheduler, the exception would hit an arbitrary fiber.
+      can_interrupt = Fiber.current_scheduler.nil?
+      # Not a StandardError, so that a plain +rescue+ in the work does not swallow it.
+      stop = Class.new(Exception)
+      reason = nil
+      begin
+        watcher = Thread.new { worker.raise(stop, reason.message) if (reason = held.lost) && can_interrupt }
+        yield
+      ensure
+        uninterrupted { watcher&.kill&.join }
+      end
+    rescue stop
+      raise reason, cause: nil
+    end
+
     # With +quietly+, an error from closing is only logged. Raising it would mask the block's own error, or revive a
     # thread that is being killed.
     def close(resource, quietly:)

@@ -58,7 +58,7 @@ module Folkmoot
     end
   end
 
-  # A registered instance. Keep a reference: it is deregistered when it is garbage-collected.
+  # A registered instance. It stays until it is deregistered or its client closes.
   class Registration
     def initialize(handle, grace)
       @handle = handle

@@ -3,8 +3,7 @@
 module Folkmoot
   # A lease that native threads keep alive, even while Ruby is busy.
   #
-  # Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
-  # the lease is revoked when the session and its guards are garbage-collected.
+  # Locks and leaderships end with their session. A lost session stays lost; open a new one.
   class Session
     def initialize(handle) = @handle = handle
 
@@ -44,15 +43,12 @@ module Folkmoot
     def close = Calls.await { @handle.revoke(_1) }
   end
 
-  # A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
+  # A held lock or leadership. It stays held until it is released or its session ends.
   #
-  # The holder is not interrupted when it loses the lock or leadership. So write to the store with {#txn}, and send
-  # {#token} to other resources.
+  # A loss interrupts the block that received it, except under a fiber scheduler. A paused process notices the loss
+  # late, so write to the store with {#txn}, and send {#token} to other resources.
   class Held
-    def initialize(handle)
-      @handle = handle
-      @is_released = false
-    end
+    def initialize(handle) = @handle = handle
 
     # The fencing token. Its revision is greater than those of all earlier holders.
     def token = Calls.now { @handle.token }
@@ -71,21 +67,11 @@ module Folkmoot
 
     # Releases the lock or leadership, unless already released. Raises if it was lost earlier, because the caller's work
     # may then have run unprotected.
-    def close
-      return if @is_released
-
-      check
-      raise is_a?(Guard) ? NotHeld : NotLeader, "lost before it was released key=#{key}" unless release
-    end
+    def close = Calls.await { @handle.leave(_1) }
 
     private
 
-    def release
-      Calls.await do |call|
-        @is_released = true
-        @handle.release(call)
-      end
-    end
+    def release = Calls.await { @handle.release(_1) }
   end
 
   # A held lock.
@@ -93,11 +79,8 @@ module Folkmoot
     # Releases the lock, and returns whether it was still held. An interrupt does not stop the release.
     def unlock = release
 
-    # Keeps the lock until the session ends, even if this guard is closed or garbage-collected.
-    def detach
-      @is_released = true
-      Calls.now { @handle.detach }
-    end
+    # Keeps the lock until the session ends, even if this guard is closed.
+    def detach = Calls.now { @handle.detach }
   end
 
   # A held leadership.
@@ -113,7 +96,8 @@ module Folkmoot
   class Mutex
     def initialize(handle) = @handle = handle
 
-    # Yields a {Guard} while the lock is held, and returns the value of the block.
+    # Yields a {Guard} while the lock is held, and returns the value of the block. A loss ends the block, and raises
+    # the reason.
     def synchronize(timeout: nil, &block)
       block ? lock(timeout:, &block) : raise(ArgumentError, "synchronize needs a block")
     end
@@ -121,11 +105,11 @@ module Folkmoot
     # Waits for the lock. After +timeout+, leaves the queue and raises {DeadlineExceeded}.
     def lock(timeout: nil, &block)
       timeout = Arg.optional(:seconds, timeout, :timeout)
-      Calls.scoped(block) { Guard.new(Calls.await { @handle.lock(_1, timeout) }) }
+      Calls.holding(block) { Guard.new(Calls.await { @handle.lock(_1, timeout, Fiber.current.object_id) }) }
     end
 
     # Acquires the lock if it has no holder and no waiter, and otherwise raises {WouldBlock}.
-    def try_lock(&block) = Calls.scoped(block) { Guard.new(Calls.await { @handle.try_lock(_1) }) }
+    def try_lock(&block) = Calls.holding(block) { Guard.new(Calls.await { @handle.try_lock(_1) }) }
 
     # Returns the holder and the waiters, in order.
     def contenders = Calls.await { @handle.contenders(_1) }
@@ -138,7 +122,7 @@ module Folkmoot
     # Waits until this candidate leads, and publishes +value+. With a block, resigns when the block ends.
     def campaign(value, timeout: nil, &block)
       arguments = [Arg.bytes(value, :value), Arg.optional(:seconds, timeout, :timeout)]
-      Calls.scoped(block) { Leadership.new(Calls.await { @handle.campaign(_1, *arguments) }) }
+      Calls.holding(block) { Leadership.new(Calls.await { @handle.campaign(_1, *arguments) }) }
     end
 
     def leader = Calls.await { @handle.leader(_1) }

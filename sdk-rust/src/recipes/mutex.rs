@@ -115,6 +115,7 @@ impl Mutex {
         keys::check_name(&self.name)?;
         self.session.check()?;
         let busy = || Error::new(ErrorKind::WouldBlock, format!("the lock is taken name={:?}", self.name));
+        self.withdrawn().await;
         let gate = self.session.gate(&self.name).try_lock_owned().map_err(|_| busy())?;
         let key = keys::key_of(&self.name, self.session.lease());
         let queue_keys = Keys::prefix(keys::prefix(&self.name));
@@ -125,7 +126,7 @@ impl Mutex {
             .or_else(keys::first(&self.name));
         let (session, name, value) = (self.session.clone(), self.name.clone(), self.options.value.clone());
         // Run on this crate's own runtime, so that no key is left behind if the caller drops the future.
-        let taking = async move {
+        let taking = move |gate| async move {
             let lost_before = session.connections().lost_responses();
             let response = match session.client().commit_idempotent(txn).await {
                 Ok(response) => response,
@@ -172,7 +173,8 @@ impl Mutex {
             held.waiter().check()?;
             Ok(Some(held))
         };
-        let taken = self.session.connections().handle.spawn(taking).await;
+        let spawn = |gate| self.session.connections().handle.spawn(taking(gate));
+        let taken = queue::attempt(&self.session, &self.name, gate, spawn).await;
         let taken = taken.map_err(|error| Error::internal(format!("lock task failed: {error}")))?;
         taken?.map(Guard).ok_or_else(busy)
     }
@@ -205,6 +207,7 @@ impl Mutex {
     /// Dropping the future has no effect.
     pub async fn contenders(&self) -> Result<Vec<Contender>> {
         keys::check_name(&self.name)?;
+        self.withdrawn().await;
         let all = Get::prefix(keys::prefix(&self.name)).sort(SortBy::Create, Order::Ascending);
         let response = self.session.client().get(all).await?;
         let contender = |kv: crate::kv::KeyValue| Contender {
@@ -214,6 +217,10 @@ impl Mutex {
             revision: kv.create_revision,
         };
         Ok(response.kvs.into_iter().map(contender).collect())
+    }
+
+    async fn withdrawn(&self) {
+        self.session.withdrawn(&self.name, self.session.connections().options.request_timeout).await;
     }
 }
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
@@ -18,16 +18,44 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Put, Txn};
 use crate::session::Session;
 
+/// Keeps the other tasks of a session out of a queue. It is dropped after the session's key there is deleted.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    guard: OwnedMutexGuard<()>,
+    pending: watch::Sender<()>,
+}
+
+/// Runs an attempt to get a lock. If the future is dropped, [`Session::withdrawn`] waits until the gate is dropped.
+pub(crate) async fn attempt<F: Future>(
+    session: &Session,
+    name: &str,
+    guard: OwnedMutexGuard<()>,
+    run: impl FnOnce(Gate) -> F,
+) -> F::Output {
+    struct OnCancel<'a>(&'a Session, &'a str, Option<watch::Receiver<()>>);
+    impl Drop for OnCancel<'_> {
+        fn drop(&mut self) {
+            if let Some(pending) = self.2.take().filter(|_| !self.0.connections().is_foreign()) {
+                self.0.begin_withdrawal(self.1, pending);
+            }
+        }
+    }
+    let (pending, receiver) = watch::channel(());
+    let mut on_cancel = OnCancel(session, name, Some(receiver));
+    let output = run(Gate { guard, pending }).await;
+    on_cancel.2.take();
+    output
+}
+
 /// A key at the head of the queue, which holds the lock. Dropping it deletes the key in the background.
 #[derive(Debug)]
 pub(crate) struct HeldLock {
     waiter: Option<Waiter>,
-    /// Guard of a local mutex that keeps this session's other tasks out of the same queue until the key is deleted.
-    gate: Option<OwnedMutexGuard<()>>,
+    gate: Option<Gate>,
 }
 
 impl HeldLock {
-    pub fn new(waiter: Waiter, gate: OwnedMutexGuard<()>) -> Self {
+    pub fn new(waiter: Waiter, gate: Gate) -> Self {
         Self { waiter: Some(waiter), gate: Some(gate) }
     }
 
@@ -55,7 +83,7 @@ impl HeldLock {
     /// Keeps the key until the session ends. Until then, other tasks of this session wait, as other clients do.
     pub fn forget(mut self) {
         if let (Some(waiter), Some(gate)) = (self.waiter.take(), self.gate.take()) {
-            waiter.session.keep_gate(gate);
+            waiter.session.keep_gate(gate.guard);
         }
     }
 }
@@ -68,6 +96,9 @@ impl Drop for HeldLock {
             // The key and the gate belong to the parent process.
             std::mem::forget((waiter, gate));
             return;
+        }
+        if let Some(gate) = &gate {
+            waiter.session.begin_withdrawal(&waiter.name, gate.pending.subscribe());
         }
         let handle = waiter.session.connections().handle.clone();
         handle.spawn(async move {
@@ -101,9 +132,12 @@ pub(crate) async fn acquire(session: &Session, name: &str, options: WaiterOption
         why = session.lost() => return Err(why),
         gate = gate.lock_owned() => gate,
     };
-    let (deliver, delivered) = oneshot::channel();
-    let task = wait_until_first(session.clone(), name.to_owned(), options, gate, deliver);
-    session.connections().handle.spawn(task);
+    let delivered = attempt(session, name, gate, |gate| {
+        let (deliver, delivered) = oneshot::channel();
+        let task = wait_until_first(session.clone(), name.to_owned(), options, gate, deliver);
+        session.connections().handle.spawn(task);
+        delivered
+    });
     delivered.await.unwrap_or_else(|_| Err(Error::internal("lock task ended without a result")))
 }
 
@@ -112,7 +146,7 @@ async fn wait_until_first(
     session: Session,
     name: String,
     options: WaiterOptions,
-    gate: OwnedMutexGuard<()>,
+    gate: Gate,
     mut deliver: oneshot::Sender<Result<HeldLock>>,
 ) {
     let lost_before = session.connections().lost_responses();

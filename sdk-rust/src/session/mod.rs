@@ -123,6 +123,7 @@ impl SessionBuilder {
             kept: Mutex::new(Some(kept)),
             gates: Mutex::default(),
             forgotten: Mutex::default(),
+            withdrawals: Mutex::default(),
             orphan_cleanups: Mutex::default(),
         };
         Ok(Session { inner: Arc::new(inner) })
@@ -140,6 +141,8 @@ struct Inner {
     gates: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Gates that stay locked until the session ends, because `forget` was called on their lock or leadership.
     forgotten: Mutex<Vec<OwnedMutexGuard<()>>>,
+    /// Queues that a task has left without waiting. Each channel closes when the task's key is deleted.
+    withdrawals: Mutex<HashMap<String, watch::Receiver<()>>>,
     /// End time of each running orphan cleanup, by queue name. A cleanup deletes queue keys created by delayed
     /// requests.
     orphan_cleanups: Mutex<HashMap<String, Instant>>,
@@ -268,6 +271,23 @@ impl Session {
     /// Sets the end time of the orphan cleanup for the queue `name`. Returns whether a cleanup task must be started.
     pub(crate) fn begin_orphan_cleanup(&self, name: &str, until: Instant) -> bool {
         self.inner.orphan_cleanups.lock().insert(name.to_owned(), until).is_none()
+    }
+
+    /// Records that this session's key in the queue `name` is being deleted, until `pending` closes.
+    pub(crate) fn begin_withdrawal(&self, name: &str, pending: watch::Receiver<()>) {
+        let mut withdrawals = self.inner.withdrawals.lock();
+        withdrawals.retain(|_, pending| pending.has_changed().is_ok());
+        withdrawals.entry(name.to_owned()).or_insert(pending);
+    }
+
+    /// Waits, for at most `limit`, until a cancelled call has deleted its key in the queue `name` (M-4).
+    #[doc(hidden)]
+    pub async fn withdrawn(&self, name: &str, limit: Duration) {
+        let pending = self.check().ok().and_then(|()| self.inner.withdrawals.lock().get(name).cloned());
+        if let Some(mut pending) = pending {
+            let wait = async { tokio::time::timeout(limit, pending.changed()).await };
+            let _ = crate::runtime::within(&self.inner.connections.handle, wait).await;
+        }
     }
 
     /// Keeps a gate locked until the session ends.

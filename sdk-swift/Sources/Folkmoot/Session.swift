@@ -46,7 +46,7 @@ public struct Session: Sendable {
     public func close() async throws { try await perform(isCancellable: false, handle.revoke) }
 }
 
-/// A held lock or leadership. It is released when its last reference is dropped, possibly before the scope ends.
+/// A held lock or leadership. It stays held until it is released or its session ends.
 ///
 /// A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
 /// to the store with ``txn()``, and send ``token`` to other resources.
@@ -138,7 +138,7 @@ public struct Mutex: Sendable {
 
     /// Waits for the lock. After `timeout`, leaves the queue and fails with `deadlineExceeded`.
     public func lock(timeout: Duration? = nil) async throws -> Guard {
-        try Guard(await call { handle.lock(call: $0, timeout: try timeout?.interval("timeout")) })
+        try Guard(await call { handle.lock(call: $0, timeout: try timeout?.interval("timeout"), caller: 0) })
     }
 
     /// Acquires the lock if it has no holder and no waiter, and otherwise fails with `wouldBlock`.

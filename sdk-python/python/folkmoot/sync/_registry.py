@@ -31,12 +31,12 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    Leaving the ``with`` block drains and deregisters it. If the object is garbage-collected, the instance is
-    deregistered without draining.
+    Leaving the ``with`` block drains and deregisters it. Dropping the object does not.
     """
 
     def __init__(self, registration: native.Registration, grace: float) -> None:
         self._native = registration
+        registration.hand_over()
         self._grace = grace
 
     def __repr__(self) -> str:

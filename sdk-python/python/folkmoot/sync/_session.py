@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from abc import ABC, abstractmethod
 from types import TracebackType
 from typing import TypeVar
@@ -12,8 +13,8 @@ from .. import _encode as enc
 from .. import _native as native
 from .._call import Call, same, wait
 from .._encode import Text
-from .._errors import FolkmootError, NotHeld, NotLeader
-from .._held import Fenced, SessionBase
+from .._errors import FolkmootError
+from .._held import Fenced, SessionBase, caller_id
 from .._ops import Compare, Keys, Op, TxnBase
 from .._types import Contender, Leader, LeaderEvent, SessionState, TxnResult
 from ._stream import Stream
@@ -21,6 +22,7 @@ from ._stream import Stream
 log = logging.getLogger("folkmoot")
 
 H = TypeVar("H", bound="Held")
+E = TypeVar("E", bound="Exclusive")
 
 
 class Txn(TxnBase):
@@ -61,7 +63,7 @@ class Txn(TxnBase):
 
 
 class Held(ABC):
-    """Base class of objects that are released at the end of ``with``, or by garbage collection."""
+    """Base class of objects that are released at the end of ``with``."""
 
     @abstractmethod
     def _leave(self) -> None:
@@ -90,46 +92,42 @@ def wait_lost(pending: native.Pending[FolkmootError | None], timeout: object) ->
     return pending.fetch() if pending.wait_for(seconds) else None
 
 
-class LockGuard(Fenced, Held):
-    """A held lock.
-
-    It is unlocked at the end of ``with``, by ``unlock()``, or when the last reference to it is gone.
-    """
-
-    def __init__(self, guard: native.Guard) -> None:
-        super().__init__(guard)
-        self._native = guard
+class Exclusive(Fenced, Held):
+    """A held lock or leadership. Python cannot stop a thread, so call ``check()`` during the work."""
 
     def txn(self) -> Txn:
-        """Create a transaction whose commit raises ``NotHeld`` unless the lock is still held."""
+        """Create a transaction whose commit raises ``NotHeld`` or ``NotLeader`` after a loss."""
         return Txn(self._native.commit)
 
     def lost(self, timeout: float | None = None) -> FolkmootError | None:
-        """Wait until the lock is lost, and return the reason.
-
-        Returns ``None`` after ``timeout`` seconds, or if the lock was released by its holder.
-        """
+        """Wait for the loss, and return the reason; ``None`` after ``timeout`` seconds or a release."""
         return wait_lost(self._native.lost(), timeout)
+
+    def __enter__(self: E) -> E:
+        # While this call runs, `check` also detects that another client has deleted the key.
+        self._loss = self._native.lost()
+        return self
+
+    def _leave(self) -> None:
+        wait(Call(self._native.leave(), same))
+
+
+class LockGuard(Exclusive):
+    """A held lock.
+
+    It is unlocked at the end of ``with``, by ``unlock()``, or with its session.
+    """
 
     def unlock(self) -> bool:
         """Release the lock, and return whether it was still held. The lock of a newer holder is not affected.
 
         If the store does not respond, the call keeps waiting until the session ends.
         """
-        return wait(Call(self._native.unlock(), same))
+        return wait(Call(self._native.release(), same))
 
     def detach(self) -> None:
-        """Keep the lock until the session ends, even if this object is garbage-collected."""
+        """Keep the lock until the session ends, without a warning if this object is dropped."""
         self._native.detach()
-
-    def _leave(self) -> None:
-        try:
-            self._native.check()
-        except NotHeld:
-            # Released within the block, or detached.
-            return
-        if not self.unlock():
-            raise NotHeld(f"lock was lost before it was released token={self._token.revision}")
 
 
 class Mutex:
@@ -156,7 +154,8 @@ class Mutex:
         After ``timeout`` seconds, the call raises ``DeadlineExceeded`` (a ``TimeoutError``). A wait that
         times out, or that Ctrl-C ends, leaves no key in the queue.
         """
-        return LockGuard(wait(Call(self._native.lock(enc.optional_seconds(timeout, "timeout")), same)))
+        seconds, caller = enc.optional_seconds(timeout, "timeout"), caller_id(threading.current_thread())
+        return LockGuard(wait(Call(self._native.lock(seconds, caller), same)))
 
     def try_lock(self) -> LockGuard:
         """Acquire the lock if it has no holder and no waiters, and otherwise raise ``WouldBlock``."""
@@ -167,43 +166,19 @@ class Mutex:
         return wait(Call(self._native.contenders(), conv.contenders))
 
 
-class Leadership(Fenced, Held):
+class Leadership(Exclusive):
     """A held leadership.
 
-    It is resigned at the end of ``with``, by ``resign()``, or when the last reference to it is gone.
+    It is resigned at the end of ``with``, by ``resign()``, or with its session.
     """
-
-    def __init__(self, leadership: native.Leadership) -> None:
-        super().__init__(leadership)
-        self._native = leadership
-
-    def txn(self) -> Txn:
-        """Create a transaction whose commit raises ``NotLeader`` unless the leadership is still held."""
-        return Txn(self._native.commit)
 
     def proclaim(self, value: Text) -> None:
         """Change the published value, without losing the leadership."""
         wait(Call(self._native.proclaim(enc.data(value, "value")), same))
 
-    def lost(self, timeout: float | None = None) -> FolkmootError | None:
-        """Wait until the leadership is lost, and return the reason.
-
-        Returns ``None`` after ``timeout`` seconds, or if the leadership was resigned.
-        """
-        return wait_lost(self._native.lost(), timeout)
-
     def resign(self) -> bool:
         """Resign, and return whether the leadership was still held."""
-        return wait(Call(self._native.resign(), same))
-
-    def _leave(self) -> None:
-        try:
-            self._native.check()
-        except NotLeader:
-            # Resigned within the block.
-            return
-        if not self.resign():
-            raise NotLeader(f"leadership was lost before it was resigned token={self._token.revision}")
+        return wait(Call(self._native.release(), same))
 
 
 class LeaderWatch(Stream[LeaderEvent]):

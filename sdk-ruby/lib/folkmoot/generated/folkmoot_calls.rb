@@ -3956,6 +3956,10 @@ module UniFFILib
     [:uint64, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_leave,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_lost,
     [:uint64, :int64, RustCallStatus.by_ref],
     :void
@@ -3985,7 +3989,7 @@ module UniFFILib
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativemutex_lock,
-    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    [:uint64, :int64, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativemutex_try_lock,
@@ -4669,6 +4673,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_detach,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_leave,
     [],
     :uint16
 
@@ -13736,6 +13744,12 @@ end
     ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeheld_detach,uniffi_clone_handle(),)
   end
 
+  def leave(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_leave,uniffi_clone_handle(),call)
+  end
+
   def lost(call)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -13817,13 +13831,14 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativemutex_contenders,uniffi_clone_handle(),call)
   end
 
-  def lock(call, timeout)
+  def lock(call, timeout, caller)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         timeout = (timeout ? timeout : nil)
         RustBuffer.check_lower_OptionalDuration(timeout)
+        caller = ::FolkmootCalls::uniffi_in_range(caller, "i64", -2**63, 2**63)
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativemutex_lock,uniffi_clone_handle(),call,RustBuffer.alloc_from_OptionalDuration(timeout))
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativemutex_lock,uniffi_clone_handle(),call,RustBuffer.alloc_from_OptionalDuration(timeout),caller)
   end
 
   def try_lock(call)

@@ -513,6 +513,12 @@ impl Registration {
         self.events.recv().await
     }
 
+    /// Waits until the registration has ended, by a conflict or with its client.
+    #[doc(hidden)]
+    pub async fn ended(&self) {
+        self.stop.closed().await;
+    }
+
     /// Takes the event receiver, so that one task can read events while another drains and deregisters.
     ///
     /// Afterwards, [`Registration::event`] returns `None`.

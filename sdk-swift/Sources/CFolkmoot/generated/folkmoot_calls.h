@@ -793,6 +793,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeheld_commit(uint64_t ptr, int64_t call,
 void uniffi_folkmoot_ffi_fn_method_nativeheld_detach(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_LEAVE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_LEAVE
+void uniffi_folkmoot_ffi_fn_method_nativeheld_leave(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_LOST
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_LOST
 void uniffi_folkmoot_ffi_fn_method_nativeheld_lost(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
@@ -830,7 +835,7 @@ void uniffi_folkmoot_ffi_fn_method_nativemutex_contenders(uint64_t ptr, int64_t 
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEMUTEX_LOCK
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEMUTEX_LOCK
-void uniffi_folkmoot_ffi_fn_method_nativemutex_lock(uint64_t ptr, int64_t call, RustBuffer timeout, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativemutex_lock(uint64_t ptr, int64_t call, RustBuffer timeout, int64_t caller, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEMUTEX_TRY_LOCK
@@ -1779,6 +1784,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_commit(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_DETACH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_DETACH
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_detach(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_LEAVE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_LEAVE
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_leave(void
 
 );
 #endif

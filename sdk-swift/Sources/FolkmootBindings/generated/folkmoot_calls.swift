@@ -2181,10 +2181,12 @@ public protocol NativeHeldProtocol: AnyObject, Sendable {
 
     func commit(call: Int64, txn: Txn)
 
-    /**
-     * For a lock only.
-     */
     func detach() throws
+
+    /**
+     * Ends a scope.
+     */
+    func leave(call: Int64)
 
     func lost(call: Int64)
 
@@ -2272,13 +2274,22 @@ open func commit(call: Int64, txn: Txn)  {try! rustCall() {
 }
 }
 
-    /**
-     * For a lock only.
-     */
 open func detach()throws   {try rustCallWithError(FfiConverterTypeCallError_lift) {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeheld_detach(
             self.uniffiCloneHandle(),uniffiCallStatus
+    )
+}
+}
+
+    /**
+     * Ends a scope.
+     */
+open func leave(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeheld_leave(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
     )
 }
 }
@@ -2371,7 +2382,7 @@ public protocol NativeMutexProtocol: AnyObject, Sendable {
 
     func contenders(call: Int64)
 
-    func lock(call: Int64, timeout: TimeInterval?)
+    func lock(call: Int64, timeout: TimeInterval?, caller: Int64)
 
     func tryLock(call: Int64)
 
@@ -2435,12 +2446,13 @@ open func contenders(call: Int64)  {try! rustCall() {
 }
 }
 
-open func lock(call: Int64, timeout: TimeInterval?)  {try! rustCall() {
+open func lock(call: Int64, timeout: TimeInterval?, caller: Int64)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativemutex_lock(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
-        FfiConverterOptionDuration.lower(timeout),uniffiCallStatus
+        FfiConverterOptionDuration.lower(timeout),
+        FfiConverterInt64.lower(caller),uniffiCallStatus
     )
 }
 }
@@ -5143,7 +5155,10 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_commit() != 37967) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() != 3569) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() != 33349) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_leave() != 41070) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_lost() != 16133) {
@@ -5161,7 +5176,7 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativemutex_contenders() != 64577) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativemutex_lock() != 60554) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativemutex_lock() != 37600) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativemutex_try_lock() != 26126) {

@@ -1703,7 +1703,7 @@ public struct Instance: Equatable, Hashable {
      */
     public var host: String
     /**
-     * Port; 0 if there is none.
+     * Port; 0 if the record of another client has none.
      */
     public var port: UInt16
     /**
@@ -1758,7 +1758,7 @@ public struct Instance: Equatable, Hashable {
          * Host name or IP address.
          */host: String,
         /**
-         * Port; 0 if there is none.
+         * Port; 0 if the record of another client has none.
          */port: UInt16,
         /**
          * Additional named ports.

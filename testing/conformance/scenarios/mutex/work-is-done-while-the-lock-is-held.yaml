@@ -1,6 +1,6 @@
 schema: 1
 id: mutex/work-is-done-while-the-lock-is-held
-about: A lock is held until the work under it ends. If the lock is lost before, the call fails.
+about: A lock is held until the work under it ends. If the lock is lost before, the call fails at once.
 clauses: [M-1, M-6, M-8]
 actors:
   a: {ttl: 10}
@@ -15,6 +15,5 @@ steps:
   - {actor: a, op: mutex.run, args: {name: m, key: work}, async: true, save: done}
   - {ctl: wait_until, args: {prefix: work, count: 1}}
   - {ctl: delete, args: {prefix: m/}}
-  - {ctl: delete, args: {key: work}}
   - {await: done, expect: {error: NOT_HELD}}
   - {actor: a, op: session.check}

@@ -6,7 +6,7 @@ import java.util.concurrent.CompletableFuture;
 /** A held lock. */
 public final class Guard extends Held {
     Guard(NativeHeld handle) {
-        super(handle, "NOT_HELD");
+        super(handle);
     }
 
     /** Releases the lock, and returns whether it was still held. Cancelling does not stop the release. */
@@ -18,9 +18,8 @@ public final class Guard extends Held {
         return release();
     }
 
-    /** Keeps the lock until the session ends, even if this guard is closed or garbage-collected. */
+    /** Keeps the lock until the session ends, even if this guard is closed. */
     public void detach() {
-        isReleased.set(true);
         Calls.run(handle::detach);
     }
 }

@@ -8,19 +8,16 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
+ * A held lock or leadership. It stays held until it is released or its session ends.
  *
  * <p>A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So
  * write to the store with {@link #txn}, and send {@link #token} to other resources.
  */
 public abstract sealed class Held implements AutoCloseable permits Guard, Leadership {
     final NativeHeld handle;
-    final AtomicBoolean isReleased = new AtomicBoolean();
-    private final String lostCode;
 
-    Held(NativeHeld handle, String lostCode) {
+    Held(NativeHeld handle) {
         this.handle = handle;
-        this.lostCode = lostCode;
     }
 
     /** Returns the fencing token. Its revision is greater than those of all earlier holders. */
@@ -65,25 +62,10 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
     }
 
     public CompletableFuture<Void> closeAsync() {
-        if (isReleased.getAndSet(true)) {
-            return CompletableFuture.completedFuture(null);
-        }
-        try {
-            check();
-        } catch (FolkmootException lost) {
-            release();
-            return CompletableFuture.failedFuture(lost);
-        }
-        return Calls.start(handle::release, (Boolean wasHeld) -> {
-            if (!wasHeld) {
-                throw FolkmootException.of(lostCode, "lost before it was released key=" + key(), false);
-            }
-            return null;
-        });
+        return Calls.start(handle::leave);
     }
 
     CompletableFuture<Boolean> release() {
-        isReleased.set(true);
         return Calls.start(handle::release);
     }
 

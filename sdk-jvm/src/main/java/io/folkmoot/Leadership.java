@@ -6,7 +6,7 @@ import java.util.concurrent.CompletableFuture;
 /** A held leadership. */
 public final class Leadership extends Held {
     Leadership(NativeHeld handle) {
-        super(handle, "NOT_LEADER");
+        super(handle);
     }
 
     /** Changes the published value. */

@@ -14,9 +14,9 @@ public final class Mutex {
         this.handle = handle;
     }
 
-    /** Waits for the lock as long as the session lasts. */
+    /** Waits for the lock as long as the session lasts. Fails if this thread has acquired it and it is still held. */
     public Guard lock() {
-        return Calls.await(lockAsync());
+        return lock(null);
     }
 
     public CompletableFuture<Guard> lockAsync() {
@@ -25,11 +25,15 @@ public final class Mutex {
 
     /** Waits for the lock. After the timeout, leaves the queue and fails with {@code DeadlineExceeded}. */
     public Guard lock(@Nullable Duration timeout) {
-        return Calls.await(lockAsync(timeout));
+        return Calls.await(start(timeout, Thread.currentThread().getId()));
     }
 
     public CompletableFuture<Guard> lockAsync(@Nullable Duration timeout) {
-        return Calls.start(call -> handle.lock(call, Checks.duration(timeout, "timeout")), Guard::new);
+        return start(timeout, 0);
+    }
+
+    private CompletableFuture<Guard> start(@Nullable Duration timeout, long caller) {
+        return Calls.start(call -> handle.lock(call, Checks.duration(timeout, "timeout"), caller), Guard::new);
     }
 
     /** Acquires the lock if it has no holder and no waiter, and otherwise fails with {@code WouldBlock}. */

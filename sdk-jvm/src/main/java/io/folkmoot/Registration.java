@@ -5,7 +5,7 @@ import io.folkmoot.internal.calls.NativeRegistration;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 
-/** A registered instance. Keep a reference: it is deregistered when it is garbage-collected. */
+/** A registered instance. It stays until it is deregistered or its client closes. */
 public final class Registration implements AutoCloseable {
     private final NativeRegistration handle;
     private final Duration grace;

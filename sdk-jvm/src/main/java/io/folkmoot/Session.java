@@ -10,8 +10,7 @@ import java.util.concurrent.CompletableFuture;
 /**
  * A lease that native threads keep alive, even during a garbage collection pause.
  *
- * <p>Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
- * the lease is revoked when the session and its guards are garbage-collected.
+ * <p>Locks and leaderships end with their session. A lost session stays lost; open a new one.
  */
 public final class Session implements AutoCloseable {
     private final NativeSession handle;

@@ -1025,6 +1025,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_detach(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_leave(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_lost(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_proclaim(
@@ -1311,6 +1313,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_detach(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_leave(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_lost(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_proclaim(`ptr`: Long,`call`: Long,`value`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
@@ -1325,7 +1329,7 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativemutex_contenders(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativemutex_lock(`ptr`: Long,`call`: Long,`timeout`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativemutex_lock(`ptr`: Long,`call`: Long,`timeout`: RustBuffer.ByValue,`caller`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativemutex_try_lock(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
@@ -1772,7 +1776,10 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_commit() and 0xFFFF) != 37967) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() and 0xFFFF) != 3569) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() and 0xFFFF) != 33349) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_leave() and 0xFFFF) != 41070) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_lost() and 0xFFFF) != 16133) {
@@ -1790,7 +1797,7 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativemutex_contenders() and 0xFFFF) != 64577) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativemutex_lock() and 0xFFFF) != 60554) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativemutex_lock() and 0xFFFF) != 37600) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativemutex_try_lock() and 0xFFFF) != 26126) {
@@ -4972,10 +4979,12 @@ public interface NativeHeldInterface {
 
     fun `commit`(`call`: kotlin.Long, `txn`: Txn)
 
-    /**
-     * For a lock only.
-     */
     fun `detach`()
+
+    /**
+     * Ends a scope.
+     */
+    fun `leave`(`call`: kotlin.Long)
 
     fun `lost`(`call`: kotlin.Long)
 
@@ -5125,9 +5134,6 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
 }
     }
 
-    /**
-     * For a lock only.
-     */
     @Throws(CallException::class)override fun `detach`()
         =
     callWithHandle {
@@ -5135,6 +5141,19 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
     UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_detach(
         it,
         _status)
+}
+    }
+
+    /**
+     * Ends a scope.
+     */override fun `leave`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_leave(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
 }
     }
 
@@ -5316,7 +5335,7 @@ public interface NativeMutexInterface {
 
     fun `contenders`(`call`: kotlin.Long)
 
-    fun `lock`(`call`: kotlin.Long, `timeout`: java.time.Duration?)
+    fun `lock`(`call`: kotlin.Long, `timeout`: java.time.Duration?, `caller`: kotlin.Long)
 
     fun `tryLock`(`call`: kotlin.Long)
 
@@ -5440,7 +5459,7 @@ open class NativeMutex: Disposable, AutoCloseable, NativeMutexInterface
 }
     }
 
-    override fun `lock`(`call`: kotlin.Long, `timeout`: java.time.Duration?)
+    override fun `lock`(`call`: kotlin.Long, `timeout`: java.time.Duration?, `caller`: kotlin.Long)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -5448,7 +5467,8 @@ open class NativeMutex: Disposable, AutoCloseable, NativeMutexInterface
         it,
 
         FfiConverterLong.lower(`call`),
-        FfiConverterOptionalDuration.lower(`timeout`),_status)
+        FfiConverterOptionalDuration.lower(`timeout`),
+        FfiConverterLong.lower(`caller`),_status)
 }
     }
 

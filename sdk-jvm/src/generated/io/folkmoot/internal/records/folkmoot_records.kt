@@ -1914,7 +1914,7 @@ data class Instance (
     val `host`: kotlin.String
     ,
     /**
-     * Port; 0 if there is none.
+     * Port; 0 if the record of another client has none.
      */
     val `port`: kotlin.UShort
     ,

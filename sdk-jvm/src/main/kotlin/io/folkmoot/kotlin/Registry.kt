@@ -54,7 +54,7 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         java.balancerAsync(service, policy).await { it.close() }
 }
 
-/** A registered instance. Keep a reference: it is deregistered when it is garbage-collected. */
+/** A registered instance. It stays until it is deregistered or its client closes. */
 public class Registration internal constructor(private val java: io.folkmoot.Registration) : SuspendCloseable {
     public val id: String get() = java.id()
 

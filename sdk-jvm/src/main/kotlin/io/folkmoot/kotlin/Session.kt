@@ -17,8 +17,7 @@ import kotlinx.coroutines.launch
 /**
  * A lease that native threads keep alive, even while all dispatchers are busy.
  *
- * Locks and leaderships end with their session. A lost session stays lost; open a new one. Keep a reference:
- * the lease is revoked when the session and its guards are garbage-collected.
+ * Locks and leaderships end with their session. A lost session stays lost; open a new one.
  */
 public class Session internal constructor(private val java: io.folkmoot.Session) : SuspendCloseable {
     public val lease: Long get() = java.lease()
@@ -61,7 +60,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
 }
 
 /**
- * A held lock or leadership. Keep a reference: it is released when it is garbage-collected.
+ * A held lock or leadership. It stays held until it is released or its session ends.
  *
  * A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
  * to the store with [txn], and send [token] to other resources.
@@ -106,7 +105,7 @@ public class Guard internal constructor(private val java: io.folkmoot.Guard) : H
     /** Releases the lock, and returns whether it was still held. Cancelling does not stop the release. */
     public suspend fun unlock(): Boolean = java.unlockAsync().await()
 
-    /** Keeps the lock until the session ends, even if this guard is closed or garbage-collected. */
+    /** Keeps the lock until the session ends, even if this guard is closed. */
     public fun detach(): Unit = java.detach()
 }
 

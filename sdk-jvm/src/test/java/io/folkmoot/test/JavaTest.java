@@ -83,15 +83,20 @@ class JavaTest extends WithStore {
     }
 
     @Test
-    void garbageCollectionReleasesUnclosedObjects() throws Exception {
+    void garbageCollectionReleasesNothing() throws Exception {
         var held = new ArrayList<Object>();
         held.add(store.session().mutex("m").lock());
         held.add(store.session().election("e").campaign("v"));
         held.add(store.registry("r").register(NewInstance.of("s", "host:1").health(() -> Health.UP)));
-        System.gc();
+        collect(held);
         assertEquals(3, keyCount());
-        held.clear();
-        collectGarbageUntilNothingIsHeld();
+    }
+
+    @Test
+    void aThreadCannotWaitForItsOwnLock() {
+        var mutex = store.session().mutex("m");
+        mutex.run(guard -> assertThrows(FolkmootException.FailedPrecondition.class, mutex::lock));
+        mutex.lock().close();
     }
 
     @Test

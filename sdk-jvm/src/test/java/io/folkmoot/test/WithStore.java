@@ -5,7 +5,10 @@ import io.folkmoot.*;
 import java.net.URI;
 import java.net.http.*;
 import java.nio.file.Path;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.*;
 
 /** Gives each test an empty store from {@code folkmoot-testd}, and a client. */
@@ -67,10 +70,16 @@ public abstract class WithStore {
         }
     }
 
-    protected void collectGarbageUntilNothingIsHeld() throws InterruptedException {
+    /** Drops the objects, and waits until the client has warned of each. */
+    protected void collect(List<Object> held) throws InterruptedException {
+        var missing = new AtomicInteger(held.size());
+        var log = Logger.getLogger("io.folkmoot");
+        log.setFilter(record -> record.getMessage().contains("garbage-collected") && missing.decrementAndGet() < 0);
+        held.clear();
         eventually(() -> {
             System.gc();
-            return keyCount() == 0 && store.leases().isEmpty();
+            return missing.get() <= 0;
         });
+        log.setFilter(null);
     }
 }

@@ -12,6 +12,7 @@ import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
 import kotlinx.coroutines.*
 import kotlinx.coroutines.flow.*
+import kotlinx.serialization.Serializable
 import org.junit.jupiter.api.Assertions.assertEquals
 import org.junit.jupiter.api.Assertions.assertTrue
 import org.junit.jupiter.api.Test
@@ -109,15 +110,25 @@ class KotlinTest : WithStore() {
     }
 
     @Test
-    fun `garbage collection releases unclosed objects`() {
+    fun `garbage collection releases nothing`() {
         val held = mutableListOf<Any>()
         runBlocking {
             held += client.session().mutex("m").lock()
             held += client.registry("r").register("s", "h:1")
         }
+        collect(held)
         assertEquals(2, keyCount())
-        held.clear()
-        collectGarbageUntilNothingIsHeld()
+    }
+
+    @Serializable
+    data class Login(val password: String, val pins: List<String>, val codes: Map<String, String>, val ratio: Double)
+
+    @Test
+    fun `a text field takes a plain item that looks like a number`() = runBlocking {
+        val config = client.config("c")
+        config.publish(mapOf("password" to "123456", "pins.yaml" to "[1.10]", "codes/a" to "7", "ratio" to "0.50"))
+        val login = config.typed(Login.serializer()).use { it.current }
+        assertEquals(Login("123456", listOf("1.10"), mapOf("a" to "7"), 0.5), login)
     }
 
     @Test

@@ -1,0 +1,313 @@
+//! A held lock or leadership. Its rules are the same in all languages, and are kept here.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use folkmoot_client::{self as sdk, ErrorKind};
+use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
+use parking_lot::Mutex as Lock;
+use tokio::sync::{RwLock, watch};
+
+use crate::error::BridgeError;
+use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+
+/// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
+const WITHDRAWAL_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(crate) enum Resource {
+    Lock(sdk::Guard),
+    Leadership(sdk::Leadership),
+}
+
+/// Evaluates the same expression for each kind of resource.
+macro_rules! each {
+    ($resource:expr, $one:ident => $body:expr) => {
+        match $resource {
+            Resource::Lock($one) => $body,
+            Resource::Leadership($one) => $body,
+        }
+    };
+}
+
+#[derive(Debug)]
+pub(crate) enum Status {
+    Held,
+    Lost(BridgeError),
+    Released,
+}
+
+/// The tasks or threads that hold the locks of a session, by the name of the lock.
+pub(crate) type Holders = Arc<Lock<HashMap<String, (i64, watch::Receiver<Status>)>>>;
+
+/// The queue of a lock or an election, as one session uses it.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    pub session: sdk::Session,
+    pub name: String,
+    pub holders: Holders,
+}
+
+impl Queue {
+    /// Waits for `acquire`. `caller` identifies the task or thread of the other language, or is 0.
+    pub async fn acquire(
+        &self,
+        caller: i64,
+        timeout: Option<Duration>,
+        failure: &str,
+        acquire: impl Future<Output = sdk::Result<Resource>>,
+    ) -> Result<Held> {
+        let Self { session, name, holders } = self;
+        session.check()?;
+        if self.holder() == Some(caller) {
+            let text = "already held by this task or thread, which would wait for itself; release it first";
+            return Err(BridgeError::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?}")));
+        }
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        let acquired = tokio::time::timeout(timeout, acquire).await;
+        let Ok(resource) = acquired else {
+            session.withdrawn(name, WITHDRAWAL_MAX).await;
+            return Err(BridgeError::late(format!("{failure} in time timeout={timeout:?}")));
+        };
+        let held = Held::new(resource?);
+        if caller != 0 {
+            holders.lock().insert(name.clone(), (caller, held.0.get()?.status.subscribe()));
+        }
+        Ok(held)
+    }
+
+    fn holder(&self) -> Option<i64> {
+        let mut holders = self.holders.lock();
+        holders.retain(|_, (_, status)| matches!(*status.borrow(), Status::Held));
+        holders.get(&self.name).map(|(caller, _)| *caller)
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    /// Only a release takes the write lock, which waits for running proclamations.
+    resource: RwLock<Option<Resource>>,
+    token: sdk::FencingToken,
+    noun: &'static str,
+    error_kind: ErrorKind,
+    status: watch::Sender<Status>,
+    is_handed_over: AtomicBool,
+}
+
+impl State {
+    fn error(&self, fact: &str) -> BridgeError {
+        let Self { noun, token, .. } = self;
+        let text = format!("{noun} was {fact} key={} token={}", token.key.escape_ascii(), token.revision);
+        BridgeError::new(self.error_kind, text)
+    }
+
+    /// Keeps the resource, and with it the session, until one of them is lost.
+    fn keep(&self, resource: Resource) {
+        let status = self.status.clone();
+        tokio::spawn(async move {
+            let why = each!(&resource, one => one.lost().await);
+            lose(&status, why);
+        });
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        match self.resource.get_mut().take() {
+            Some(resource)
+                if *self.is_handed_over.get_mut() && each!(&resource, one => one.check()).is_ok() =>
+            {
+                let fact = "garbage-collected while held, and stays held until its session ends; keep a reference \
+                            and release it";
+                tracing::warn!("{}", self.error(fact).message);
+                self.keep(resource);
+            }
+            _ => drop(self.status.send_replace(Status::Released)),
+        }
+    }
+}
+
+/// A held lock or leadership. Until [`Held::hand_over`], dropping the last clone releases it in the background.
+#[derive(Clone, Debug)]
+pub struct Held(Arc<OwnedByProcess<State>>);
+
+impl Held {
+    pub(crate) fn new(resource: Resource) -> Self {
+        let (noun, error_kind) = match resource {
+            Resource::Lock(_) => ("lock", ErrorKind::NotHeld),
+            Resource::Leadership(_) => ("leadership", ErrorKind::NotLeader),
+        };
+        Self(Arc::new(OwnedByProcess::new(State {
+            token: each!(&resource, one => one.token()),
+            resource: RwLock::new(Some(resource)),
+            noun,
+            error_kind,
+            status: watch::Sender::new(Status::Held),
+            is_handed_over: AtomicBool::new(false),
+        })))
+    }
+
+    fn with<T>(&self, work: impl FnOnce(&Resource) -> T) -> Result<T> {
+        let state = self.0.get()?;
+        ffi_call(|| match (&*state.status.borrow(), state.resource.try_read().as_deref()) {
+            (Status::Held, Ok(Some(resource))) => Ok(work(resource)),
+            (Status::Lost(why), Ok(Some(resource))) => {
+                // A revoked lease first shows as a deleted key. The caller must learn that it needs a new session.
+                each!(resource, one => one.check())?;
+                Err(why.clone())
+            }
+            _ => Err(state.error("already released")),
+        })
+    }
+
+    /// Records that the caller has received this handle. From now on, dropping it logs a warning and releases
+    /// nothing (M-10).
+    pub fn hand_over(&self) {
+        if let Ok(state) = self.0.get() {
+            state.is_handed_over.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the fencing token, which is greater than those of all earlier holders.
+    pub fn token(&self) -> Result<sdk::FencingToken, BridgeError> {
+        Ok(self.0.get()?.token.clone())
+    }
+
+    /// Fails after a release, the end of the session, or a loss that [`Held::lost`] has seen. Sends no request.
+    pub fn check(&self) -> Result<(), BridgeError> {
+        Ok(self.with(|resource| each!(resource, one => one.check()))??)
+    }
+
+    /// Commits a transaction that is applied only while held; otherwise fails with `NOT_HELD` or `NOT_LEADER`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn commit(&self, txn: sdk::Txn) -> Result<sdk::TxnResponse, BridgeError> {
+        let txn = self.with(|resource| each!(resource, one => one.txn().with(txn)))?;
+        ffi_future(async { Ok(txn.commit().await?) }).await
+    }
+
+    /// Replaces the proclaimed value of a leadership.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn proclaim(&self, value: Bytes) -> Result<(), BridgeError> {
+        let state = self.0.get()?;
+        ffi_future(async {
+            match &*state.resource.read().await {
+                Some(Resource::Leadership(leadership)) => Ok(leadership.proclaim(value).await?),
+                _ => Err(state.error("already released")),
+            }
+        })
+        .await
+    }
+
+    /// Waits for the loss, and returns the reason, or `None` after a release. The future does not keep this handle
+    /// alive.
+    ///
+    /// # Cancel safety
+    /// The future may be dropped and the method called again; nothing is lost.
+    pub fn lost(&self) -> impl Future<Output = Result<Option<BridgeError>, BridgeError>> + Send + use<> {
+        let status = self.0.get().map(|state| state.status.clone());
+        let lost = self.with(|resource| each!(resource, one => one.watch_lost().boxed())).ok();
+        ffi_future(async move { Ok(until_lost(&status?, lost).await) })
+    }
+
+    /// Unlocks or resigns. The future waits for the store, and returns false if it was no longer held.
+    ///
+    /// # Cancel safety
+    /// The release starts with this call, and continues if the future is dropped.
+    pub fn release(&self) -> impl Future<Output = Result<bool, BridgeError>> + Send + use<> {
+        self.start_release().map_ok(|was_held| was_held == Some(true))
+    }
+
+    /// Ends a scope: releases, unless the holder has done so. Fails after a loss, because the work in the scope may
+    /// have run unprotected.
+    ///
+    /// # Cancel safety
+    /// As for [`Held::release`].
+    pub fn leave(&self) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
+        let state = self.0.clone();
+        self.start_release().map(move |was_held| match was_held? {
+            Some(false) => Err(state.get()?.error("lost before it was released")),
+            _ => Ok(()),
+        })
+    }
+
+    /// The future returns whether the resource was still held, or `None` after an earlier release.
+    fn start_release(&self) -> impl Future<Output = Result<Option<bool>>> + Send + use<> {
+        // The status changes at once, so that the caller's next `lock` does not find itself as the holder.
+        let before = self.0.get().map(|state| state.status.send_replace(Status::Released));
+        let state = self.0.clone();
+        detached(async move {
+            if matches!(before?, Status::Released) {
+                return Ok(None);
+            }
+            let resource = state.get()?.resource.write().await.take();
+            Ok(match resource {
+                Some(Resource::Lock(guard)) => Some(guard.unlock().await?),
+                Some(Resource::Leadership(leadership)) => Some(leadership.resign().await?),
+                None => None,
+            })
+        })
+    }
+
+    /// Keeps the lock or leadership until the session ends, without this handle and without a warning.
+    pub fn detach(&self) -> Result<(), BridgeError> {
+        if !matches!(self.0.get()?.status.send_replace(Status::Released), Status::Released) {
+            let state = self.0.clone();
+            drop(detached(async move {
+                let state = state.get()?;
+                Ok(state.resource.write().await.take().map(|resource| state.keep(resource)))
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Records a loss. A release deletes the key too, and is no loss.
+fn lose(status: &watch::Sender<Status>, why: sdk::Error) {
+    status.send_modify(|status| {
+        if matches!(status, Status::Held) {
+            *status = Status::Lost(why.into());
+        }
+    });
+}
+
+/// Waits until `lost` resolves or the status changes, and returns the reason of a loss.
+async fn until_lost(
+    status: &watch::Sender<Status>,
+    lost: Option<BoxFuture<'_, sdk::Error>>,
+) -> Option<BridgeError> {
+    if let Some(lost) = lost {
+        let mut changes = status.subscribe();
+        tokio::select! {
+            biased;
+            () = changes.wait_for(|status| !matches!(status, Status::Held)).map(drop) => {}
+            why = lost => lose(status, why),
+        }
+    }
+    match &*status.borrow() {
+        Status::Lost(why) => Some(why.clone()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_release_during_the_wait_is_not_a_loss() {
+        let status = watch::Sender::new(Status::Held);
+        let lost = async {
+            status.send_replace(Status::Released);
+            sdk::Client::builder().endpoints(["ftp://invalid"]).connect_lazy().expect_err("any error")
+        };
+        let reason = until_lost(&status, Some(lost.boxed())).await;
+        assert!(reason.is_none(), "{reason:?}");
+    }
+}
