@@ -185,3 +185,20 @@ test('an invalid initial configuration is rejected with the reason', async () =>
     },
   )
 })
+
+test('a validator rejects by returning false, and no rejection repeats a value', async () => {
+  const config = client.config('secret')
+  await config.set('password', '123456')
+  // A schema that reports its faults as zod does.
+  const parse = (value: unknown) => {
+    const { password } = value as { password: unknown }
+    if (typeof password === 'string') return { password }
+    throw Object.assign(new Error(), { issues: [{ path: ['password'], message: 'expected string' }] })
+  }
+  const reader = await config.typed({ parse })
+  assert.deepEqual(reader.current, { password: '123456' })
+  reader.close()
+  await assert.rejects(config.typed(parse, { validate: async () => false }), /returned false/)
+  const validate = (_old: unknown, next: unknown) => assert.fail(JSON.stringify(next))
+  await assert.rejects(config.typed(parse, { validate }), /"password":"\*\*\*"/)
+})

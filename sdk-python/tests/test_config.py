@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, SecretStr
 
 import folkmoot
 from folkmoot import (
@@ -53,6 +53,63 @@ async def test_a_rejected_configuration_is_logged(client: Client, caplog: pytest
                 return "configuration rejected" in caplog.text
 
             await eventually("the warning", told)
+
+
+class Login(BaseModel):
+    password: SecretStr
+    version: str | None = None
+    ratio: float = 1.0
+
+
+@dataclass(frozen=True)
+class PlainLogin:
+    password: str
+    version: str | None = None
+    ratio: float = 1.0
+
+
+@pytest.mark.parametrize("model", [Login, PlainLogin])
+async def test_cf_11_cf_12_the_model_selects_the_reading_and_unused_items_are_named(
+    client: Client, caplog: pytest.LogCaptureFixture, model: Any
+) -> None:
+    config = client.config("gw")
+    await config.publish(
+        {"password": "123456", "ratio": "0.50", "_.yaml": "version: 1.10", "app.yaml": "a: 1"}
+    )
+    async with config.typed(model, extends=["typo"]) as typed:
+        assert typed.current == model(password="123456", version="1.10", ratio=0.5)
+
+    async def warned() -> bool:
+        return "unused=app" in caplog.text and 'has no items, check its name namespace="typo"' in caplog.text
+
+    await eventually("the warnings", warned)
+
+
+class Nested(BaseModel):
+    many: list[Limits]
+    named: dict[str, Limits]
+    max_n: int = Field(default=1, alias="maxN")
+
+
+async def test_cf_12_unused_items_are_found_in_collections(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    await client.config("gw").set("_.yaml", "{many: [{rate: 1, a: 1}], max_n: 5, named: {x: {b: 1}}}")
+    async with client.config("gw").typed(Nested) as typed:
+        assert "unused=many.0.a,max_n,named.x.b" in caplog.text
+        assert "rate" not in repr(typed)
+
+
+@pytest.mark.parametrize("model", [Login, PlainLogin, dict])
+@pytest.mark.parametrize("path", ["ratio", "version", "password/x", "other"])
+async def test_c_11_a_rejection_repeats_no_value(client: Client, model: Any, path: str) -> None:
+    def validate(_old: object, new: object) -> None:
+        raise ValueError(f"bad: {new!r}")
+
+    await client.config("gw").set(path, "CANARY'\n" * 20)
+    with pytest.raises((InvalidConfig, Rejected)) as raised:
+        await client.config("gw").typed(model, validate=validate)
+    assert "NARY" not in str(raised.value)
 
 
 async def test_a_configuration_is_typed_and_watched(client: Client) -> None:

@@ -32,6 +32,17 @@ async fn changed<T>(
 }
 
 on_each! {
+    async fn cf_11_c_11_the_type_selects_the_reading_and_errors_hide_values(server) {
+        let config = server.client().await.config("gw");
+        config.publish().set("timeout_ms", "0500").set("upstreams.yaml", "[1.10, 007, true]").commit().await.unwrap();
+        let read = config.typed::<Gateway>().open().await.unwrap();
+        assert_eq!((read.current().timeout_ms, &*read.current().upstreams.join(" ")), (500, "1.10 007 true"));
+        let publish = config.publish().set("timeout_ms", "hunter2");
+        publish.clone().commit().await.unwrap();
+        let printed = format!("{read:?} {publish:?} {}", config.typed::<Gateway>().open().await.unwrap_err());
+        assert!(printed.contains(r#"path="timeout_ms""#) && !printed.contains("hunter2") && !printed.contains("1.10"), "{printed}");
+    }
+
     async fn cf_4_a_config_watch_converts_into_a_stream(server) {
         let client = server.client().await;
         client.config("gw").publish().set("timeout_ms", "1").commit().await.unwrap();
