@@ -28,6 +28,7 @@ nav:
       - Build with Folkmoot:
           - Discover services: ../examples/gateway/README.md
           - Reload configuration: ../examples/config-watch/README.md
+          - Write configuration items: config-items.md
           - Elect a leader: ../examples/leader-election/README.md
       - Run Folkmoot:
           - Start a cluster: cluster.md
