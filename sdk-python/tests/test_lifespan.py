@@ -1,4 +1,4 @@
-"""Registration within the lifespan of an ASGI server."""
+"""Registration under uvicorn and gunicorn."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from folkmoot.sync import Client
 from .conftest import PATIENCE, eventually_sync
 from .testd import Store
 
-SERVICE = """
+UVICORN = """
 import contextlib, socket, sys
 import fastapi, folkmoot, uvicorn
 
@@ -39,12 +39,42 @@ async def root():
 uvicorn.Server(uvicorn.Config(app, loop=loop, log_level="warning")).run([listener])
 """
 
+GUNICORN = """
+import sys
+import folkmoot.gunicorn, folkmoot.sync, gunicorn.app.base
+
+endpoint, worker = sys.argv[1:]
+
+def when_ready(server):
+    host, port = server.LISTENERS[0].getsockname()
+    registry = folkmoot.sync.Client(endpoint).registry("prod")
+    folkmoot.gunicorn.drain_on_stop(server, registry.register("myapp", port=port, host=host, drain=1.5))
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    return [b'"served"']
+
+class Server(gunicorn.app.base.BaseApplication):
+    def load_config(self):
+        settings = dict(bind="127.0.0.1:0", workers=2, worker_class=worker, control_socket_disable=True)
+        for name, value in dict(settings, when_ready=when_ready).items():
+            self.cfg.set(name, value)
+
+    def load(self):
+        return app
+
+Server().run()
+"""
+
+SERVERS = {"uvicorn": (UVICORN, ("asyncio", "uvloop")), "gunicorn": (GUNICORN, ("sync", "gthread"))}
+
 
 @pytest.mark.slow
-def test_no_request_fails_during_ten_restarts(folkmoot_server: Store) -> None:
+@pytest.mark.parametrize("server", SERVERS)
+def test_no_request_fails_during_ten_restarts(folkmoot_server: Store, server: str) -> None:
     def start(at: int) -> subprocess.Popen[bytes]:
-        arguments = [folkmoot_server.endpoint, ("asyncio", "uvloop")[at]]
-        return subprocess.Popen([sys.executable, "-c", SERVICE, *arguments])
+        program, variants = SERVERS[server]
+        return subprocess.Popen([sys.executable, "-c", program, folkmoot_server.endpoint, variants[at]])
 
     failures: list[str] = []
     served = 0
@@ -89,6 +119,7 @@ def test_no_request_fails_during_ten_restarts(folkmoot_server: Store) -> None:
                 asking.join()
         finally:
             for service in services:
-                service.kill()
-                service.wait()
+                service.terminate()
+            for service in services:
+                service.wait(PATIENCE)
     assert failures == []
