@@ -56,8 +56,13 @@ pub const fn tail_entries_for_lagging(kept: usize) -> usize {
 pub const fn tail_bytes_for_lagging(kept: usize) -> usize {
     kept.saturating_mul(4)
 }
-/// Bytes of log kept in memory for followers that are receiving a snapshot.
-pub const TAIL_BYTES_FOR_SNAPSHOT: usize = 256 << 20;
+/// Returns how many bytes of applied entries are kept for a follower that is receiving a snapshot. `kept` is the number
+/// of bytes that is always kept.
+pub const fn tail_bytes_for_snapshot(kept: usize) -> usize {
+    kept.saturating_mul(16)
+}
+/// Number of members, including observers, and of alarms, from which clients cannot add more.
+pub const CLUSTER_ROWS_MAX: usize = 1000;
 /// Number of state hashes kept by log index, for comparison with other members.
 pub const STATE_HASHES_KEPT: usize = 16_384;
 /// Bytes of entries in one append message to a follower; a larger entry is sent alone.

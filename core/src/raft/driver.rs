@@ -309,11 +309,12 @@ impl RaftDriver {
             false => (self.config.kept_entries, self.config.kept_bytes),
         };
         let store = self.raw.store();
-        // Keep the entries that follow a snapshot in transit, up to `TAIL_BYTES_FOR_SNAPSHOT`. Otherwise a follower
+        // Keep the entries that follow a snapshot in transit, up to `tail_bytes_for_snapshot`. Otherwise a follower
         // that is slow to install it would immediately need another one.
         let for_snapshot =
             self.kept_from.into_iter().chain(self.making_from).min().map_or(u64::MAX, |kept_from| {
-                kept_from.max(store.surplus(index.0, usize::MAX, limits::TAIL_BYTES_FOR_SNAPSHOT, u64::MAX))
+                let bytes_max = limits::tail_bytes_for_snapshot(self.config.kept_bytes);
+                kept_from.max(store.surplus(index.0, usize::MAX, bytes_max, u64::MAX))
             });
         // Keep entries longer if a lagging member still needs them, so that it can catch up without a snapshot no
         // matter which member becomes leader. `surplus` stops looking for entries to drop at `for_snapshot`, since

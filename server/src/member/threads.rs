@@ -146,7 +146,9 @@ pub fn start_member(
         // A start holds the log since the last flush in memory.
         log_bytes_between_flushes: limits::LOG_BYTES_BETWEEN_FLUSHES
             .min(2 * step_bytes.min(backlog_bytes as u64)),
-        kept_bytes: limits::TAIL_BYTES_KEPT.min(step_bytes as usize),
+        // During a snapshot, the log in memory grows to 16 times this: an eighth of the memory limit.
+        kept_bytes: limits::TAIL_BYTES_KEPT
+            .min(step_bytes.min(budgets.connections.limits.memory_bytes / 128) as usize),
         kept_entries: config.kept_entries(),
         ..NodeConfig::new(identity.cluster_id, identity.member_id, generation, rand::random())
     };
