@@ -80,3 +80,13 @@ pub fn caller_of<T>(request: &Request<T>) -> Caller {
 pub fn refusal_of<T>(request: &Request<T>) -> Option<Error> {
     request.extensions().get().copied()
 }
+
+/// Rejects another member or alarm if there are too many. They stay in memory, and each start loads them again.
+pub fn check_cluster_rows(noun: &str, count: usize) -> Result<(), tonic::Status> {
+    if count >= folkmoot_core::limits::CLUSTER_ROWS_MAX {
+        return Err(tonic::Status::resource_exhausted(format!(
+            "folkmoot: too many {noun}, remove some; count={count}"
+        )));
+    }
+    Ok(())
+}

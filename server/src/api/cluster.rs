@@ -15,7 +15,7 @@ use folkmoot_proto::etcdserverpb::cluster_server;
 use tonic::{Request, Response, Status};
 
 use super::Answer;
-use super::checks::caller_of;
+use super::checks::{caller_of, check_cluster_rows};
 use crate::config::{ServiceUrl, identity};
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
@@ -68,11 +68,11 @@ impl Cluster {
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     let urls = texts.iter().take(MemberInfo::URLS_MAX + 1).map(|text| {
         let url = ServiceUrl::parse(text).ok()?.to_string();
-        let short = url.len() <= MemberInfo::TEXT_BYTES_MAX;
-        (short && PeerUrl::parse(&url).is_ok()).then_some(url)
+        PeerUrl::parse(&url).is_ok().then_some(url)
     });
     let mut urls = urls.collect::<Option<Vec<_>>>().ok_or(Error::MemberBadUrls)?;
-    if urls.is_empty() || urls.len() > MemberInfo::URLS_MAX {
+    let bytes: usize = urls.iter().map(String::len).sum();
+    if urls.is_empty() || urls.len() > MemberInfo::URLS_MAX || bytes > MemberInfo::TEXT_BYTES_MAX {
         return Err(Error::MemberBadUrls);
     }
     urls.sort();
@@ -89,6 +89,7 @@ impl cluster_server::Cluster for Cluster {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let urls = peer_urls(&request.peer_urls).map_err(status)?;
+        check_cluster_rows("members", self.node.status().members().len())?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let member = Member {
             id: identity::of_added_member(&urls, now),

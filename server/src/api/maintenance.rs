@@ -11,7 +11,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::Answer;
-use super::checks::caller_of;
+use super::checks::{caller_of, check_cluster_rows};
 use super::response_stream::while_permitted;
 use super::snapshot;
 use crate::config::QUOTA_BYTES_DEFAULT;
@@ -126,6 +126,9 @@ impl maintenance_server::Maintenance for Maintenance {
                 "etcdserver: unknown alarm action {}",
                 request.action
             )));
+        }
+        if request.action() == pb::alarm_request::AlarmAction::Activate {
+            check_cluster_rows("alarms", self.node.status().alarms().len())?;
         }
         match self.node.propose(&caller, codec::cluster::alarm(&request)).await? {
             Reply::Alarm { alarms, revision } => Ok(Response::new(pb::AlarmResponse {

@@ -3,7 +3,7 @@
 use crate::auth::cheap_hashes;
 use crate::common::{TestServer, bytes, put_request, with_long_request_timeout};
 use crate::process::{FILES_MAX, MEMORY_BYTES_MAX, Process};
-use folkmoot_core::limits::SNAPSHOT_COPIES_MAX;
+use folkmoot_core::limits::{CLUSTER_ROWS_MAX, SNAPSHOT_COPIES_MAX};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::v3electionpb::{CampaignRequest, election_client::ElectionClient};
 use folkmoot_proto::v3lockpb::{LockRequest, lock_client::LockClient};
@@ -324,4 +324,23 @@ async fn users_and_roles_cannot_fill_the_memory() {
         assert!(refusals.iter().all(|one| one.message().contains("--max-memory-bytes")), "{refusals:?}");
         auth.role_delete(pb::AuthRoleDeleteRequest { role: "shared".into() }).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn members_and_alarms_cannot_fill_the_memory() {
+    let server = TestServer::start_with(with_long_request_timeout);
+    let peer_urls = (1..64).map(|port| format!("http://{}:{port}", "h".repeat(200))).collect();
+    let observer = pb::MemberAddRequest { peer_urls, is_observer: true, is_learner: true };
+    let refusal = server.cluster().await.member_add(observer).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::InvalidArgument);
+    let (mut maintenance, mut ids) = (server.maintenance().await, 1..2 * CLUSTER_ROWS_MAX as u64);
+    let alarm =
+        |action, member_id| pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace.into() };
+    let refusal = loop {
+        if let Err(refusal) = maintenance.alarm(alarm(1, ids.next().expect("alarms are limited"))).await {
+            break refusal;
+        }
+    };
+    assert!(refusal.message().contains("too many alarms"), "{refusal}");
+    maintenance.alarm(alarm(2, 1)).await.expect("an alarm can be disarmed");
 }
