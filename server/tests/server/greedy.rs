@@ -271,7 +271,6 @@ impl Growth {
     /// Makes the change with this number, which takes about a megabyte.
     async fn step(self, mut auth: AuthClient<Channel>, number: usize) -> Result<(), Status> {
         let (name, long) = (number.to_string(), "x".repeat(VALUE_BYTES));
-        let user = pb::AuthUserAddRequest { name: name.clone(), ..Default::default() };
         let grant = |role: &str| pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.into() };
         match self {
             Self::RoleNames => drop(auth.role_add(pb::AuthRoleAddRequest { name: name + &long }).await?),
@@ -279,17 +278,14 @@ impl Growth {
                 drop(auth.role_grant_permission(permission(&name, &(name.clone() + &long))).await?)
             }
             Self::PasswordHashes => {
-                auth.user_add(user).await?;
                 let change =
                     pb::AuthUserChangePasswordRequest { name, hashed_password: long, ..Default::default() };
                 auth.user_change_password(change).await?;
             }
             Self::Holders => {
-                auth.user_add(user).await?;
                 auth.user_grant_role(grant(&long)).await?;
             }
             Self::RoleSets => {
-                auth.user_add(user).await?;
                 auth.user_grant_role(grant(&name)).await?;
                 auth.user_grant_role(grant("shared")).await?;
             }
@@ -316,6 +312,10 @@ async fn users_and_roles_cannot_fill_the_memory() {
         let (mut auth, long) = (server.auth().await, "x".repeat(VALUE_BYTES));
         for name in (0..STEPS).map(|number| number.to_string()).chain(["shared".into(), long.clone()]) {
             auth.role_add(pb::AuthRoleAddRequest { name }).await.unwrap();
+        }
+        // One at a time, because the queue for passwords refuses a call that has waited for 3 s.
+        for name in (0..STEPS).map(|number| number.to_string()) {
+            auth.user_add(pb::AuthUserAddRequest { name, ..Default::default() }).await.unwrap();
         }
         auth.role_grant_permission(permission("shared", &long)).await.unwrap();
         let results = join_all((0..STEPS).map(|number| growth.step(auth.clone(), number))).await;
