@@ -18,7 +18,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Limit against hangs, for storing the state and for the restart.
+// Limit against hangs, for each write of the state and for the restart.
 const hang = 2 * time.Minute
 
 // A generator runs scenarios, each against a new member.
@@ -188,17 +188,15 @@ const writtenPrefix = "others/written/"
 
 func (g generator) attack(ctx context.Context, s scenario, member *server, seen *outcome) error {
 	seen.phase = "while storing the state"
-	storing, cancel := context.WithTimeout(ctx, hang)
-	defer cancel()
 	client := connectUntil(ctx, member.endpoint)
 	defer client.Close()
 	var tokens map[string]string
-	err := s.churn.run(storing, client)
+	err := s.churn.run(ctx, client)
 	if err == nil {
-		err = s.state.store(storing, client)
+		err = s.state.store(ctx, client)
 	}
 	if err == nil && s.users {
-		tokens, err = addAttackers(storing, client)
+		tokens, err = addAttackers(ctx, client)
 	}
 	if err != nil {
 		return err

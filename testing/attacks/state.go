@@ -6,9 +6,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -34,10 +38,42 @@ func (s state) revision() int {
 	return 1 + s.versions*((s.keys+s.batch()-1)/s.batch())
 }
 
+// persist repeats a write that stores the state. A member may refuse it or time out while its engine is behind, and
+// close the connection above its memory limit. The error `repeated` shows that an earlier attempt has taken effect.
+func persist(ctx context.Context, repeated error, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, hang)
+	defer cancel()
+	for {
+		err := rpctypes.Error(write(ctx))
+		if errors.Is(err, repeated) {
+			return nil
+		}
+		temporary := err == rpctypes.ErrTimeout || err == rpctypes.ErrTooManyRequests || status.Code(err) == codes.Unavailable
+		if !temporary || ctx.Err() != nil {
+			return err
+		}
+		pause(ctx, 100*time.Millisecond)
+	}
+}
+
+// commit persists a transaction, and returns its revision.
+func commit(ctx context.Context, c *clientv3.Client, ops ...clientv3.Op) (revision int64, err error) {
+	err = persist(ctx, nil, func(ctx context.Context) error {
+		response, err := c.Txn(ctx).Then(ops...).Commit()
+		if err == nil {
+			revision = response.Header.Revision
+		}
+		return err
+	})
+	return revision, err
+}
+
 // store writes the leases and the keys, one request at a time.
 func (s state) store(ctx context.Context, c *clientv3.Client) error {
 	for id := range int64(leases) {
-		if _, err := clientv3.RetryLeaseClient(c).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id + 1, TTL: 3600}); err != nil {
+		if err := persist(ctx, rpctypes.ErrLeaseExist, func(ctx context.Context) error {
+			return errorOf(clientv3.RetryLeaseClient(c).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id + 1, TTL: 3600}))
+		}); err != nil {
 			return err
 		}
 	}
@@ -52,13 +88,13 @@ func (s state) store(ctx context.Context, c *clientv3.Client) error {
 				value := noise[i*s.valueBytes:][:s.valueBytes]
 				puts = append(puts, clientv3.OpPut(s.key(first+i), string(value), clientv3.WithLease(lease)))
 			}
-			if _, err := c.Txn(ctx).Then(puts...).Commit(); err != nil {
+			if _, err := commit(ctx, c, puts...); err != nil {
 				return err
 			}
 		}
 	}
 	if s.deleted {
-		return errorOf(c.Delete(ctx, attackedStart, clientv3.WithPrefix()))
+		return errorOf(commit(ctx, c, clientv3.OpDelete(attackedStart, clientv3.WithPrefix())))
 	}
 	return nil
 }
@@ -79,18 +115,21 @@ func (h churn) run(ctx context.Context, c *clientv3.Client) error {
 				}
 				puts = append(puts, clientv3.OpPut(prefix+string(key), ""))
 			}
-			// Other refusals are temporary, as is a connection that the member closes above its memory limit.
-			_, err := c.Txn(ctx).Then(puts...).Commit()
+			// A member whose memory is full of keys refuses more until the deletion.
+			_, err := commit(ctx, c, puts...)
 			if err != nil && strings.Contains(err.Error(), "key is too long") {
 				return nil
 			}
+			if err != nil && status.Code(err) != codes.ResourceExhausted {
+				return err
+			}
 		}
-		deletion, err := c.Delete(ctx, prefix, clientv3.WithPrefix())
-		if err == nil && round == 0 && deletion.Deleted == 0 {
+		revision, err := commit(ctx, c, clientv3.OpDelete(prefix, clientv3.WithPrefix()))
+		if err == nil && revision == 1 {
 			return errors.New("the member stored no long key")
 		}
 		if err == nil && h.compacted {
-			err = errorOf(c.Compact(ctx, deletion.Header.Revision))
+			err = persist(ctx, rpctypes.ErrCompacted, func(ctx context.Context) error { return errorOf(c.Compact(ctx, revision)) })
 		}
 		if err != nil {
 			return err
@@ -101,6 +140,8 @@ func (h churn) run(ctx context.Context, c *clientv3.Client) error {
 
 // addAttackers creates the users of the attack, enables authentication, and returns the token of each user.
 func addAttackers(ctx context.Context, c *clientv3.Client) (map[string]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, hang)
+	defer cancel()
 	if err := errors.Join(
 		errorOf(c.UserAdd(ctx, guest, guest)),
 		errorOf(c.UserAdd(ctx, tenant, tenant)),
