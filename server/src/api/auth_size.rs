@@ -11,7 +11,7 @@ use crate::wire::CallError;
 /// Estimated memory of a user, a role or a permission, without its names and keys.
 const ENTRY_BYTES: usize = 64;
 /// The bound under a small memory limit. It holds the default numbers of users and roles, with short names.
-const BYTES_MIN: usize = 16 << 20;
+const BYTES_MIN: usize = 6 << 20;
 
 /// Rejects a change that would let `state` take more than a 64th of `memory_bytes`. Deletions always pass.
 pub(super) fn check(state: &Auth, command: &Command, memory_bytes: usize) -> Result<(), CallError> {
