@@ -7,6 +7,9 @@ use tokio::runtime::Handle;
 
 use crate::runtime;
 
+const FIRST: Duration = Duration::from_millis(50);
+const MOST: Duration = Duration::from_secs(5);
+
 /// Exponential backoff with full jitter. The maximum wait starts at `first` and doubles with each attempt, up to
 /// `most`.
 #[derive(Clone, Debug)]
@@ -18,13 +21,18 @@ pub(crate) struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self::new(Duration::from_millis(50), Duration::from_secs(5))
+        Self::new(FIRST, MOST)
     }
 }
 
 impl Backoff {
     pub fn new(first: Duration, most: Duration) -> Self {
         Self { first, most, attempt: 0 }
+    }
+
+    /// Returns a backoff that leaves many attempts within the TTL of a lease.
+    pub fn within_ttl(ttl: Duration) -> Self {
+        Self::new(FIRST, (ttl / 10).clamp(FIRST, MOST))
     }
 
     /// Returns the upper bound of the next wait.

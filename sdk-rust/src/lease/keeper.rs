@@ -232,7 +232,7 @@ impl Stream {
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Add(deadline) => {
-                let due = BootInstant::now() + interval(&deadline);
+                let due = deadline.renewed() + interval(&deadline);
                 // The store has just granted this lease, so logins work again: cut short any pause after a refused
                 // login.
                 self.connect_at = self.connect_at.min(due);

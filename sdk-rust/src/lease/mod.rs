@@ -10,6 +10,7 @@ use folkmoot_proto::etcdserverpb::lease_client::LeaseClient;
 use tonic::transport::Channel;
 
 use crate::client::Client;
+use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
 use crate::maintenance::Messages;
@@ -63,25 +64,32 @@ pub(crate) async fn revoke(connections: &Connections, lease: i64, timeout: Optio
     }
 }
 
+/// Also returns when the successful attempt was sent. The lease cannot have begun earlier.
 async fn granted(
     connections: &Connections,
     message: pb::LeaseGrantRequest,
-) -> Result<pb::LeaseGrantResponse> {
-    let rpc = |channel, request| async move { stub(channel).lease_grant(request).await };
+) -> Result<(pb::LeaseGrantResponse, BootInstant)> {
+    let sent = parking_lot::Mutex::new(BootInstant::now());
+    let rpc = |channel, request| {
+        *sent.lock() = BootInstant::now();
+        async move { stub(channel).lease_grant(request).await }
+    };
     // If the store picks the id, retrying is safe: a lease left over from a lost response just expires.
-    let call = if message.id == 0 { CallOptions::idempotent() } else { CallOptions::once() };
-    connections.unary(call, message, rpc).await
+    let mut call = if message.id == 0 { CallOptions::idempotent() } else { CallOptions::once() };
+    call.ttl = Some(Duration::from_secs(message.ttl.unsigned_abs()));
+    let response = connections.unary(call, message, rpc).await?;
+    Ok((response, sent.into_inner()))
 }
 
-pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> Result<Lease> {
+pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> Result<(Lease, BootInstant)> {
     let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
     let seconds =
         i64::try_from(seconds).map_err(|_| Error::invalid(format!("lease TTL too large ttl={ttl:?}")))?;
-    let response = granted(connections, pb::LeaseGrantRequest { ttl: seconds, id }).await?;
+    let (response, sent) = granted(connections, pb::LeaseGrantRequest { ttl: seconds, id }).await?;
     if !response.error.is_empty() {
         return Err(Error::internal(response.error));
     }
-    Ok(Lease { id: response.id, ttl: Duration::from_secs(response.ttl.max(0).unsigned_abs()) })
+    Ok((Lease { id: response.id, ttl: Duration::from_secs(response.ttl.max(0).unsigned_abs()) }, sent))
 }
 
 impl Client {
@@ -92,7 +100,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn lease_grant(&self, ttl: Duration) -> Result<Lease> {
-        grant(&*self.connections()?, ttl, 0).await
+        Ok(grant(&*self.connections()?, ttl, 0).await?.0)
     }
 
     /// Grants a lease with this id.
@@ -104,7 +112,7 @@ impl Client {
     /// # Cancel safety
     /// As for [`Client::lease_grant`].
     pub async fn lease_grant_as(&self, id: i64, ttl: Duration) -> Result<Lease> {
-        grant(&*self.connections()?, ttl, id).await
+        Ok(grant(&*self.connections()?, ttl, id).await?.0)
     }
 
     /// Revokes a lease and deletes its keys. Returns false if the lease did not exist.
@@ -164,7 +172,7 @@ impl Client {
 impl Messages {
     /// See [`Client::lease_grant`].
     pub async fn lease_grant(&self, message: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
-        granted(&*self.connections()?, message).await
+        Ok(granted(&*self.connections()?, message).await?.0)
     }
 
     /// See [`Client::lease_revoke`]. Unlike that method, this one fails if the lease does not exist.

@@ -204,6 +204,11 @@ impl LeaseDeadline {
         self.times.lock().deadline
     }
 
+    /// Returns the send time of the last acknowledged keepalive, or of the grant.
+    pub fn renewed(&self) -> BootInstant {
+        self.times.lock().last_keepalive
+    }
+
     pub fn state(&self) -> SessionState {
         *self.state.borrow()
     }

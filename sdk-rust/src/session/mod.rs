@@ -109,9 +109,11 @@ impl SessionBuilder {
             return Err(Error::invalid(format!("session TTL must be between 1 s and 24 h ttl={ttl:?}")));
         }
         let connections = client.connections()?;
-        // Read the clock before the first attempt, because any attempt could be the one that creates the lease.
-        let sent = BootInstant::now();
-        let lease = lease::grant(&connections, ttl, 0).await?;
+        let (mut lease, mut sent) = lease::grant(&connections, ttl, 0).await?;
+        // The request has waited through an outage, so little of the TTL is certain. The first lease expires unused.
+        if BootInstant::now().since(sent) > lease.ttl / 2 {
+            (lease, sent) = lease::grant(&connections, ttl, 0).await?;
+        }
         let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
         deadline.revoke_on_loss = revoke_on_loss;
         let deadline = Arc::new(deadline);

@@ -26,11 +26,13 @@ pub(crate) struct CallOptions {
     pub timeout: Option<Duration>,
     /// If set, the call is sent only to the member with this index.
     pub only: Option<usize>,
+    /// The TTL of the lease that this call grants, which shortens the pauses between attempts.
+    pub ttl: Option<Duration>,
 }
 
 impl CallOptions {
     pub fn new(safety: Safety, consistency: Consistency) -> Self {
-        Self { safety, consistency, timeout: None, only: None }
+        Self { safety, consistency, timeout: None, only: None, ttl: None }
     }
 
     pub fn read() -> Self {

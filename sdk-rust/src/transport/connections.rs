@@ -368,7 +368,7 @@ impl Connections {
         F: Future<Output = Result<Result<R, Status>, TimedOut>>,
     {
         let until = Instant::now() + call.timeout.unwrap_or(self.options.request_timeout);
-        let mut backoff = Backoff::default();
+        let mut backoff = call.ttl.map_or_else(Backoff::default, Backoff::within_ttl);
         let mut avoid = None;
         let mut stale = 0;
         let mut renewals = 0;

@@ -225,6 +225,8 @@ impl RegistrationTask {
         }
         let session = self.sessions.last().expect("was just checked").clone();
         let revision = self.register(&session, first).await?;
+        // The record has this lease now, so it must stay even if its session was lost meanwhile.
+        self.sessions.pop();
         self.end_sessions();
         Ok((session, revision))
     }
@@ -239,8 +241,7 @@ impl RegistrationTask {
     async fn run(&mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
         let mut begun = Some(begun);
         // After an outage of the store, the record must move before its old lease expires.
-        let mut backoff =
-            Backoff::new(Duration::from_millis(50), (self.ttl / 10).min(Duration::from_secs(5)));
+        let mut backoff = Backoff::within_ttl(self.ttl);
         let mut epoch = 0;
         loop {
             let (session, revision) = match self.begin(epoch == 0).await {
