@@ -28,7 +28,7 @@ $(DOCS_API):
 # Selects one package: with $(ALL), rustdoc would document the whole workspace, and cargo would build RocksDB.
 docs-rust: | $(DOCS_API)
 	rm -rf $(TARGET)/doc $(DOCS_API)/rust
-	$(CARGO) doc --release --locked --no-deps -p folkmoot-client
+	$(CARGO) doc --release --locked --no-deps -p folkmoot-client --features full
 	cp -R $(TARGET)/doc $(DOCS_API)/rust
 
 docs/site/node_modules/.ready: docs/site/package-lock.json

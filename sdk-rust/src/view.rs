@@ -111,6 +111,7 @@ impl PrefixView {
     }
 
     /// Returns whether the connection to the store is lost.
+    #[cfg(feature = "config")]
     pub fn is_stale(&self) -> bool {
         self.stale
     }
