@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// Length from which a part of a value is hidden, in bytes. Libraries shorten and escape the values that they quote.
@@ -25,7 +26,9 @@ pub(super) fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Valu
             Value::Object(map) => pending.extend(map.values()),
             Value::Null | Value::Bool(_) => {}
             Value::Number(_) | Value::String(_) => {
-                for text in [value.to_string().trim_matches('"'), value.as_str().unwrap_or_default()] {
+                let plain = value.as_str().unwrap_or_default();
+                let decoded = percent_decode_str(plain).decode_utf8_lossy();
+                for text in [value.to_string().trim_matches('"'), plain, &decoded] {
                     let text = text.to_ascii_lowercase();
                     for fragment in text.as_bytes().windows(FRAGMENT_BYTES) {
                         harmless.remove(fragment);
@@ -41,6 +44,16 @@ pub(super) fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Valu
     }
     for (at, _) in bytes.windows(FRAGMENT_BYTES).enumerate().filter(|(_, part)| !harmless.contains(*part)) {
         hidden[at..at + FRAGMENT_BYTES].fill(true);
+    }
+    // An escape hides which value a text comes from, so all of it up to the next spaces is removed.
+    let mut at = 0;
+    for run in bytes.split(|byte| *byte == b' ') {
+        if run.windows(2).any(
+            |pair| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']),
+        ) {
+            hidden[at..at + run.len()].fill(true);
+        }
+        at += run.len() + 1;
     }
     let (mut redacted, mut start) = (String::new(), 0);
     for end in (1..=bytes.len()).filter(|end| !splits_word(*end)) {
@@ -68,6 +81,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn c_11_an_escaped_or_decoded_value_is_hidden(secret in "[H-Z$]{3}[äп€][H-Z$]{3}") {
+            let url = percent_encoding::utf8_percent_encode(&secret, percent_encoding::NON_ALPHANUMERIC).to_string();
+            for shown in [secret.escape_default().to_string(), secret.as_bytes().escape_ascii().to_string(), url.clone()] {
+                prop_assert_eq!(redact(&format!("bad '{shown}' here"), [&json!(secret)]), "bad *** here");
+            }
+            prop_assert_eq!(redact(&secret, [&json!(format!("pg://u:{url}@h"))]), "***");
+        }
+
         #[test]
         fn c_11_a_quoted_value_is_hidden(secret in r#"[H-ZÄ]([H-ZÄ]|["\\\n @-]){0,30}"#, keep in 6..20usize) {
             let shortened: String = secret.chars().take(keep).collect();
