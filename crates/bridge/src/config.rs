@@ -10,6 +10,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use folkmoot_client::recipes::config as recipe;
 use futures_util::FutureExt as _;
@@ -18,7 +19,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::client::Client;
 use crate::error::BridgeError;
-use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
+use crate::ffi_guard::{Result, ffi_call, ffi_future};
 use crate::stream::{Cell, Source, stream};
 
 /// How long a thread blocks waiting for a check. `folkmoot-client` rejects the configuration after 5 s anyway, so this
@@ -311,31 +312,25 @@ impl Config {
             if let Some(check) = check {
                 open = open.check(move |old, new: &Document| consult(&*check, old, new));
             }
-            Ok(ConfigReader(Arc::new(OwnedByProcess::new(Lock::new(Some(open.open().await?))))))
+            Ok(ConfigReader(Arc::new(ArcSwapOption::from_pointee(open.open().await?))))
         })
         .await
     }
 }
 
 /// A configuration that is kept in sync with the store. Syncing ends once the reader and all its streams have been
-/// stopped or dropped.
+/// stopped or dropped. In a forked child, it follows the store again from its first use on.
 #[derive(Clone, Debug)]
-pub struct ConfigReader(Arc<OwnedByProcess<Lock<Option<recipe::ConfigWatch<Document>>>>>);
+pub struct ConfigReader(Arc<ArcSwapOption<recipe::ConfigWatch<Document>>>);
 
 impl ConfigReader {
     fn copy(&self) -> Result<recipe::ConfigWatch<Document>> {
-        let reader = self.0.get()?;
-        let copy = reader.lock().as_ref().cloned();
-        copy.ok_or_else(|| BridgeError::closed("the configuration"))
+        self.0.load().as_deref().cloned().ok_or_else(|| BridgeError::closed("the configuration"))
     }
 
     /// Returns the last valid configuration.
     pub fn current(&self) -> Result<ConfigDocument, BridgeError> {
-        let reader = self.0.get()?;
-        match &*reader.lock() {
-            Some(watch) => Ok((&*watch.current()).into()),
-            None => Err(BridgeError::closed("the configuration")),
-        }
+        Ok((&*self.copy()?.current()).into())
     }
 
     /// Returns the last valid configuration and its origin.
@@ -361,11 +356,6 @@ impl ConfigReader {
 
     /// Stops this reader. Its streams continue until they are stopped.
     pub fn stop(&self) {
-        if let Ok(reader) = self.0.get() {
-            drop(ffi_call(|| {
-                drop(reader.lock().take());
-                Ok(())
-            }));
-        }
+        self.0.store(None);
     }
 }

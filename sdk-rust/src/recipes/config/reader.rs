@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use futures_util::Stream;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -29,24 +29,40 @@ pub(super) struct State<T> {
     pub is_stale: bool,
 }
 
-#[derive(Debug)]
-struct Task(tokio::task::AbortHandle);
+/// The task that follows the store in one process. Dropping it stops the task.
+pub(super) struct Follower<T> {
+    pub pid: u32,
+    pub states: watch::Receiver<State<T>>,
+    pub task: tokio::task::AbortHandle,
+}
 
-impl Drop for Task {
+impl<T> Drop for Follower<T> {
     fn drop(&mut self) {
-        self.0.abort();
+        if self.pid == runtime::pid() {
+            self.task.abort();
+        } else {
+            // The last receiver would take a lock that a thread of the parent may have held during the fork.
+            std::mem::forget(self.states.clone());
+        }
     }
 }
 
+pub(super) struct Shared<T> {
+    pub current: Arc<ArcSwap<Loaded<T>>>,
+    pub follower: ArcSwap<Follower<T>>,
+    /// Starts another follower from `current`, in a forked child (CF-13).
+    pub restart: Box<dyn Fn() -> Result<Follower<T>> + Send + Sync>,
+}
+
 /// A configuration that is kept in sync with the store. Each clone receives the events independently.
+///
+/// In a forked child, it follows the store again from its first use on. It is stale until the store has responded.
 pub struct ConfigWatch<T> {
-    current: Arc<ArcSwap<T>>,
-    states: watch::Receiver<State<T>>,
+    shared: Arc<Shared<T>>,
     seen: Option<Arc<Loaded<T>>>,
+    /// Number of the last rejection that this clone has delivered.
     rejected: u64,
     was_stale: bool,
-    pid: u32,
-    _task: Arc<Task>,
 }
 
 /// Omits the values, which may be secrets.
@@ -58,46 +74,34 @@ impl<T> std::fmt::Debug for ConfigWatch<T> {
 
 impl<T> Clone for ConfigWatch<T> {
     fn clone(&self) -> Self {
-        Self {
-            current: self.current.clone(),
-            states: self.states.clone(),
-            seen: self.seen.clone(),
-            rejected: self.rejected,
-            was_stale: self.was_stale,
-            pid: self.pid,
-            _task: self._task.clone(),
-        }
+        Self { shared: self.shared.clone(), seen: self.seen.clone(), ..*self }
     }
 }
 
 impl<T> ConfigWatch<T> {
-    /// Creates a reader fed by the `driver` task. Dropping the reader's last clone stops that task.
-    pub(super) fn new(
-        current: Arc<ArcSwap<T>>,
-        states: watch::Receiver<State<T>>,
-        driver: tokio::task::AbortHandle,
-    ) -> Self {
-        Self {
-            current,
-            states,
-            seen: None,
-            rejected: 0,
-            was_stale: false,
-            pid: runtime::pid(),
-            _task: Arc::new(Task(driver)),
+    pub(super) fn new(shared: Shared<T>) -> Self {
+        Self { shared: Arc::new(shared), seen: None, rejected: 0, was_stale: false }
+    }
+
+    fn follower(&self) -> Result<Guard<Arc<Follower<T>>>> {
+        let follower = self.shared.follower.load();
+        if follower.pid == runtime::pid() {
+            return Ok(follower);
         }
+        self.shared.follower.compare_and_swap(&*follower, Arc::new((self.shared.restart)()?));
+        Ok(self.shared.follower.load())
     }
 
     /// Returns the last valid configuration, without taking a lock.
-    ///
-    /// In a forked child process, the configuration stays frozen at its value at the time of the fork.
     pub fn current(&self) -> Arc<T> {
-        self.current.load_full()
+        // `is_stale` and `next` report a failure.
+        let _ = self.follower();
+        self.shared.current.load().value.clone()
     }
 
     /// Returns whether the connection to the store is lost, in which case the configuration may be outdated.
     pub fn is_stale(&self) -> bool {
-        self.states.borrow().is_stale
+        self.follower().ok().is_none_or(|follower| follower.states.borrow().is_stale)
     }
 
     /// Waits for the next event. The first one is the current configuration.
@@ -105,18 +109,15 @@ impl<T> ConfigWatch<T> {
     /// Intermediate configurations may be skipped, but the latest is always delivered.
     ///
     /// # Errors
-    /// [`Closed`](crate::ErrorKind::Closed) if the client was closed; [`Forked`](crate::ErrorKind::Forked) in a
-    /// forked child.
+    /// [`Closed`](crate::ErrorKind::Closed) if the client was closed.
     ///
     /// # Cancel safety
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn next(&mut self) -> Result<ConfigEvent<T>> {
-        if self.pid != runtime::pid() {
-            return Err(Error::forked());
-        }
+        let mut states = self.follower()?.states.clone();
         loop {
             {
-                let state = self.states.borrow_and_update();
+                let state = states.borrow_and_update();
                 let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
                 if has_changed {
                     let loaded = state.loaded.clone();
@@ -142,7 +143,7 @@ impl<T> ConfigWatch<T> {
                     return Ok(if state.is_stale { ConfigEvent::Stale } else { ConfigEvent::Fresh });
                 }
             }
-            self.states.changed().await.map_err(|_| Error::closed("the configuration"))?;
+            states.changed().await.map_err(|_| Error::closed("the configuration"))?;
         }
     }
 

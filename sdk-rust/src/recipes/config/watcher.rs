@@ -5,6 +5,7 @@ use std::future::{Future, poll_fn};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use super::cache::{Cache, Cached};
 use super::formats::Reading;
 use super::model::{self, Refusal, Validate};
-use super::reader::{ConfigWatch, Loaded, State};
+use super::reader::{ConfigWatch, Follower, Loaded, Shared, State};
 use super::tree::{self, Items};
 use super::{Config, items_prefix};
 use crate::backoff::Backoff;
@@ -29,6 +30,9 @@ use crate::view::{PrefixView, ViewEvent};
 
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const DEBOUNCE: Duration = Duration::from_millis(50);
+
+/// Numbers the rejections. A forked child continues the sequence that its readers have seen.
+static REJECTIONS: AtomicU64 = AtomicU64::new(1);
 
 /// Origin of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,11 +272,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             }
         };
         let loaded = Arc::new(runtime::within(&connections.handle, first).await?);
-        let current = Arc::new(ArcSwap::new(loaded.value.clone()));
-        let is_stale = loaded.source == Source::DiskCache;
-        let (state, states) = watch::channel(State { loaded: loaded.clone(), rejected: None, is_stale });
-        let task = connections.handle.spawn(driver.run(state, current.clone(), loaded));
-        Ok(ConfigWatch::new(current, states, task.abort_handle()))
+        let current = Arc::new(ArcSwap::new(loaded));
+        let (template, last) = (driver.without_views(), current.clone());
+        let restart = Box::new(move || template.without_views().spawn(last.clone()));
+        let follower = ArcSwap::from_pointee(driver.spawn(current.clone())?);
+        Ok(ConfigWatch::new(Shared { current, follower, restart }))
     }
 }
 
@@ -308,6 +312,25 @@ struct ConfigTask<T> {
 }
 
 impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
+    fn without_views(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            namespaces: self.namespaces.clone(),
+            validate: self.validate.clone(),
+            cache: self.cache.clone(),
+            debounce: self.debounce,
+            views: Vec::new(),
+        }
+    }
+
+    fn spawn(self, current: Arc<ArcSwap<Loaded<T>>>) -> Result<Follower<T>> {
+        let loaded = current.load_full();
+        let is_stale = loaded.source == Source::DiskCache || self.views.is_empty();
+        let (state, states) = watch::channel(State { loaded: loaded.clone(), rejected: None, is_stale });
+        let task = self.client.connections()?.handle.spawn(self.run(state, current, loaded));
+        Ok(Follower { pid: runtime::pid(), states, task: task.abort_handle() })
+    }
+
     fn namespace(&self) -> &str {
         self.namespaces.last().expect("there is at least one")
     }
@@ -428,11 +451,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     async fn run(
         mut self,
         state: watch::Sender<State<T>>,
-        current: Arc<ArcSwap<T>>,
+        current: Arc<ArcSwap<Loaded<T>>>,
         mut loaded: Arc<Loaded<T>>,
     ) {
         let mut backoff = Backoff::default();
-        let mut rejections = 0;
         let mut refused: Option<BTreeMap<String, Items>> = None;
         let mut begin = self.views.len() != self.namespaces.len() || loaded.source == Source::DiskCache;
         loop {
@@ -467,7 +489,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                     if has_changed {
                         self.store(&fresh);
                         loaded = Arc::new(fresh);
-                        current.store(loaded.value.clone());
+                        current.store(loaded.clone());
                     }
                     state.send_if_modified(|state| {
                         state.loaded = loaded.clone();
@@ -478,10 +500,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                     let layers = self.layers();
                     if refused.as_ref() != Some(&layers) {
                         refused = Some(layers);
-                        rejections += 1;
                         tracing::warn!(%error, "configuration rejected, keeping the last valid one");
                         let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
-                        let rejection = (rejections, Rejection { revision, error });
+                        let rejection =
+                            (REJECTIONS.fetch_add(1, Ordering::Relaxed), Rejection { revision, error });
                         state.send_modify(|state| state.rejected = Some(rejection));
                     }
                 }
