@@ -82,18 +82,27 @@ pub struct Registry {
     client: Client,
     namespace: String,
     zone: String,
+    filters: Vec<recipe::Filter>,
 }
 
 impl Client {
     /// Returns the registry of this namespace. `zone` is the zone of this process; empty if it has none.
     pub fn registry(&self, namespace: String, zone: String) -> Registry {
-        Registry { client: self.clone(), namespace, zone }
+        Registry { client: self.clone(), namespace, zone, filters: Vec::new() }
     }
 }
 
 impl Registry {
     fn sdk(&self) -> Result<recipe::Registry> {
-        Ok(self.client.sdk()?.registry(&self.namespace).zone(&self.zone))
+        let registry = self.client.sdk()?.registry(&self.namespace).zone(&self.zone);
+        Ok(self.filters.iter().cloned().fold(registry, recipe::Registry::matching))
+    }
+
+    /// Returns a registry that finds only the instances that also pass this filter.
+    pub fn matching(&self, filter: recipe::Filter) -> Self {
+        let mut registry = self.clone();
+        registry.filters.push(filter);
+        registry
     }
 
     /// Registers an instance, and keeps it registered. If `check` is given, it determines the instance's health.

@@ -12,6 +12,11 @@ pub(super) fn is_transient(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::Ambiguous || error.kind() == ErrorKind::Cancelled
 }
 
+/// Returns whether a call failed because the store is unavailable or was replaced, so that a new session may succeed.
+pub(super) fn is_outage(error: &Error) -> bool {
+    (is_transient(error) && error.kind() != ErrorKind::Conflict) || error.kind() == ErrorKind::ClusterReset
+}
+
 /// Commits a transaction, retrying until the store responds or the session ends. The transaction's conditions must make
 /// it safe to apply twice.
 pub(super) async fn commit_with_retry(session: &Session, txn: &Txn) -> Result<TxnResponse> {

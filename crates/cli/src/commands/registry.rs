@@ -33,7 +33,7 @@ enum RegistryCommand {
     Register(Box<RegisterArgs>),
     /// List the instances of a service
     ///
-    /// Columns: ID, address, health, weight, zone, version, attributes. Invalid records are skipped and
+    /// Columns: ID, address, health, weight, zone, version, attributes and tags. Invalid records are skipped and
     /// counted on standard error.
     #[command(after_help = "\
 Examples:
@@ -115,6 +115,9 @@ struct RegisterArgs {
     /// Attribute of the instance; may be repeated
     #[arg(long = "attr", value_name = "NAME=VALUE", value_parser = attribute)]
     attributes: Vec<(String, String)>,
+    /// Tag of the instance; may be repeated
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
     /// Additional port; may be repeated
     #[arg(long = "port", value_name = "NAME=PORT", value_parser = named_port)]
     ports: Vec<(String, u16)>,
@@ -201,6 +204,7 @@ impl RegisterArgs {
             .weight(self.weight)
             .zone(&self.zone)
             .version(&self.version);
+        instance.tags.clone_from(&self.tags);
         for (name, value) in &self.attributes {
             instance = instance.attr(name, value);
         }
@@ -295,7 +299,8 @@ fn note_skipped(subscription: &Subscription, reported: u64) -> u64 {
 /// Returns an instance as one line of text.
 fn line(instance: &Instance) -> String {
     let health = document(instance)["health"].as_str().unwrap_or_default().to_owned();
-    let attributes: Vec<_> = instance.attrs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let attributes = instance.attrs.iter().map(|(name, value)| format!("{name}={value}"));
+    let attributes: Vec<_> = attributes.chain(instance.tags.iter().cloned()).collect();
     format!(
         "{}, {}, {health}, {}, {}, {}, {}",
         instance.id,

@@ -57,6 +57,11 @@ impl Hysteresis {
     }
 }
 
+/// Waits for the result of one check.
+pub(super) async fn result_of(check: impl Future<Output = Health>) -> Health {
+    tokio::time::timeout(HEALTH_MAX, check).await.unwrap_or(Health::Down)
+}
+
 /// Runs the health check at intervals until the registration ends.
 pub(super) async fn run_checks<F, H>(check: F, health: Arc<watch::Sender<DesiredHealth>>)
 where
@@ -65,7 +70,7 @@ where
 {
     let mut hysteresis = Hysteresis { shown: health.borrow().health, bad: 0, good: 0 };
     while !health.is_closed() {
-        let result = tokio::time::timeout(HEALTH_MAX, check()).await.unwrap_or(Health::Down);
+        let result = result_of(check()).await;
         // If the process or an operator has changed the health meanwhile, start counting results again.
         let shown = health.borrow().health;
         if shown != hysteresis.shown {

@@ -65,6 +65,8 @@ pub struct Instance {
     pub zone: String,
     /// Further attributes.
     pub attrs: BTreeMap<String, String>,
+    /// Labels without a value, such as `canary`.
+    pub tags: Vec<String>,
     /// Id that distinguishes this run of the instance from earlier runs; generated on registration.
     pub incarnation: String,
     /// TTL of the registration, in seconds; set on registration.
@@ -86,6 +88,7 @@ impl Default for Instance {
             version: String::new(),
             zone: String::new(),
             attrs: BTreeMap::new(),
+            tags: Vec::new(),
             incarnation: String::new(),
             ttl: 0,
         }
@@ -138,6 +141,12 @@ impl Instance {
     /// Adds an attribute.
     pub fn attr(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.attrs.insert(name.into(), value.into());
+        self
+    }
+
+    /// Adds a tag.
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into());
         self
     }
 
@@ -206,6 +215,7 @@ impl Instance {
             version: text(&fields["version"]),
             zone: text(&fields["zone"]),
             attrs: entries("attrs").map(|(name, value)| (name.clone(), text(value))).collect(),
+            tags: fields["tags"].as_array().into_iter().flatten().map(text).collect(),
             incarnation: text(&fields["incarnation"]),
             ttl: or_default(&fields["ttl"]),
         })
@@ -245,6 +255,10 @@ impl Instance {
 
 /// Returns the health that metadata states. An unknown state counts as down, so that states can be added.
 fn health(fields: &Value) -> Option<Health> {
+    // Some clients store their metadata as JSON within a string.
+    if let Value::String(nested) = fields {
+        return health(&serde_json::from_str(nested).ok()?);
+    }
     // Go writes the field of a struct without tags as `Health`.
     let name = text(fields.get("health").or(fields.get("Health"))?).to_ascii_uppercase();
     Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))

@@ -18,12 +18,14 @@
 
 mod address;
 mod balance;
+mod filter;
 mod health;
 mod instance;
 mod registration;
 mod subscribe;
 
 pub use balance::{Outcome, Policy};
+pub use filter::Filter;
 #[cfg(feature = "config")]
 pub(crate) use instance::unique;
 pub use instance::{Health, Instance};
@@ -43,12 +45,18 @@ pub struct Registry {
     client: Client,
     namespace: String,
     zone: String,
+    filters: Vec<Filter>,
 }
 
 impl Client {
     /// Returns the service registry of this namespace, whose name must not be empty or contain a slash.
     pub fn registry(&self, namespace: impl Into<String>) -> Registry {
-        Registry { client: self.clone(), namespace: namespace.into(), zone: String::new() }
+        Registry {
+            client: self.clone(),
+            namespace: namespace.into(),
+            zone: String::new(),
+            filters: Vec::new(),
+        }
     }
 }
 
@@ -57,6 +65,16 @@ impl Registry {
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = zone.into();
         self
+    }
+
+    /// Restricts `resolve`, `subscribe` and `balancer` to the instances that pass this filter and all earlier ones.
+    pub fn matching(mut self, filter: Filter) -> Self {
+        self.filters.push(filter);
+        self
+    }
+
+    fn accepts(&self, instance: &Instance) -> bool {
+        self.filters.iter().all(|filter| filter.accepts(instance))
     }
 
     fn prefix(&self, service: &str) -> Result<String> {
@@ -86,7 +104,7 @@ impl Registry {
             let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
             Instance::read(&self.namespace, service, id, kv)
         };
-        Ok(response.kvs.iter().filter_map(read).collect())
+        Ok(response.kvs.iter().filter_map(read).filter(|instance| self.accepts(instance)).collect())
     }
 
     /// Sets the health of an instance, whichever process registered it.
@@ -158,6 +176,8 @@ impl Registry {
     ) -> Result<Subscription> {
         let prefix = self.prefix(service)?;
         let view = PrefixView::open(&self.client, prefix.clone()).await?;
+        let registry = self.clone();
+        let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
         Ok(Subscription::new(view, &self.namespace, service, prefix, filter))
     }
 

@@ -9,14 +9,14 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
-use super::health::{DesiredHealth, HealthSetter, run_checks};
+use super::health::{DesiredHealth, HealthSetter, result_of, run_checks};
 use super::instance::{Health, Instance, unique};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
 use crate::lease::keeper;
-use crate::recipes::retry::or_lost;
+use crate::recipes::retry::{is_outage, or_lost};
 use crate::runtime;
 use crate::session::Session;
 
@@ -39,7 +39,7 @@ pub enum OnConflict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum RegistrationEvent {
-    /// The instance was registered again after its session was lost.
+    /// The instance was registered after its session was lost, or after a start without the store.
     Reregistered {
         /// How many sessions this registration has used, including the current one.
         epoch: u64,
@@ -93,6 +93,7 @@ impl RegisterBuilder {
 
     /// Registers the instance, and runs the health check `check` every 5 s.
     ///
+    /// An instance that would start as `Up` starts with the result of a first check.
     /// The health changes after three consecutive results other than [`Health::Up`], or after two consecutive `Up`
     /// results. A check that takes longer than 3 s counts as [`Health::Down`]. Checks run on the caller's tokio
     /// runtime. If there is none, they run on a separate thread and are allowed to block.
@@ -102,11 +103,19 @@ impl RegisterBuilder {
     ///
     /// # Cancel safety
     /// If the future is dropped, the instance is deregistered in the background.
-    pub async fn health<F, H>(self, check: F) -> Result<Registration>
+    pub async fn health<F, H>(mut self, check: F) -> Result<Registration>
     where
         F: Fn() -> H + Send + 'static,
         H: Future<Output = Health> + Send + 'static,
     {
+        if self.instance.health == Health::Up {
+            let handle = self.registry.client.connections()?.handle.clone();
+            let first = {
+                let _entered = handle.enter();
+                check()
+            };
+            self.instance.health = runtime::within(&handle, result_of(first)).await;
+        }
         let registration = self.open().await?;
         let checks = run_checks(check, registration.health.clone());
         // The check must not delay the threads that renew leases.
@@ -121,6 +130,9 @@ impl RegisterBuilder {
     }
 
     /// Registers the instance, and keeps it registered until the [`Registration`] is dropped.
+    ///
+    /// If the store is unavailable, the call returns after the request timeout with a warning in the log. The instance
+    /// is registered when the store is back, and reports [`RegistrationEvent::Reregistered`].
     ///
     /// # Errors
     /// [`AlreadyRegistered`](crate::ErrorKind::AlreadyRegistered) if another instance has the id and the policy is
@@ -243,21 +255,35 @@ impl RegistrationTask {
         // After an outage of the store, the record must move before its old lease expires.
         let mut backoff = Backoff::within_ttl(self.ttl);
         let mut epoch = 0;
+        let mut reported = None;
         loop {
-            let (session, revision) = match self.begin(epoch == 0).await {
+            let (session, revision) = match self.begin(begun.is_some()).await {
                 Ok(registered) => registered,
                 Err(error) => {
                     if let Some(begun) = begun.take() {
-                        // Ignore a dropped receiver: registration has failed either way.
-                        let _ = begun.send(Err(error));
-                        return;
+                        // The caller receives the id now, so it must not change later.
+                        if self.on_conflict == OnConflict::Suffix {
+                            // The failed attempt may have put a record under the old id.
+                            self.end_sessions();
+                            self.add_suffix();
+                        }
+                        let is_deferred = is_outage(&error);
+                        let result =
+                            is_deferred.then(|| self.instance.id.clone()).ok_or_else(|| error.clone());
+                        if begun.send(result).is_err() || !is_deferred {
+                            return;
+                        }
                     }
-                    if error.kind() == ErrorKind::AlreadyRegistered {
+                    // After a start without the store, the id may belong to an earlier process until its lease expires.
+                    if error.kind() == ErrorKind::AlreadyRegistered && epoch > 0 {
                         let _ = self.events.try_send(RegistrationEvent::Conflict);
                         return;
                     }
                     if error.kind() == ErrorKind::Closed {
                         return;
+                    }
+                    if reported.replace(error.kind()) != Some(error.kind()) {
+                        tracing::warn!(%error, service = self.instance.service, "registration failed, will retry");
                     }
                     tokio::select! {
                         () = backoff.wait() => continue,
@@ -271,6 +297,7 @@ impl RegistrationTask {
                 }
             };
             backoff.reset();
+            reported = None;
             epoch += 1;
             match begun.take() {
                 Some(begun) => {
@@ -333,14 +360,17 @@ impl RegistrationTask {
                 continue;
             }
             if first && self.on_conflict == OnConflict::Suffix {
-                let tail = unique().to_lowercase();
-                self.instance.id = format!("{}-{}", self.instance.id, &tail[20..]);
+                self.add_suffix();
                 continue;
             }
             let text = format!("another instance is registered under this id key={:?}", kv.key_text());
             return Err(Error::new(ErrorKind::AlreadyRegistered, text));
         }
         Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
+    }
+
+    fn add_suffix(&mut self) {
+        self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[20..]);
     }
 
     fn decode(&self, record: &[u8]) -> Option<Instance> {
@@ -361,9 +391,9 @@ impl RegistrationTask {
     /// Adopts an operator's changes of the weight and the labels. Returns whether there were any.
     fn adopt_operator_fields(&mut self, record: &[u8]) -> bool {
         let edited = self.decode(record).filter(|record| record.incarnation == self.instance.incarnation);
-        let Some(Instance { weight, version, zone, attrs, .. }) = edited else { return false };
+        let Some(Instance { weight, version, zone, attrs, tags, .. }) = edited else { return false };
         let mut instance = self.instance.clone().weight(weight).version(version).zone(zone);
-        instance.attrs = attrs;
+        (instance.attrs, instance.tags) = (attrs, tags);
         std::mem::replace(&mut self.instance, instance) != self.instance
     }
 

@@ -48,11 +48,11 @@ pub enum ServiceEvent {
 }
 
 /// Selects the instances to follow.
-struct Filter(Box<dyn Fn(&Instance) -> bool + Send + Sync>);
+struct Predicate(Box<dyn Fn(&Instance) -> bool + Send + Sync>);
 
-impl std::fmt::Debug for Filter {
+impl std::fmt::Debug for Predicate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Filter")
+        f.write_str("Predicate")
     }
 }
 
@@ -63,7 +63,7 @@ pub struct Subscription {
     namespace: String,
     service: String,
     prefix: String,
-    filter: Filter,
+    filter: Predicate,
     known: BTreeMap<String, Instance>,
     /// Number of values that could not be decoded as instances.
     skipped: u64,
@@ -83,7 +83,7 @@ impl Subscription {
             namespace: namespace.to_owned(),
             service: service.to_owned(),
             prefix,
-            filter: Filter(Box::new(filter)),
+            filter: Predicate(Box::new(filter)),
             known: BTreeMap::new(),
             skipped: 0,
             ready: VecDeque::new(),
