@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use crate::environment;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
 use crate::transport::names::Resolver;
-use crate::transport::options::Options;
+use crate::transport::options::{Options, Password};
 use crate::transport::tls::Tls;
 use crate::transport::{CallOptions, Connections};
 
@@ -98,6 +99,7 @@ impl Client {
     pub(crate) fn connections(&self) -> Result<Arc<Connections>> {
         let connections = self.shared.connections.load_full();
         if connections.is_foreign() {
+            connections.check_open()?;
             let fresh = Connections::start(connections.options.clone())?;
             self.shared.connections.store(fresh.clone());
             // Leaked on purpose: the threads that own the parent's connections do not exist in this process.
@@ -129,11 +131,15 @@ fn endpoints_or(
 }
 
 /// Options of a new [`Client`].
+///
+/// Without credentials, the client reads `FOLKMOOT_USER`, and `FOLKMOOT_PASSWORD` or `FOLKMOOT_PASSWORD_FILE`. Without
+/// TLS options, it reads `FOLKMOOT_CACERT`, `FOLKMOOT_CERT`, `FOLKMOOT_KEY` and `FOLKMOOT_INSECURE_TRANSPORT`.
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {
     endpoints: Option<Vec<String>>,
     namespace: Vec<u8>,
     options: Options,
+    reads_environment: bool,
 }
 
 impl Default for ClientBuilder {
@@ -146,10 +152,10 @@ impl Default for ClientBuilder {
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(5),
             auto_sync: None,
-            zone: std::env::var("FOLKMOOT_ZONE").ok().filter(|zone| !zone.is_empty()),
+            zone: environment::variable("ZONE"),
             runtime: None,
         };
-        Self { endpoints: None, namespace: Vec::new(), options }
+        Self { endpoints: None, namespace: Vec::new(), options, reads_environment: true }
     }
 }
 
@@ -187,7 +193,19 @@ impl ClientBuilder {
 
     /// Authenticates with this name and password. The client renews its tokens automatically.
     pub fn auth(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.options.credentials = Some((name.into(), password.into()));
+        self.options.credentials = Some((name.into(), Password::Text(password.into())));
+        self
+    }
+
+    /// Authenticates with the password in the first line of a file. Each login reads the file again.
+    pub fn auth_file(mut self, name: impl Into<String>, file: impl Into<std::path::PathBuf>) -> Self {
+        self.options.credentials = Some((name.into(), Password::File(file.into())));
+        self
+    }
+
+    /// Takes neither credentials nor TLS options from the environment, as for a client of a second cluster.
+    pub fn ignore_environment(mut self) -> Self {
+        self.reads_environment = false;
         self
     }
 
@@ -254,7 +272,13 @@ impl ClientBuilder {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file
     /// or the interval of [`auto_sync`](Self::auto_sync) is invalid.
     pub fn connect_lazy(self) -> Result<Client> {
-        let Self { endpoints, namespace, mut options } = self;
+        let Self { endpoints, namespace, mut options, reads_environment } = self;
+        if reads_environment && options.tls.is_none() {
+            options.tls = environment::tls(environment::variable)?;
+        }
+        if reads_environment && options.credentials.is_none() {
+            options.credentials = environment::credentials(environment::variable)?;
+        }
         let tls = options.tls.is_some();
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
         // All are checked first, because a comma in a password splits its endpoint.

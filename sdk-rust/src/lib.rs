@@ -8,18 +8,15 @@
 //! - [`Mutex`](recipes::mutex) and [`Election`](recipes::election): one holder or leader at a time, with a fencing
 //!   token that keeps a former holder or leader from writing.
 //! - [`Registry`](recipes::registry): service discovery with load balancing in the client.
-//! - [`Config`](recipes::config): typed configuration that is watched, validated and cached on disk.
+//! - [`Config`](recipes::config): typed configuration that is watched, validated and cached on disk. It needs the
+//!   feature `config`.
 //!
 //! ```no_run
 //! # async fn example() -> folkmoot_client::Result<()> {
-//! use std::time::Duration;
-//!
 //! let client = folkmoot_client::Client::connect(["http://127.0.0.1:2379"]).await?;
-//! let session = client.session().ttl(Duration::from_secs(15)).open().await?;
-//! let guard = session.mutex("locks/import").lock().await?;
+//! let guard = client.lock("locks/import").await?;
 //! guard.txn().put("import/cursor", "42").commit().await?;
 //! guard.unlock().await?;
-//! session.close().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -44,6 +41,7 @@ mod backoff;
 mod client;
 mod clock;
 mod cluster;
+mod environment;
 mod error;
 #[cfg(feature = "uniffi")]
 mod ffi_types;
@@ -61,6 +59,8 @@ mod stream;
 mod test_support;
 mod transport;
 mod view;
+#[cfg(all(test, feature = "virtual-time"))]
+mod virtual_time;
 pub mod watch;
 
 pub use auth::{Access, Auth, Permission};
@@ -73,15 +73,16 @@ pub use kv::{
 };
 pub use lease::{Lease, LeaseTtl};
 pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
+pub use recipes::acquire::AcquireOptions;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
 pub use recipes::mutex::{Contender, Guard, Mutex};
 pub use runtime::private as runtime;
 pub use session::{LostReason, Session, SessionBuilder, SessionState};
-#[doc(hidden)]
-pub use transport::endpoint::dial;
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
+#[doc(hidden)]
+pub use {recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial};
 
 #[cfg(feature = "uniffi")]
 uniffi::setup_scaffolding!("folkmoot_records");

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use folkmoot_client as sdk;
 
 use crate::error::BridgeError;
-use crate::ffi_guard::{Result, ffi_call, ffi_future};
+use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
+use crate::held::{Held, Holders, Resource};
 
 /// TLS options. Each certificate or key is given either as a file or as PEM text.
 // Unlike `folkmoot_client::Tls`, this type can hold invalid combinations, so that the bridge can reject them with an
@@ -112,11 +114,14 @@ fn tls(options: TlsOptions) -> Result<sdk::Tls> {
 struct Lifecycle {
     pid: u32,
     stopped: AtomicBool,
+    holders: ArcSwap<OwnedByProcess<Holders>>,
 }
 
 #[derive(Debug)]
 struct Inner {
     life: Arc<Lifecycle>,
+    /// Prefix of all keys, below that of the client that was created.
+    prefix: Vec<u8>,
     client: ManuallyDrop<sdk::Client>,
 }
 
@@ -181,13 +186,15 @@ impl Client {
                 }
                 builder = builder.auto_sync(interval);
             }
-            let life = Arc::new(Lifecycle { pid: std::process::id(), stopped: AtomicBool::new(false) });
-            Ok(Self::wrap(life, builder.connect_lazy()?))
+            let holders = ArcSwap::from_pointee(OwnedByProcess::new(Holders::default()));
+            let life =
+                Arc::new(Lifecycle { pid: std::process::id(), stopped: AtomicBool::new(false), holders });
+            Ok(Self::wrap(life, Vec::new(), builder.connect_lazy()?))
         })
     }
 
-    fn wrap(life: Arc<Lifecycle>, client: sdk::Client) -> Self {
-        Self(Arc::new(Inner { life, client: ManuallyDrop::new(client) }))
+    fn wrap(life: Arc<Lifecycle>, prefix: Vec<u8>, client: sdk::Client) -> Self {
+        Self(Arc::new(Inner { life, prefix, client: ManuallyDrop::new(client) }))
     }
 
     pub(crate) fn sdk(&self) -> Result<&sdk::Client> {
@@ -210,9 +217,42 @@ impl Client {
         .await
     }
 
+    /// Waits for a lock that has a session of its own. `caller` is as for [`Mutex::lock`](crate::Mutex::lock).
+    ///
+    /// # Cancel safety
+    /// Dropping the future removes the caller from the queue. If the lock had just been acquired, it is released.
+    pub async fn lock(
+        &self,
+        name: String,
+        options: sdk::AcquireOptions,
+        caller: i64,
+    ) -> Result<Held, BridgeError> {
+        let holders = &self.0.life.holders;
+        // A forked child holds none of its parent's locks.
+        if holders.load().is_foreign() {
+            holders.store(Arc::new(OwnedByProcess::new(Holders::default())));
+        }
+        let lock = async { Ok(Resource::Lock(self.sdk()?.lock_with(&name, options).await?)) };
+        let full_name = [&self.0.prefix, name.as_bytes()].concat();
+        ffi_future(holders.load_full().get()?.acquire(&full_name, caller, lock)).await
+    }
+
+    /// Waits for a leadership that has a session of its own. See [`Held::should_retry`] for the loop around it.
+    ///
+    /// # Cancel safety
+    /// As for [`Client::lock`].
+    pub async fn campaign(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
+        ffi_future(async { Ok(Held::new(Resource::Leadership(self.sdk()?.campaign(&name, options).await?))) })
+            .await
+    }
+
     /// Returns a client that adds this prefix to all keys.
     pub fn namespace(&self, prefix: Bytes) -> Result<Self, BridgeError> {
-        Ok(Self::wrap(self.0.life.clone(), self.sdk()?.namespace(prefix)))
+        Ok(Self::wrap(
+            self.0.life.clone(),
+            [&*self.0.prefix, &prefix].concat(),
+            self.sdk()?.namespace(prefix),
+        ))
     }
 
     /// Returns the id of the cluster, or 0 before a member has answered.

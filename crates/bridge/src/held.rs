@@ -6,16 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::{self as sdk, ErrorKind};
+use folkmoot_client::{self as sdk, ErrorKind, WITHDRAWAL_MAX};
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex as Lock;
 use tokio::sync::{RwLock, watch};
 
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
-
-/// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
-const WITHDRAWAL_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) enum Resource {
@@ -40,15 +37,46 @@ pub(crate) enum Status {
     Released,
 }
 
-/// The tasks or threads that hold the locks of a session, by the name of the lock.
-pub(crate) type Holders = Arc<Lock<HashMap<String, (i64, watch::Receiver<Status>)>>>;
+/// The tasks or threads that hold the locks of a session or client, by the name of the lock (M-11).
+#[derive(Debug, Default)]
+pub(crate) struct Holders(Lock<HashMap<Vec<u8>, Holder>>);
+
+/// The id of a task or thread, and the status of its lock.
+type Holder = (i64, watch::Receiver<Status>);
+
+impl Holders {
+    /// Waits for `acquire`, unless `caller` holds the lock. It identifies a task or thread, or is 0.
+    pub async fn acquire(
+        &self,
+        name: &[u8],
+        caller: i64,
+        acquire: impl Future<Output = Result<Resource>>,
+    ) -> Result<Held> {
+        if self.holder(name) == Some(caller) {
+            let text = "already held by this task or thread, which would wait for itself; release it first";
+            let name = String::from_utf8_lossy(name);
+            return Err(BridgeError::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?}")));
+        }
+        let held = Held::new(acquire.await?);
+        if caller != 0 {
+            self.0.lock().insert(name.to_vec(), (caller, held.0.get()?.status.subscribe()));
+        }
+        Ok(held)
+    }
+
+    fn holder(&self, name: &[u8]) -> Option<i64> {
+        let mut holders = self.0.lock();
+        holders.retain(|_, (_, status)| matches!(*status.borrow(), Status::Held));
+        holders.get(name).map(|(caller, _)| *caller)
+    }
+}
 
 /// The queue of a lock or an election, as one session uses it.
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub session: sdk::Session,
     pub name: String,
-    pub holders: Holders,
+    pub holders: Arc<Holders>,
 }
 
 impl Queue {
@@ -62,27 +90,16 @@ impl Queue {
     ) -> Result<Held> {
         let Self { session, name, holders } = self;
         session.check()?;
-        if self.holder() == Some(caller) {
-            let text = "already held by this task or thread, which would wait for itself; release it first";
-            return Err(BridgeError::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?}")));
-        }
-        let timeout = timeout.unwrap_or(Duration::MAX);
-        let acquired = tokio::time::timeout(timeout, acquire).await;
-        let Ok(resource) = acquired else {
-            session.withdrawn(name, WITHDRAWAL_MAX).await;
-            return Err(BridgeError::late(format!("{failure} in time timeout={timeout:?}")));
+        let in_time = async {
+            let timeout = timeout.unwrap_or(Duration::MAX);
+            let acquired = tokio::time::timeout(timeout, acquire).await;
+            let Ok(resource) = acquired else {
+                session.withdrawn(name, WITHDRAWAL_MAX).await;
+                return Err(BridgeError::late(format!("{failure} in time timeout={timeout:?}")));
+            };
+            Ok(resource?)
         };
-        let held = Held::new(resource?);
-        if caller != 0 {
-            holders.lock().insert(name.clone(), (caller, held.0.get()?.status.subscribe()));
-        }
-        Ok(held)
-    }
-
-    fn holder(&self) -> Option<i64> {
-        let mut holders = self.holders.lock();
-        holders.retain(|_, (_, status)| matches!(*status.borrow(), Status::Held));
-        holders.get(&self.name).map(|(caller, _)| *caller)
+        holders.acquire(name.as_bytes(), caller, in_time).await
     }
 }
 
@@ -95,6 +112,8 @@ struct State {
     error_kind: ErrorKind,
     status: watch::Sender<Status>,
     is_handed_over: AtomicBool,
+    /// Whether the release has found the resource lost.
+    was_lost: AtomicBool,
 }
 
 impl State {
@@ -147,6 +166,7 @@ impl Held {
             error_kind,
             status: watch::Sender::new(Status::Held),
             is_handed_over: AtomicBool::new(false),
+            was_lost: AtomicBool::new(false),
         })))
     }
 
@@ -240,19 +260,34 @@ impl Held {
     /// The future returns whether the resource was still held, or `None` after an earlier release.
     fn start_release(&self) -> impl Future<Output = Result<Option<bool>>> + Send + use<> {
         // The status changes at once, so that the caller's next `lock` does not find itself as the holder.
-        let before = self.0.get().map(|state| state.status.send_replace(Status::Released));
+        let before = self.0.get().map(|state| {
+            let before = state.status.send_replace(Status::Released);
+            let is_lost = matches!(&before, Status::Lost(why) if why.code != ErrorKind::Closed.code());
+            state.was_lost.fetch_or(is_lost, Ordering::Relaxed);
+            before
+        });
         let state = self.0.clone();
         detached(async move {
             if matches!(before?, Status::Released) {
                 return Ok(None);
             }
             let resource = state.get()?.resource.write().await.take();
-            Ok(match resource {
-                Some(Resource::Lock(guard)) => Some(guard.unlock().await?),
-                Some(Resource::Leadership(leadership)) => Some(leadership.resign().await?),
-                None => None,
-            })
+            let was_held = match resource {
+                Some(Resource::Lock(guard)) => guard.unlock().await,
+                Some(Resource::Leadership(leadership)) => leadership.resign().await,
+                None => return Ok(None),
+            };
+            let was_lost =
+                was_held.as_ref().map_or_else(|error| error.kind() == ErrorKind::SessionLost, |held| !held);
+            state.get()?.was_lost.fetch_or(was_lost, Ordering::Relaxed);
+            Ok(Some(was_held?))
         })
+    }
+
+    /// Decides for a retry loop, after a scope has failed: true if the resource was lost.
+    pub fn should_retry(&self) -> bool {
+        let lost = self.0.get().ok().filter(|state| state.was_lost.load(Ordering::Relaxed));
+        lost.inspect(|state| tracing::warn!("{}", state.error("lost, acquiring it again").message)).is_some()
     }
 
     /// Keeps the lock or leadership until the session ends, without this handle and without a warning.

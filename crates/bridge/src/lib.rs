@@ -10,7 +10,8 @@
 //! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Auth`]. They are `Clone + Send + Sync`,
 //! and clones refer to the same object. Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
-//! connections, which its [`Registry`], [`Config`] and [`Auth`] use too. All other handles return `FORKED` there, and
+//! connections, which its [`Registry`], [`Config`], [`ConfigReader`] and [`Auth`] use too.
+//! All other handles return `FORKED` there, and
 //! dropping them has no effect, because the locks and sessions behind them belong to the parent.
 //!
 //! **Calls** are `async fn`s. Any executor may poll them, they may be dropped at any time, and they never block.
@@ -83,15 +84,15 @@ pub use folkmoot_client::kv::{GetOptions, PutOptions};
 pub use folkmoot_client::recipes::config::{ConfigOptions, Source as ConfigSource};
 pub use folkmoot_client::recipes::mutex::MutexOptions;
 pub use folkmoot_client::recipes::registry::{
-    Health, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
+    Filter, Health, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
 };
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
 pub use folkmoot_client::{
-    Access, Alarm, AlarmKind, Compare, Contender, Delete, DeleteResponse, Event, EventKind, FencingToken,
-    Get, GetResponse, HashKv, Header, Is, KeyValue, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LostReason,
-    Member, MemberStatus, Op, OpResponse, Permission, Put, PutResponse, SessionState, SortBy, Txn,
-    TxnResponse, WatchBatch,
+    Access, AcquireOptions, Alarm, AlarmKind, Compare, Contender, Delete, DeleteResponse, Event, EventKind,
+    FencingToken, Get, GetResponse, HashKv, Header, Is, KeyValue, Keys, Leader, LeaderEvent, Lease, LeaseTtl,
+    LostReason, Member, MemberStatus, Op, OpResponse, Permission, Put, PutResponse, SessionState, SortBy,
+    Txn, TxnResponse, WatchBatch,
 };
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};

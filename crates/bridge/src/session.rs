@@ -33,7 +33,7 @@ stream! {
 #[derive(Debug)]
 struct State {
     session: sdk::Session,
-    holders: Holders,
+    holders: Arc<Holders>,
     /// Whether the caller has read the id of the lease, and so may have attached keys to it.
     is_lease_used: AtomicBool,
 }
@@ -66,7 +66,7 @@ impl Client {
         let client = self.sdk()?;
         ffi_future(async {
             let session = client.session().options(options).open().await?;
-            let state = State { session, holders: Holders::default(), is_lease_used: AtomicBool::new(false) };
+            let state = State { session, holders: Arc::default(), is_lease_used: AtomicBool::new(false) };
             Ok(Session(Arc::new(OwnedByProcess::new(state))))
         })
         .await

@@ -126,6 +126,15 @@ pub struct GetResponse {
     pub count: i64,
 }
 
+impl IntoIterator for GetResponse {
+    type Item = KeyValue;
+    type IntoIter = std::vec::IntoIter<KeyValue>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.kvs.into_iter()
+    }
+}
+
 impl GetResponse {
     pub(crate) fn from_wire(response: pb::RangeResponse, keys: &Namespace) -> Self {
         Self {

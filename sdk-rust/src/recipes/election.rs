@@ -148,17 +148,7 @@ impl Election {
     where
         F: Future<Output = T>,
     {
-        let leadership = self.campaign(value).await?;
-        let done = tokio::select! {
-            biased;
-            why = leadership.lost() => return Err(why),
-            done = work(Tenure { waiter: leadership.lock.waiter().clone() }) => done,
-        };
-        match leadership.resign().await? {
-            true => Ok(done),
-            // The leadership was lost before the resignation, but `work` finished before the loss was noticed.
-            false => Err(Error::new(ErrorKind::NotLeader, "leadership was lost before the work was done")),
-        }
+        self.campaign(value).await?.run(work).await
     }
 
     /// Calls [`Election::run`] in a loop until a fatal error occurs, usually the end of the session. Returns that
@@ -247,7 +237,12 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    fn new(lock: HeldLock) -> Self {
+    pub(super) async fn run<F: Future>(self, work: impl FnOnce(Tenure) -> F) -> Result<F::Output> {
+        let work = work(Tenure { waiter: self.lock.waiter().clone() });
+        self.lock.run("leadership", work).await.map_err(not_leader)
+    }
+
+    pub(super) fn new(lock: HeldLock) -> Self {
         let created = lock.waiter().created;
         Self { lock, proclaimed: tokio::sync::Mutex::new(created) }
     }

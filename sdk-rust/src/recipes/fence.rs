@@ -9,8 +9,9 @@ use crate::kv::{Compare, Delete, Keys, Put, Txn, TxnResponse};
 
 /// A number that grows with each holder of a lock or leadership.
 ///
-/// A resource outside the store can use it to reject requests of former holders.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// A resource outside the store can use it to reject requests of former holders. It prints and serializes as its
+/// revision. Tokens of the same cluster are ordered by their revisions.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct FencingToken {
     /// Id of the cluster. After a restore from a backup, token values may be reused under a different cluster id.
@@ -19,6 +20,18 @@ pub struct FencingToken {
     pub revision: i64,
     /// The holder's key in the store. Its create revision is `revision`.
     pub key: Bytes,
+}
+
+impl std::fmt::Display for FencingToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.revision.fmt(f)
+    }
+}
+
+impl serde::Serialize for FencingToken {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i64(self.revision)
+    }
 }
 
 /// A transaction that is applied only while the lock or leadership is held.

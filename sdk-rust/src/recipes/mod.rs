@@ -1,5 +1,6 @@
 //! Locks, elections, service registry and configuration, built on leases, transactions and watches.
 
+pub(crate) mod acquire;
 #[cfg(feature = "config")]
 pub mod config;
 pub mod election;

@@ -188,17 +188,7 @@ impl Mutex {
     /// # Cancel safety
     /// As for [`Mutex::lock`]; `work` is dropped with the future.
     pub async fn run<T, F: Future<Output = T>>(&self, work: impl FnOnce(FencingToken) -> F) -> Result<T> {
-        let guard = self.lock().await?;
-        let done = tokio::select! {
-            biased;
-            why = guard.lost() => return Err(why),
-            done = work(guard.token()) => done,
-        };
-        match guard.unlock().await? {
-            true => Ok(done),
-            // The lock was lost before the unlock, but `work` finished before the loss was noticed.
-            false => Err(Error::new(ErrorKind::NotHeld, "lock was lost before the work was done")),
-        }
+        self.lock().await?.run(work).await
     }
 
     /// Returns the holder and all waiters, in the order of the queue.
@@ -227,9 +217,14 @@ impl Mutex {
 /// A held lock. Dropping it unlocks in the background.
 #[derive(Debug)]
 #[must_use = "a guard that is dropped unlocks"]
-pub struct Guard(HeldLock);
+pub struct Guard(pub(super) HeldLock);
 
 impl Guard {
+    pub(super) async fn run<F: Future>(self, work: impl FnOnce(FencingToken) -> F) -> Result<F::Output> {
+        let work = work(self.token());
+        self.0.run("lock", work).await
+    }
+
     /// Returns the fencing token, which is greater than those of all earlier holders.
     pub fn token(&self) -> FencingToken {
         self.0.waiter().token()

@@ -4,6 +4,7 @@
 //! predecessor. All of this runs on this crate's own runtime, so a caller can drop its future at any time. The
 //! background task then deletes the waiter's key, which also releases the lock if it had just been acquired.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,31 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Put, Txn};
 use crate::session::Session;
+
+/// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
+pub const WITHDRAWAL_MAX: Duration = Duration::from_millis(500);
+
+tokio::task_local! {
+    /// The holders whose work is being polled. One task can run several futures, so its id would not identify them.
+    static SCOPES: Vec<Waiter>;
+}
+
+/// Fails within the work of a holder that this session would wait for (M-11).
+fn check_not_held(session: &Session, name: &str) -> Result<()> {
+    let is_own = |holder: &Waiter| {
+        let other = &holder.session;
+        let are_private = other.is_private() && session.is_private();
+        Arc::ptr_eq(other.connections(), session.connections())
+            && (are_private || other.lease() == session.lease())
+            && other.client().keys().key(holder.name.as_bytes())
+                == session.client().keys().key(name.as_bytes())
+    };
+    if SCOPES.try_with(|holders| holders.iter().any(is_own)) == Ok(true) {
+        let text = format!("already held by this work, which would wait for itself name={name:?}");
+        return Err(Error::new(ErrorKind::FailedPrecondition, text));
+    }
+    Ok(())
+}
 
 /// Keeps the other tasks of a session out of a queue. It is dropped after the session's key there is deleted.
 #[derive(Debug)]
@@ -63,6 +89,22 @@ impl HeldLock {
         self.waiter.as_ref().expect("present until released")
     }
 
+    /// Runs `work`, and releases. A loss drops `work`. `noun` names the resource in errors.
+    pub async fn run<F: Future>(self, noun: &str, work: F) -> Result<F::Output> {
+        let mut scopes = SCOPES.try_with(Vec::clone).unwrap_or_default();
+        scopes.push(self.waiter().clone());
+        let done = tokio::select! {
+            biased;
+            why = self.waiter().lost() => return Err(why),
+            done = SCOPES.scope(scopes, work) => done,
+        };
+        match self.release().await? {
+            true => Ok(done),
+            // `work` finished before the loss was noticed.
+            false => Err(Error::new(ErrorKind::NotHeld, format!("{noun} was lost before the work was done"))),
+        }
+    }
+
     /// Deletes the key. Returns whether it still existed.
     pub async fn release(mut self) -> Result<bool> {
         let waiter = self.waiter.take().expect("present until released");
@@ -72,11 +114,7 @@ impl HeldLock {
         }
         let handle = waiter.session.connections().handle.clone();
         // Run on this crate's own runtime, so that the delete completes even if the caller drops the future.
-        let leaving = handle.spawn(async move {
-            let left = waiter.leave().await;
-            drop(gate);
-            left
-        });
+        let leaving = handle.spawn(leave(waiter, gate));
         leaving.await.map_err(|error| Error::internal(format!("release task failed: {error}")))?
     }
 
@@ -84,6 +122,9 @@ impl HeldLock {
     pub fn forget(mut self) {
         if let (Some(waiter), Some(gate)) = (self.waiter.take(), self.gate.take()) {
             waiter.session.keep_gate(gate.guard);
+            if waiter.session.is_private() {
+                waiter.session.connections().handle.clone().spawn(async move { waiter.lost().await });
+            }
         }
     }
 }
@@ -102,11 +143,21 @@ impl Drop for HeldLock {
         }
         let handle = waiter.session.connections().handle.clone();
         handle.spawn(async move {
-            let outcome = waiter.leave().await;
-            tracing::debug!(?outcome, name = waiter.name, "a dropped guard was released");
-            drop(gate);
+            let outcome = leave(waiter, gate).await;
+            tracing::debug!(?outcome, "a dropped guard was released");
         });
     }
+}
+
+/// Deletes the key, opens the gate, and ends a private session. Returns whether the key still existed.
+async fn leave(waiter: Waiter, gate: Option<Gate>) -> Result<bool> {
+    let left = waiter.leave().await;
+    drop(gate);
+    if waiter.session.is_private() {
+        // If the revocation fails, the lease expires.
+        let _ = waiter.session.close().await;
+    }
+    left
 }
 
 /// Options for a waiter. Public so that language bindings can configure locks.
@@ -126,6 +177,7 @@ pub struct WaiterOptions {
 pub(crate) async fn acquire(session: &Session, name: &str, options: WaiterOptions) -> Result<HeldLock> {
     check_name(name)?;
     session.check()?;
+    check_not_held(session, name)?;
     let gate = session.gate(name);
     let gate = tokio::select! {
         biased;

@@ -54,12 +54,18 @@ pub struct SessionBuilder {
     client: Client,
     options: SessionOptions,
     revoke_on_loss: bool,
+    is_private: bool,
 }
 
 impl Client {
     /// Returns a builder for a new session.
     pub fn session(&self) -> SessionBuilder {
-        SessionBuilder { client: self.clone(), options: SessionOptions::default(), revoke_on_loss: true }
+        SessionBuilder {
+            client: self.clone(),
+            options: SessionOptions::default(),
+            revoke_on_loss: true,
+            is_private: false,
+        }
     }
 }
 
@@ -90,6 +96,12 @@ impl SessionBuilder {
         self
     }
 
+    /// Makes the session end with its only lock or leadership.
+    pub(crate) fn private(mut self) -> Self {
+        self.is_private = true;
+        self
+    }
+
     /// Opens the session.
     ///
     /// # Errors
@@ -98,7 +110,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
-        let Self { client, options, revoke_on_loss } = self;
+        let Self { client, options, revoke_on_loss, is_private } = self;
         let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
@@ -122,6 +134,7 @@ impl SessionBuilder {
             client,
             connections,
             deadline,
+            is_private,
             kept: Mutex::new(Some(kept)),
             gates: Mutex::default(),
             forgotten: Mutex::default(),
@@ -137,6 +150,7 @@ struct Inner {
     client: Client,
     connections: Arc<Connections>,
     deadline: Arc<LeaseDeadline>,
+    is_private: bool,
     kept: Mutex<Option<KeepAliveGuard>>,
     /// One local mutex ("gate") per lock name, held by the task that waits for or holds that lock. All tasks in a
     /// session use the same key in the lock's queue, so without the gate they would all hold the lock at once.
@@ -255,6 +269,11 @@ impl Session {
         drop(kept);
         let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
         lease::revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
+    }
+
+    /// See [`SessionBuilder::private`].
+    pub(crate) fn is_private(&self) -> bool {
+        self.inner.is_private
     }
 
     pub(crate) fn connections(&self) -> &Arc<Connections> {

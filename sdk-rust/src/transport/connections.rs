@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallOptions, HasHeader, Safety};
+use super::denial::Rights;
 use super::endpoint::{ChannelKind, ConfiguredEndpoint, Dialer, Link, Target};
 use super::login::RENEWALS_MAX;
 use super::options::Options;
@@ -216,6 +217,11 @@ impl Connections {
         if self.is_foreign() {
             return Err(Error::forked());
         }
+        self.check_open()
+    }
+
+    /// Returns an error after the client was closed, also before a fork.
+    pub fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::closed("the client"));
         }
@@ -344,17 +350,38 @@ impl Connections {
     }
 
     /// Like [`Self::unary`], but for KV requests, which use [`Link::kv_channel`].
-    pub async fn unary_kv<R>(&self, call: CallOptions, method: Method, message: &impl Message) -> Result<R>
+    pub async fn unary_kv<R>(
+        &self,
+        call: CallOptions,
+        method: Method,
+        request: &(impl Message + Rights),
+    ) -> Result<R>
     where
         R: HasHeader + Message + Default,
     {
         self.check()?;
-        let message = unary_channel::framed(message);
+        let message = unary_channel::framed(request);
         let send = |link: Arc<Link>, token, attempt_timeout| {
             let message = message.clone();
             async move { link.kv_channel.call(method, message, &token, attempt_timeout).await }
         };
-        runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await
+        let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await;
+        response.map_err(|error| self.name_rights(error, || request.rights()))
+    }
+
+    /// Converts a status. A TLS port closes a plain connection without a reason, so the message adds that cause.
+    pub(super) fn explain(&self, status: Status, link: &Link) -> Error {
+        let may_need_tls = status::was_connected(&status)
+            && link.target.origin.starts_with("http://")
+            && self.seen.cluster_id() == 0;
+        let error = status::error(status, &link.name);
+        if !may_need_tls {
+            return error;
+        }
+        let advice =
+            "the port closed a plain connection; if it requires TLS, use https:// or set FOLKMOOT_CACERT";
+        let text = format!("{advice}: {}", error.message());
+        error.with_message(text)
     }
 
     async fn attempts<R, F>(
@@ -444,7 +471,7 @@ impl Connections {
                         }
                         _ => self.succeeded(index),
                     }
-                    (fault, status::error(status, &link.name))
+                    (fault, self.explain(status, &link))
                 }
                 // This attempt started just before the deadline, so do not count its timeout against the member.
                 Err(TimedOut { was_sent })

@@ -243,12 +243,24 @@ const NO_TLS: &str = "this build has no TLS, enable the feature `tls` of folkmoo
 /// Whether this build supports SRV records.
 const HAS_SRV: bool = cfg!(feature = "srv");
 
-/// Rejects `user:password@host` and `?password=` before any message can repeat them.
+/// Rejects `user:password`, with or without a host, and `?password=` before any message can repeat them.
 pub(crate) fn check_no_credentials(endpoint: &str) -> Result<()> {
-    if endpoint.contains(['@', '?']) && UnixEndpoint::parse(endpoint.trim()).is_none() {
+    let endpoint = endpoint.trim();
+    if UnixEndpoint::parse(endpoint).is_some() {
+        return Ok(());
+    }
+    if endpoint.contains(['@', '?']) {
         return Err(Error::invalid(
             "endpoint contains credentials or a query, pass user and password as options instead",
         ));
+    }
+    let address = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest).trim_start_matches('/');
+    let after_ipv6 =
+        address.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(address, |(_, rest)| rest);
+    if let Some((_, port)) = after_ipv6.split_once(':')
+        && port.split('/').next().is_some_and(|port| !port.is_empty() && port.parse::<u16>().is_err())
+    {
+        return Err(Error::invalid("invalid endpoint, expected host:port with a port up to 65535"));
     }
     Ok(())
 }
@@ -552,7 +564,6 @@ mod tests {
             ("dns:///", "host:port"),
             ("dns:///store", host),
             ("dns:///store:", host),
-            ("dns:///store:65536", host),
             ("dns:///store:2379/path", host),
             ("dns+srv://", domain),
             ("dns+srv://example.org:2379", domain),
@@ -562,6 +573,9 @@ mod tests {
             ("dns+srv:///_name.example.org", service),
             ("dns+srv:///_name._tcp", service),
         ];
+        // An invalid port may be a password.
+        let error = ConfiguredEndpoint::parse("dns:///store:65536", false).unwrap_err().to_string();
+        assert!(error.contains("host:port") && !error.contains("65536"), "{error}");
         for (endpoint, advice) in wrong {
             let error = ConfiguredEndpoint::parse(endpoint, false).expect_err(endpoint).to_string();
             assert!(error.contains(&format!("endpoint={endpoint:?}")), "{error}");

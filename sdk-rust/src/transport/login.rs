@@ -64,7 +64,7 @@ impl Connections {
         if !self.token.is_still(refused) {
             return Ok(());
         }
-        let message = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
+        let message = pb::AuthenticateRequest { name: name.clone(), password: password.read()? };
         let until = Instant::now() + self.options.request_timeout;
         let mut backoff = Backoff::default();
         let mut avoid = None;
@@ -91,7 +91,7 @@ impl Connections {
                 }
                 Ok(Err(status)) => {
                     let fault = status::fault(&status);
-                    let error = status::error(status, &link.name);
+                    let error = self.explain(status, &link);
                     match fault {
                         Fault::Refused | Fault::Denied => {
                             return Err(error.with_kind(ErrorKind::AuthFailed));

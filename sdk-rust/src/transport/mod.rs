@@ -10,6 +10,7 @@ mod certificates;
 mod connections;
 #[cfg(feature = "tls")]
 mod connector;
+pub(crate) mod denial;
 pub(crate) mod endpoint;
 mod login;
 pub(crate) mod names;

@@ -1,10 +1,34 @@
 //! Options of a client.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::endpoint::ConfiguredEndpoint;
 use super::names::Resolver;
 use super::tls::Tls;
+use crate::error::{Error, ErrorKind, Result};
+
+/// A password, or the file whose first line it is.
+#[derive(Clone)]
+pub(crate) enum Password {
+    Text(String),
+    File(PathBuf),
+}
+
+impl Password {
+    pub fn read(&self) -> Result<String> {
+        match self {
+            Self::Text(text) => Ok(text.clone()),
+            Self::File(path) => match std::fs::read_to_string(path) {
+                Ok(text) => Ok(text.lines().next().unwrap_or_default().to_owned()),
+                // The path is left out, because it may be the password itself.
+                Err(error) => {
+                    Err(Error::new(ErrorKind::AuthFailed, format!("cannot read the password file: {error}")))
+                }
+            },
+        }
+    }
+}
 
 /// The options that are needed to start a client, and to start it again in a forked child.
 #[derive(Clone)]
@@ -13,7 +37,7 @@ pub(crate) struct Options {
     pub endpoints: Vec<ConfiguredEndpoint>,
     pub resolver: Resolver,
     /// Name and password.
-    pub credentials: Option<(String, String)>,
+    pub credentials: Option<(String, Password)>,
     pub tls: Option<Tls>,
     pub connect_timeout: Duration,
     /// Timeout for ordinary requests. Does not apply to calls that are meant to block, such as waiting for a lock.

@@ -45,6 +45,11 @@ fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (d
     })
 }
 
+/// Returns whether the call failed on a connection that the member had accepted.
+pub(super) fn was_connected(status: &Status) -> bool {
+    status.source().is_some() && !chain(status).any(|cause| cause.is::<tonic::ConnectError>())
+}
+
 fn was_not_sent(status: &Status) -> bool {
     chain(status).any(|cause| {
         cause.is::<tonic::ConnectError>()

@@ -36,6 +36,15 @@ pub struct WatchBatch {
     pub events: Vec<Event>,
 }
 
+impl IntoIterator for WatchBatch {
+    type Item = Event;
+    type IntoIter = std::vec::IntoIter<Event>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.events.into_iter()
+    }
+}
+
 /// Policy for a consumer that is slower than the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WhenFull {

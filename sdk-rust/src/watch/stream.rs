@@ -20,6 +20,7 @@ use super::hub::{Command, Entry};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::kv::Header;
+use crate::transport::denial::right;
 use crate::transport::status::{self, Fault};
 use crate::transport::{CallOptions, Connections, Consistency, Freshness, Mark, RENEWALS_MAX, UsedToken};
 
@@ -503,7 +504,11 @@ impl Stream {
         // If the reason is a gRPC status as formatted by Go, only its description is used.
         let text = reason.split_once(" desc = ").map_or(reason, |(_, text)| text);
         let member = self.connections.link(self.member).name.clone();
-        self.end(id, Error::new(kind, format!("watch rejected: {text}")).at(&member));
+        let error = Error::new(kind, format!("watch rejected: {text}")).at(&member);
+        let spec = self.watches.get(&id).map(|watch| &watch.entry.spec);
+        let rights = || spec.iter().map(|spec| right("read", &spec.key, &spec.end)).collect();
+        let error = self.connections.name_rights(error, rights);
+        self.end(id, error);
     }
 
     fn on_canceled(&mut self, response: pb::WatchResponse) -> Next {

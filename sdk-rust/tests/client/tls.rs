@@ -145,3 +145,19 @@ async fn a_client_reloads_its_tls_files_to_reach_a_server_with_a_new_ca() {
         eventually("an answer", async || client.get("k").await.ok()).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn c_13_a_plain_connection_to_a_tls_port_names_the_cause() {
+    for kind in kinds() {
+        let authority = Authority::new();
+        let server = Server::start(kind, &authority, &["127.0.0.1"], false);
+        server.answers(Tls::from_pem(authority.pem.clone())).await;
+        let plain = Client::builder().endpoints([server.0.endpoint().replace("https", "http")]);
+        let lazy = plain.clone().connect_lazy().unwrap();
+        let (connect, login, get) =
+            tokio::join!(plain.clone().connect(), plain.auth("a", "b").connect(), lazy.get("k"));
+        for error in [connect.unwrap_err(), login.unwrap_err(), get.unwrap_err()] {
+            assert!(error.message().contains("if it requires TLS"), "{kind:?} {error}");
+        }
+    }
+}

@@ -148,7 +148,7 @@ on_each! {
         let mut watcher = guest.watch("k").from_revision(1).open().await.unwrap();
         let error = soon("the refusal", watcher.next()).await.unwrap().unwrap_err();
         assert_eq!((error.kind(), error.endpoint()), (ErrorKind::PermissionDenied, Some(&*server.endpoint())));
-        assert_eq!(error.message(), "watch rejected: etcdserver: permission denied");
+        assert_eq!(error.message(), r#"watch rejected: etcdserver: permission denied user="guest" access=read key="k""#);
     }
 
     async fn an_invalid_watch_is_rejected(server) {

@@ -1,0 +1,66 @@
+//! Defaults from the environment variables that the command line reads too (C-12).
+
+use crate::error::{Error, Result};
+use crate::transport::options::Password;
+use crate::transport::tls::Tls;
+
+/// Returns the variable `FOLKMOOT_<name>`. An empty one counts as unset.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(format!("FOLKMOOT_{name}")).ok().filter(|text| !text.is_empty())
+}
+
+pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>> {
+    let is_required = matches!(
+        variable("INSECURE_TRANSPORT").as_deref(),
+        Some("0" | "f" | "F" | "false" | "False" | "FALSE")
+    );
+    let tls = variable("CACERT").map(Tls::from_files).or_else(|| is_required.then(Tls::system));
+    match (variable("CERT"), variable("KEY")) {
+        (Some(certificate), Some(key)) => Ok(Some(tls.unwrap_or_default().identity(certificate, key))),
+        (None, None) => Ok(tls),
+        _ => Err(Error::invalid("client certificate is incomplete, set both FOLKMOOT_CERT and FOLKMOOT_KEY")),
+    }
+}
+
+pub(crate) fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<Option<(String, Password)>> {
+    let file = variable("PASSWORD_FILE").map(|path| Password::File(path.into()));
+    match (variable("USER"), variable("PASSWORD").map(Password::Text).or(file)) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(Error::invalid("password given without a user, set FOLKMOOT_USER")),
+        (Some(user), password) => match (user.split_once(':'), password) {
+            (Some((name, password)), None | Some(Password::File(_))) => {
+                Ok(Some((name.to_owned(), Password::Text(password.to_owned()))))
+            }
+            (_, Some(password)) => Ok(Some((user, password))),
+            (None, None) => Err(Error::invalid(
+                "FOLKMOOT_USER has no password, set FOLKMOOT_PASSWORD or FOLKMOOT_PASSWORD_FILE",
+            )),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(line: &str) -> impl Fn(&str) -> Option<String> {
+        move |name| {
+            line.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).map(str::to_owned)
+        }
+    }
+
+    #[test]
+    fn c_12_variables_mean_the_same_as_on_the_command_line() {
+        for line in ["USER=kim:a:b", "USER=kim PASSWORD=a:b", "USER=kim PASSWORD=a:b PASSWORD_FILE=missing"] {
+            let (name, password) = credentials(from(line)).unwrap().unwrap();
+            assert_eq!((&*name, &*password.read().unwrap()), ("kim", "a:b"));
+        }
+        for line in ["USER=kim", "PASSWORD=a", "PASSWORD_FILE=a", "CERT=a", "KEY=a"] {
+            assert!(credentials(from(line)).is_err() || tls(from(line)).is_err(), "{line}");
+        }
+        for line in ["CACERT=a", "CERT=a KEY=b", "INSECURE_TRANSPORT=false"] {
+            assert!(tls(from(line)).unwrap().is_some(), "{line}");
+        }
+        assert!(tls(from("")).unwrap().is_none());
+    }
+}

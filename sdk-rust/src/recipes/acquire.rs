@@ -1,0 +1,150 @@
+//! Locks and leaderships that need no session from the caller (M-13, E-8).
+//!
+//! Each acquisition has a private session, which ends with it. So a loss leaves no dead session behind, and a forked
+//! child inherits none.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::election::{Leadership, Tenure};
+use super::fence::FencingToken;
+use super::keys::check_name;
+use super::mutex::Guard;
+use super::queue::{self, HeldLock, WITHDRAWAL_MAX, WaiterOptions};
+use super::retry::is_outage;
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::runtime;
+use crate::session::{Session, SessionOptions};
+
+/// Options of [`Client::lock_with`] and [`Client::lead_with`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct AcquireOptions {
+    /// The description of a lock's owner, or the value that a leader publishes.
+    pub value: Bytes,
+    /// How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
+    pub ttl: Option<Duration>,
+    /// Longest wait for the lock or leadership; unlimited by default.
+    pub timeout: Option<Duration>,
+}
+
+impl Client {
+    /// Waits for the lock with this name, also through outages of the store.
+    ///
+    /// The lock has a session of its own, which costs two writes. A [`Mutex`](crate::Mutex) saves them.
+    ///
+    /// # Errors
+    /// [`Conflict`](ErrorKind::Conflict) if a key without a lease blocks the lock;
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) within the work of [`Client::with_lock`] for this lock.
+    ///
+    /// # Cancel safety
+    /// As for [`Mutex::lock`](crate::Mutex::lock).
+    pub async fn lock(&self, name: &str) -> Result<Guard> {
+        self.lock_with(name, AcquireOptions::default()).await
+    }
+
+    /// As [`Client::lock`], with options. Fails with [`DeadlineExceeded`](ErrorKind::DeadlineExceeded) after the
+    /// timeout.
+    pub async fn lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
+        self.acquire(name, options, "lock not acquired").await.map(Guard)
+    }
+
+    /// Runs `work` under [`Client::lock`], and unlocks. If the lock is lost, `work` is dropped.
+    ///
+    /// # Errors
+    /// As for [`Mutex::run`](crate::Mutex::run).
+    pub async fn with_lock<F: Future>(
+        &self,
+        name: &str,
+        work: impl FnOnce(FencingToken) -> F,
+    ) -> Result<F::Output> {
+        self.lock(name).await?.run(work).await
+    }
+
+    /// Runs `work` as the leader of the election with this name, resigns, and returns its result.
+    ///
+    /// If the leadership is lost before the resignation, `work` is dropped, and runs again after the next election that
+    /// this process wins.
+    ///
+    /// # Errors
+    /// As for [`Client::lock`].
+    ///
+    /// # Cancel safety
+    /// As for [`Election::run`](crate::Election::run).
+    pub async fn lead<F: Future>(&self, name: &str, work: impl FnMut(Tenure) -> F) -> Result<F::Output> {
+        self.lead_with(name, AcquireOptions::default(), work).await
+    }
+
+    /// As [`Client::lead`], with options. The timeout applies to each campaign.
+    pub async fn lead_with<F: Future>(
+        &self,
+        name: &str,
+        options: AcquireOptions,
+        mut work: impl FnMut(Tenure) -> F,
+    ) -> Result<F::Output> {
+        loop {
+            match self.campaign(name, options.clone()).await?.run(&mut work).await {
+                Err(error) if is_loss(&error) => tracing::warn!(name, "leadership lost, campaigning again"),
+                result => return result,
+            }
+        }
+    }
+
+    /// Runs one campaign of [`Client::lead`], for language bindings.
+    #[doc(hidden)]
+    pub async fn campaign(&self, name: &str, options: AcquireOptions) -> Result<Leadership> {
+        self.acquire(name, options, "election not won").await.map(Leadership::new)
+    }
+
+    async fn acquire(&self, name: &str, options: AcquireOptions, failure: &str) -> Result<HeldLock> {
+        check_name(name)?;
+        runtime::within(&self.connections()?.handle, async {
+            let timeout = options.timeout.unwrap_or(Duration::MAX);
+            let mut session = None;
+            let acquired =
+                tokio::time::timeout(timeout, self.wait_in_queue(name, &options, &mut session)).await;
+            let acquired = acquired.unwrap_or_else(|_| {
+                let text = format!("{failure} in time timeout={timeout:?}");
+                Err(Error::new(ErrorKind::DeadlineExceeded, text).with_maybe_applied(false))
+            });
+            if let (Err(_), Some(session)) = (&acquired, session) {
+                // If the revocation fails, the lease expires.
+                let _ = tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await;
+            }
+            acquired
+        })
+        .await
+    }
+
+    /// Joins the queue again after each loss. Leaves the last session in `session`.
+    async fn wait_in_queue(
+        &self,
+        name: &str,
+        options: &AcquireOptions,
+        session: &mut Option<Session>,
+    ) -> Result<HeldLock> {
+        let open = self.session().options(SessionOptions { ttl: options.ttl, allow_short_ttl: false });
+        let waiter = WaiterOptions { value: options.value.clone(), ..WaiterOptions::default() };
+        let mut backoff = Backoff::default();
+        loop {
+            let attempt = async {
+                let session = session.insert(open.clone().private().open().await?);
+                queue::acquire(session, name, waiter.clone()).await
+            };
+            match attempt.await {
+                Err(error) if is_loss(&error) || is_outage(&error) => {
+                    tracing::warn!(%error, name, "wait for a lock or leadership was interrupted, will retry");
+                }
+                result => return result,
+            }
+            backoff.wait().await;
+        }
+    }
+}
+
+fn is_loss(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld | ErrorKind::NotLeader)
+}
