@@ -45,7 +45,8 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 # tests that compute; the tests that wait for real deadlines; and chaos, which limits the time without a write. The
 # simulator has no real clock, and gets the CPU time that the others leave.
 PARTS ?= programs client-tools then clients \
-	then idle:sim unit oracle quick-starts doctests crash slips certificates attacks-dose python-lint node-lint examples-lint \
+	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
+	python-lint node-lint examples-lint \
 	then conformance python-test node-test examples-test software deadlines jvm compat ruby tour \
 	then chaos
 test: export ROUNDS = 2
@@ -70,6 +71,7 @@ soak: setup-test tools ## run the random tests for hours, with new seeds
 	$(MAKE) fuzz FUZZ_SECONDS=300
 	$(MAKE) software SOFTWARE='apiserver kubernetes'
 	$(MAKE) compat TOOL_LINES=5000
+	RESTARTS=10 $(MAKE) example-gateway
 	$(MAKE) attacks
 	$(MAKE) attacks-generated
 
@@ -83,7 +85,7 @@ verify: lint ffi-dev generators docs-check ## check lints, generated code, links
 	scripts/wording
 	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
 
-fix: generators ## format, apply lint fixes and generate code
+fix: generators python-sync ## format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
 	$(MAKE) ffi-dev

@@ -1,9 +1,14 @@
 # Rules for the Rust SDK. The Makefile at the root includes this file.
 
-.PHONY: sdk
+.PHONY: sdk virtual-time
 
 ##@ SDKs
 
 # Also tests the bridge below the other SDKs. In `make test`, these tests are a part of `deadlines`.
 sdk: setup-test tools ## test the Rust SDK, against Folkmoot and etcd
 	$(NEXTEST) -E 'package(folkmoot-client) | package(folkmoot-bridge)' $(ARGS)
+
+# A build of its own, because tokio's paused clock must stay out of the server. It also checks the default features.
+virtual-time: ## test the timing of sessions, locks and registrations on a paused clock
+	CARGO_PROFILE_DEV_DEBUG=false $(CARGO) test --locked --target-dir $(TARGET)/virtual-time -p folkmoot-client \
+		--features virtual-time --lib virtual_time $(ARGS)

@@ -23,6 +23,10 @@ impl BootInstant {
     /// Returns the current time.
     #[cfg(unix)]
     pub fn now() -> Self {
+        #[cfg(all(test, feature = "virtual-time"))]
+        if let Some(elapsed) = crate::virtual_time::store::elapsed() {
+            return Self(elapsed);
+        }
         let time = rustix::time::clock_gettime(crate::os::BOOT_CLOCK);
         Self(Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32))
     }

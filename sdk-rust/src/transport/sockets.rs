@@ -74,6 +74,10 @@ impl Sockets {
 
 #[cfg(unix)]
 async fn open_unix(path: String) -> io::Result<Box<dyn Socket>> {
+    #[cfg(all(test, feature = "virtual-time"))]
+    if let Some(socket) = crate::virtual_time::store::connect() {
+        return Ok(Box::new(socket?));
+    }
     Ok(Box::new(tokio::net::UnixStream::connect(path).await?))
 }
 

@@ -1,0 +1,185 @@
+//! Tests of the timing of sessions, locks and registrations: the whole client runs on a paused clock.
+
+#![allow(clippy::print_stderr)]
+
+pub(crate) mod store;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use self::store::{Fault, TICK, outage};
+use crate::recipes::registry::{Health, Instance, RegistrationEvent};
+use crate::{AcquireOptions, Client, ErrorKind};
+
+const SECOND: Duration = Duration::from_secs(1);
+const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Stall, Fault::Partition];
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    fault: Fault,
+    ttl: Duration,
+    /// Length of the outage.
+    length: Duration,
+    request_timeout: Duration,
+}
+
+impl Case {
+    fn outage(self) -> impl Future<Output = ()> {
+        outage(self.fault, self.length)
+    }
+
+    fn options(self) -> AcquireOptions {
+        AcquireOptions { ttl: Some(self.ttl), ..AcquireOptions::default() }
+    }
+}
+
+fn run(request_timeout: Duration, test: impl AsyncFnOnce(Client)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        store::start();
+        let builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
+        let client = builder.ignore_environment().on_current_runtime().connect_lazy().unwrap();
+        timeout(1000 * SECOND, test(client)).await.expect("the test hangs");
+    });
+}
+
+/// Runs a test with outages from a third of the TTL to eight times the TTL.
+fn for_each_case(faults: &[Fault], test: impl AsyncFn(Client, Case)) {
+    for &fault in faults {
+        for (ttl, request_timeout) in [(5, 5), (15, 5), (10, 20)] {
+            let (ttl, request_timeout) = (ttl * SECOND, request_timeout * SECOND);
+            for thirds in (1..=9).chain([24]) {
+                let case = Case { fault, ttl, length: ttl * thirds / 3, request_timeout };
+                eprintln!("{case:?}");
+                run(case.request_timeout, async |client| test(client, case).await);
+            }
+        }
+    }
+}
+
+#[test]
+fn s_3_s_7_a_session_survives_a_short_outage_and_never_outlives_its_lease() {
+    for_each_case(&FAULTS, async |client, case| {
+        let session = client.session().ttl(case.ttl).open().await.unwrap();
+        sleep(case.length).await;
+        let end = Instant::now() + case.length + case.ttl;
+        tokio::spawn(case.outage());
+        while Instant::now() < end && session.check().is_ok() {
+            assert!(store::with(|store| store.leases.contains_key(&session.lease())));
+            sleep(TICK).await;
+        }
+        assert!(case.length > case.ttl / 3 || session.check().is_ok());
+        assert!(case.length < case.ttl || session.check().is_err());
+    });
+}
+
+#[test]
+fn s_3_a_session_that_opens_after_an_outage_lasts() {
+    for_each_case(&FAULTS, async |client, case| {
+        tokio::spawn(case.outage());
+        let session = loop {
+            if let Ok(session) = client.session().ttl(case.ttl).open().await {
+                break session;
+            }
+        };
+        sleep(2 * case.ttl).await;
+        session.check().unwrap();
+    });
+}
+
+#[test]
+fn r_2_no_outage_of_the_store_removes_a_live_instance() {
+    for_each_case(&[Fault::Crash, Fault::Stall], async |client, case| {
+        let register = |_| client.registry("n").register(Instance::new("s", "h:1")).ttl(case.ttl).open();
+        let _registrations = futures_util::future::try_join_all((0..5).map(register)).await.unwrap();
+        case.outage().await;
+        sleep(3 * case.ttl).await;
+        assert_eq!(
+            store::with(|store| (store.keys.len(), store.deleted.len(), store.leases.len())),
+            (5, 0, 5)
+        );
+    });
+}
+
+#[test]
+fn r_11_an_instance_that_starts_without_the_store_succeeds_its_dead_predecessor() {
+    run(5 * SECOND, async |client| {
+        let register =
+            |client: &Client, at| client.registry("n").register(Instance::new("s", at).id("a")).open();
+        let earlier =
+            Client::builder().endpoints(["unix://store"]).on_current_runtime().connect_lazy().unwrap();
+        let _dead = register(&earlier, "old:1").await.unwrap();
+        let outage = outage(Fault::Crash, 60 * SECOND);
+        earlier.close();
+        let mut registration = register(&client, "new:1").await.unwrap();
+        outage.await;
+        assert_eq!(registration.event().await, Some(RegistrationEvent::Reregistered { epoch: 1 }));
+        assert_eq!(client.registry("n").resolve("s").await.unwrap()[0].host, "new");
+    });
+}
+
+#[test]
+fn r_3_an_instance_is_not_up_before_its_check_passes() {
+    run(5 * SECOND, async |client| {
+        let (registry, ready) = (client.registry("n"), Instant::now() + 7 * SECOND);
+        let check = move || async move { if Instant::now() < ready { Health::Down } else { Health::Up } };
+        let _registration = registry.register(Instance::new("s", "h:1")).health(check).await.unwrap();
+        for (pause, health) in [(0, Health::Down), (14, Health::Down), (2, Health::Up)] {
+            sleep(pause * SECOND).await;
+            assert_eq!(registry.resolve("s").await.unwrap()[0].health, health);
+        }
+    });
+}
+
+#[test]
+fn e_8_one_candidate_works_at_a_time_and_all_finish_despite_an_outage() {
+    for_each_case(&FAULTS, async |client, case| {
+        let (working, starts) = (tokio::sync::Mutex::new(()), Cell::new(0));
+        let work = async |_| {
+            let _alone = working.try_lock().expect("no other leader works");
+            starts.set(starts.get() + 1);
+            sleep(2 * case.ttl).await;
+        };
+        let lead = || client.lead_with("e", case.options(), &work);
+        let (first, second, ()) = tokio::join!(lead(), lead(), async {
+            sleep(SECOND).await;
+            case.outage().await;
+        });
+        first.and(second).unwrap();
+        assert!(case.length < case.ttl || starts.get() == 3, "{starts:?}");
+        assert!(store::with(|store| store.keys.is_empty() && store.leases.is_empty()));
+    });
+}
+
+#[test]
+fn m_4_m_13_a_wait_ends_on_time_and_leaves_nothing() {
+    for_each_case(&FAULTS, async |client, case| {
+        let holder = AcquireOptions { ttl: Some(900 * SECOND), ..AcquireOptions::default() };
+        client.lock_with("m", holder).await.unwrap().forget();
+        let wait = async {
+            let (start, limit) = (Instant::now(), 2 * case.ttl);
+            let waited =
+                client.lock_with("m", AcquireOptions { timeout: Some(limit), ..case.options() }).await;
+            assert_eq!(waited.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
+            assert!((limit..limit + SECOND).contains(&start.elapsed()));
+        };
+        tokio::join!(wait, async {
+            sleep(SECOND).await;
+            case.outage().await;
+        });
+        sleep(case.ttl + SECOND).await;
+        assert_eq!(store::with(|store| (store.keys.len(), store.leases.len())), (1, 1));
+    });
+}
+
+#[test]
+fn m_11_work_cannot_wait_for_its_own_lock_but_two_futures_of_a_task_take_turns() {
+    run(5 * SECOND, async |client| {
+        let nested = || client.with_lock("m", |_| client.lock("m"));
+        for result in <[_; 2]>::from(tokio::join!(nested(), nested())) {
+            assert_eq!(result.unwrap().unwrap_err().kind(), ErrorKind::FailedPrecondition);
+        }
+    });
+}
