@@ -104,6 +104,9 @@ pub struct Globals {
     /// Password of --user
     #[arg(long, global = true, value_name = "PASSWORD")]
     password: Option<String>,
+    /// File whose first line is the password of --user; each login reads it again
+    #[arg(long, global = true, value_name = "FILE")]
+    password_file: Option<PathBuf>,
     /// JWT to authenticate with, instead of --user
     #[arg(long, global = true, value_name = "TOKEN")]
     auth_jwt_token: Option<String>,
@@ -216,6 +219,11 @@ impl Globals {
             .filter(|timeout| !timeout.is_zero())
             .unwrap_or(COMMAND_TIMEOUT_DEFAULT);
         let token = or_variable(&self.auth_jwt_token, "AUTH_JWT_TOKEN").filter(|token| !token.is_empty());
+        let mut password_file = None;
+        let file_or_prompt = |user: &str| {
+            password_file = file(&self.password_file, "PASSWORD_FILE");
+            if password_file.is_some() { Ok(String::new()) } else { prompt_for(user) }
+        };
         Ok(ConnectOptions {
             endpoints: match discovery {
                 Some(discovery) => vec![discovery.endpoint(tls.is_some())],
@@ -233,10 +241,13 @@ impl Globals {
                 Some(_) => None,
                 None => credentials(
                     or_variable(&self.user, "USER"),
-                    or_variable(&self.password, "PASSWORD"),
-                    prompt_for,
+                    self.password
+                        .clone()
+                        .or_else(|| variable("PASSWORD").filter(|_| self.password_file.is_none())),
+                    file_or_prompt,
                 )?,
             },
+            password_file,
             token,
         })
     }

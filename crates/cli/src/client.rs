@@ -30,6 +30,8 @@ pub struct ConnectOptions {
     pub tls: Option<TlsOptions>,
     /// User name and password.
     pub credentials: Option<(String, String)>,
+    /// File that replaces the password at each login.
+    pub password_file: Option<PathBuf>,
     /// Token that replaces a login.
     pub token: Option<String>,
 }
@@ -84,6 +86,7 @@ impl ConnectOptions {
 
     fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder()
+            .ignore_environment()
             .endpoints(self.endpoints.clone())
             .connect_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout);
@@ -94,7 +97,10 @@ impl ConnectOptions {
             builder = builder.tls(tls.for_library());
         }
         if let Some((name, password)) = &self.credentials {
-            builder = builder.auth(name, password);
+            builder = match &self.password_file {
+                Some(file) => builder.auth_file(name, file),
+                None => builder.auth(name, password),
+            };
         }
         builder
     }

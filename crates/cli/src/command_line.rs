@@ -7,7 +7,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Parser};
 use folkmoot_server::config::parse_bool;
 
@@ -38,7 +38,17 @@ pub fn parse<C: Parser>(mut words: Vec<OsString>) -> Result<C, clap::Error> {
     if etcd_tools::is_active() {
         etcd_tools::adapt_line(&mut line, commands[commands.len() - 1])?;
     }
-    C::from_arg_matches(&root.try_get_matches_from(program.into_iter().chain(line.into_words()))?)
+    let matches = root.try_get_matches_from(program.into_iter().chain(line.into_words()));
+    C::from_arg_matches(&matches.map_err(hide_surplus_argument)?)
+}
+
+/// A surplus argument is often a password, or the rest of a value without quotes (C-11).
+fn hide_surplus_argument(mut error: clap::Error) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    if error.kind() == ErrorKind::UnknownArgument && argument.is_some_and(|word| !word.starts_with('-')) {
+        error.insert(ContextKind::InvalidArg, ContextValue::String("***".into()));
+    }
+    error
 }
 
 /// Removes the names of the command and its subcommand from `words`. Returns their definitions, after `root`.

@@ -92,6 +92,9 @@ impl From<folkmoot_client::Error> for Failure {
     /// plus a warning if a write may have been applied anyway.
     fn from(error: folkmoot_client::Error) -> Self {
         let mut message = error.message().to_owned();
+        if etcd_tools::is_active() && error.kind() == ErrorKind::PermissionDenied {
+            message.truncate(message.find(" user=").unwrap_or(message.len()));
+        }
         let is_late = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded);
         if etcd_tools::is_active() && is_late && !message.starts_with("etcdserver: ") {
             // Scripts recognise an unreachable store by this text.

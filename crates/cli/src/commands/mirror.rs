@@ -142,6 +142,7 @@ impl MakeMirrorArgs {
                 self.dest_insecure_transport == Some(false),
             )?,
             credentials: credentials(self.dest_user.clone(), self.dest_password.clone(), prompt_for)?,
+            password_file: None,
             token: None,
             ..context.connect.clone()
         })

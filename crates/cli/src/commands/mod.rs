@@ -22,6 +22,7 @@ pub mod lock;
 pub mod maintenance;
 pub mod member;
 pub mod mirror;
+mod permit;
 pub mod registry;
 pub mod role;
 pub mod snapshot;

@@ -1,4 +1,4 @@
-//! Roles: `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`.
+//! Roles: `role add`, `delete`, `get`, `list`, `permit`, `grant-permission` and `revoke-permission`.
 
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -14,6 +14,7 @@ use folkmoot_proto::etcdserverpb::{
 
 use super::Context;
 use super::kv::IntervalArgs;
+use super::permit::PermitArgs;
 use crate::failure::Result;
 use crate::output::{fields, json, plain};
 
@@ -62,6 +63,7 @@ Examples:
   folkmoot role list
   folkmoot role list -w json | jq -r '.roles[]'")]
     List,
+    Permit(PermitArgs),
     /// Grant a role access to a key or a range of keys
     #[command(after_help = "\
 Examples:
@@ -138,6 +140,7 @@ impl RoleArgs {
                     || json::names(response.header, "roles", &response.roles),
                 )
             }
+            RoleCommand::Permit(args) => args.run(context).await,
             RoleCommand::GrantPermission { role: name, permission, interval } => {
                 let text = format!("Role {name} updated");
                 let (key, range_end) = range(&interval)?;

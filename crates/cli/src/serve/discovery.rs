@@ -125,6 +125,7 @@ fn connect_options(discovery: &Discovery) -> Result<ConnectOptions> {
             is_encrypted,
         )?,
         credentials: credentials(given(&discovery.user), given(&discovery.password), no_password)?,
+        password_file: None,
         token: None,
     })
 }

@@ -32,6 +32,8 @@ fn visible(output: &Output) -> (bool, String, String) {
     let text = text.lines().filter(|line| !is_header(line)).collect::<Vec<_>>().join("\n");
     let errors = String::from_utf8_lossy(&output.stderr);
     let error = errors.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();
+    // Under its own name, Folkmoot adds the details of a denial.
+    let error = error.split_once(" user=").map_or(error, |(fact, _)| fact);
     (output.status.success(), text, error.to_owned())
 }
 
@@ -233,4 +235,18 @@ fn the_status_of_authentication_needs_no_user() {
     store.text(["user", "add", "root:secret"]);
     store.text(["auth", "enable"]);
     assert_eq!(store.json(["auth", "status"])["enabled"], true);
+}
+
+#[test]
+fn c_11_a_password_in_the_wrong_place_is_not_repeated() {
+    let server = Server::start();
+    for line in [
+        "user add kim canary",
+        "put k my canary",
+        "get k --endpoints root:canary",
+        "get k --user a --password-file canary",
+    ] {
+        let output = run(&mut server.command(words(line)), "");
+        assert!(!output.status.success() && !format!("{output:?}").contains("canary"), "{output:?}");
+    }
 }

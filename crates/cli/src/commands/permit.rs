@@ -1,0 +1,89 @@
+//! `role permit`: grants the permissions that recipes need. `docs/rights.md` lists them.
+
+use clap::{ArgGroup, Args};
+use folkmoot_client::Keys;
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::authpb::permission::Type;
+use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
+
+use super::Context;
+use super::role::print_change;
+use crate::failure::Result;
+
+/// Grant a role the permissions for locks, elections, the registry or configurations
+///
+/// Each option may be repeated. The role keeps all permissions that it has.
+#[derive(Args)]
+#[command(group(ArgGroup::new("uses").required(true).multiple(true)))]
+#[command(after_help = "\
+Examples:
+  folkmoot role permit api --register prod/api --discover prod --config api
+  folkmoot role permit importer --lock locks/import --lead jobs/report
+  folkmoot role permit deployer --publish users")]
+pub struct PermitArgs {
+    /// Name
+    role: String,
+    /// Take this lock, and all locks below NAME/
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    lock: Vec<String>,
+    /// Campaign in this election
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    lead: Vec<String>,
+    /// Read and watch the leader of this election
+    #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
+    observe: Vec<String>,
+    /// Register and drain instances
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name)]
+    register: Vec<String>,
+    /// Resolve, watch and balance instances
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name)]
+    discover: Vec<String>,
+    /// Read and watch this configuration
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    config: Vec<String>,
+    /// Change this configuration
+    #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
+    publish: Vec<String>,
+    /// Prefix that the role's clients add to all keys
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    key_prefix: String,
+}
+
+/// An unset shell variable, as in `prod/$SERVICE`, must not grant other keys.
+fn name(text: &str) -> std::result::Result<String, &'static str> {
+    match text.is_empty() || text.ends_with('/') {
+        true => Err("a name must not be empty or end with a slash"),
+        false => Ok(text.to_owned()),
+    }
+}
+
+impl PermitArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        // A later grant of the same range replaces an earlier one, so reads come first.
+        let uses = [
+            (&self.observe, "", Type::Read),
+            (&self.discover, "services/", Type::Read),
+            (&self.config, "config/", Type::Read),
+            (&self.lock, "", Type::Readwrite),
+            (&self.lead, "", Type::Readwrite),
+            (&self.register, "services/", Type::Readwrite),
+            (&self.publish, "config/", Type::Readwrite),
+        ];
+        let store = context.store().await?.messages();
+        let role = store.role_get(AuthRoleGetRequest { role: self.role.clone() }).await?;
+        let mut header = role.header;
+        for (names, folder, access) in uses {
+            for name in names {
+                let (key, range_end) = Keys::prefix(format!("{}{folder}{name}/", self.key_prefix)).bounds();
+                let may_write = |had: &Permission| {
+                    had.key == key && had.range_end == range_end && had.perm_type() != Type::Read
+                };
+                let access = if role.perm.iter().any(may_write) { Type::Readwrite } else { access };
+                let perm = Some(Permission { perm_type: access.into(), key, range_end });
+                let request = AuthRoleGrantPermissionRequest { name: self.role.clone(), perm };
+                header = store.role_grant_permission(request).await?.header;
+            }
+        }
+        print_change(context, format!("Role {} updated", self.role), header)
+    }
+}
