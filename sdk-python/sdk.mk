@@ -1,6 +1,6 @@
 # Rules for the Python SDK. The Makefile at the root includes this file.
 
-.PHONY: python-dev python python-lint python-test python-wheel python-bench
+.PHONY: python-dev python python-sync python-lint python-test python-wheel python-bench
 
 PYTHON_ENV := $(abspath $(TARGET))/python
 IN_PYTHON_ENV := VIRTUAL_ENV=$(PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$$PATH
@@ -22,7 +22,12 @@ python-dev: $(PYTHON_ENV)/ready
 
 python: python-lint python-test ## check and test the Python SDK
 
+# Generates folkmoot.sync from the asyncio client.
+python-sync: $(PYTHON_ENV)/ready
+	$(IN_PYTHON_ENV) python sdk-python/generate_sync.py
+
 python-lint: python-dev
+	$(IN_PYTHON_ENV) python sdk-python/generate_sync.py --check
 	cd sdk-python && $(IN_PYTHON_ENV) ruff format --check --quiet . && $(IN_PYTHON_ENV) ruff check --quiet .
 	cd sdk-python && $(IN_PYTHON_ENV) mypy && $(IN_PYTHON_ENV) pyright
 

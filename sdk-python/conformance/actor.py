@@ -115,13 +115,16 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
         return None
 
     def registry() -> folkmoot.Registry:
-        return client.registry(a.get("namespace", ""), zone=a.get("zone", ""))
+        return client.registry(a.get("namespace", ""), zone=a.get("zone", "")).matching(**a.get("filter", {}))
 
     if op in ("mutex.lock", "mutex.try_lock"):
         mutex = actor.session().mutex(
             a.get("name", ""), owner=a.get("owner", ""), lock_delay=float(a.get("lock_delay", 0))
         )
         guard = await (mutex.lock() if op == "mutex.lock" else mutex.try_lock())
+        return Open("lock", guard), token(guard)
+    if op == "client.lock":
+        guard = await client.lock(a["name"], timeout=a.get("timeout"))
         return Open("lock", guard), token(guard)
     if op == "election.campaign":
         lead = await actor.session().election(a.get("name", "")).campaign(a.get("value", ""))
@@ -146,6 +149,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
             port=int(port),
             id=a.get("id") or None,
             zone=a.get("zone", ""),
+            tags=a.get("tags", []),
             weight=a.get("weight", 100),
             ttl=a.get("ttl", 15),
             on_conflict=a.get("on_conflict") or "fail",
@@ -252,6 +256,11 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     if op == "election.run":
         async with actor.session().election(a["name"]).campaign(a["value"]) as lead:
             return await work(client, a, lead)
+    if op == "client.with_lock":
+        async with client.lock(a["name"]) as guard:
+            return await (client.lock(a["name"]) if a.get("nested") else work(client, a, guard))
+    if op == "client.lead":
+        return await client.lead(a["name"], lambda lead: work(client, a, lead), value=a["value"])
     if op == "mutex.unlock":
         return {"held": await actor.taken(a, "lock").it.unlock()}
     if op == "election.resign":
@@ -280,7 +289,8 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
 async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     """Execute an operation on the registry, the configuration or streams."""
     if op == "registry.resolve":
-        return instances(await client.registry(a.get("namespace", "")).resolve(a.get("service", "")))
+        registry = client.registry(a.get("namespace", "")).matching(**a.get("filter", {}))
+        return instances(await registry.resolve(a.get("service", "")))
     if op == "registration.health":
         return actor.opened(a, "registration").it.set_health(a["health"]) or {}
     if op == "registration.drain":
@@ -327,7 +337,7 @@ async def perform(actor: Actor, op: str, a: Args, save: str | None) -> Any:
     table: Callable[..., Awaitable[Any]] = found
     if op.startswith(("kv.", "lease.")):
         table = keyed
-    elif op.startswith(("session.", "mutex.", "election.", "guard.")):
+    elif op.startswith(("client.", "session.", "mutex.", "election.", "guard.")):
         table = held
     return await table(actor, actor.client, op, a)
 

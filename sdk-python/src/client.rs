@@ -21,6 +21,13 @@ type TlsTuple = (
     bool,
 );
 
+/// Value, TTL and timeout.
+type AcquireTuple = (Vec<u8>, Option<f64>, Option<f64>);
+
+fn acquire_options((value, ttl, timeout): AcquireTuple) -> PyResult<bridge::AcquireOptions> {
+    Ok(bridge::AcquireOptions { value: value.into(), ttl: durations(ttl)?, timeout: durations(timeout)? })
+}
+
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Client(bridge::Client);
 
@@ -48,6 +55,8 @@ pub(crate) use calls;
 calls! { Client {
     verify();
     compact(revision: i64, physical: bool);
+    lock(name: String, options: AcquireTuple => acquire_options(options)?, caller: i64);
+    campaign(name: String, options: AcquireTuple => acquire_options(options)?);
     leader(name: String);
     observe(name: String);
     lease_grant(ttl: f64 => duration(ttl)?, id: Option<i64>);

@@ -274,6 +274,7 @@ impl ToPy for bridge::Instance {
                 self.incarnation.to_py(py)?,
                 self.ttl.to_py(py)?,
                 addr,
+                self.tags.to_py(py)?,
             ],
         )
     }

@@ -91,6 +91,10 @@ calls! { Held {
         start(py, async move { held.proclaim(value).await })
     }
 
+    fn should_retry(&self) -> bool {
+        self.0.should_retry()
+    }
+
     fn hand_over(&self) {
         self.0.hand_over();
     }

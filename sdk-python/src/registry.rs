@@ -64,6 +64,7 @@ calls! { Registry {
         version: String,
         zone: String,
         attrs: BTreeMap<String, String>,
+        tags: Vec<String>,
         ttl: Option<f64>,
         on_conflict: &str,
         check: Option<Py<PyAny>>,
@@ -75,11 +76,22 @@ calls! { Registry {
             .version(version)
             .zone(zone);
         (instance.host, instance.port, instance.ports, instance.attrs) = (host, port, ports, attrs);
+        instance.tags = tags;
         let on_conflict = named("on_conflict", on_conflict, &CONFLICTS)?;
         let options = bridge::RegisterOptions { ttl: durations(ttl)?, on_conflict };
         let check = check.map(|check| Arc::new(Callback(check)) as Arc<dyn bridge::HealthCheck>);
         let registry = self.0.clone();
         start(py, async move { registry.register(instance, options, check).await })
+    }
+
+    fn matching(
+        &self,
+        version: Option<String>,
+        zone: Option<String>,
+        tags: Vec<String>,
+        attrs: BTreeMap<String, String>,
+    ) -> Self {
+        Self(self.0.matching(bridge::Filter { version, zone, tags, attrs }))
     }
 
     fn balancer(&self, py: Python<'_>, service: String, policy: &str) -> PyResult<Pending> {

@@ -127,7 +127,7 @@ def test_invalid_arguments_are_rejected(
         (lambda c: c.registry("r").register("s", port=1, health=SEVEN), TypeError, "health"),
         (lambda c: c.registry("r").register("s", port=1, drain=-1), ValueError, "drain"),
         (lambda c: c.registry("r").balancer("s", "best"), ValueError, "policy"),
-        (lambda c: c.config("g").set("a", SEVEN), TypeError, "changes"),
+        (lambda c: c.config("g").set("a", [7]), TypeError, "changes"),
         (lambda c: c.config("g").publish([("a", "b")]), TypeError, "changes"),
         (lambda c: c.config("g").publish({"a": "b"}, based_on=TEXT), TypeError, "based_on"),
         (lambda c: c.config("g").typed(SEVEN), TypeError, "model"),

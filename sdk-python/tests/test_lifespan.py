@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 import subprocess
 import sys
@@ -66,15 +67,17 @@ class Server(gunicorn.app.base.BaseApplication):
 Server().run()
 """
 
-SERVERS = {"uvicorn": (UVICORN, ("asyncio", "uvloop")), "gunicorn": (GUNICORN, ("sync", "gthread"))}
+SERVERS = {"uvicorn": (UVICORN, ("asyncio", "uvloop")), "gunicorn": (GUNICORN, ("sync", "gthread", "gevent"))}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
 def test_no_request_fails_during_ten_restarts(folkmoot_server: Store, server: str) -> None:
-    def start(at: int) -> subprocess.Popen[bytes]:
-        program, variants = SERVERS[server]
-        return subprocess.Popen([sys.executable, "-c", program, folkmoot_server.endpoint, variants[at]])
+    program, variants = SERVERS[server]
+    turns = itertools.cycle(variants)
+
+    def start() -> subprocess.Popen[bytes]:
+        return subprocess.Popen([sys.executable, "-c", program, folkmoot_server.endpoint, next(turns)])
 
     failures: list[str] = []
     served = 0
@@ -86,7 +89,7 @@ def test_no_request_fails_during_ten_restarts(folkmoot_server: Store, server: st
             instances = registry.resolve("myapp")
             return sum(instance.health == Health.UP for instance in instances) == 2
 
-        services = [start(0), start(1)]
+        services = [start(), start()]
         try:
             eventually_sync("both instances to be up", both_are_up)
             balancer = registry.balancer("myapp")
@@ -111,7 +114,7 @@ def test_no_request_fails_during_ten_restarts(folkmoot_server: Store, server: st
                     services[at].send_signal(signal.SIGTERM)
                     assert services[at].wait(PATIENCE) in (0, -signal.SIGTERM)
                     before = served
-                    services[at] = start(at)
+                    services[at] = start()
                     eventually_sync("both instances to be up", both_are_up)
                     eventually_sync("requests", lambda before=before: served > before)  # type: ignore[misc]
             finally:

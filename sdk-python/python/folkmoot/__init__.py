@@ -3,6 +3,7 @@
 This package is for asyncio. ``folkmoot.sync`` provides the same for threads.
 """
 
+from ._balancer import Balancer, Pick
 from ._client import Auth, Client, Snapshot, Watch
 from ._config import Config, ConfigEvents, ConfigWatch, TypedConfig
 from ._errors import (
@@ -45,10 +46,9 @@ from ._errors import (
 )
 from ._native import __version__
 from ._ops import Compare, Keys, Op
-from ._registry import Balancer, HealthCheck, Pick, Registration, RegistrationWatch, Registry, ServiceWatch
+from ._registry import HealthCheck, Registration, RegistrationWatch, Registry, ServiceWatch
+from ._scope import Acquire, CancelOnLost
 from ._session import (
-    Acquire,
-    CancelOnLost,
     Election,
     Leadership,
     LeaderWatch,
@@ -56,9 +56,9 @@ from ._session import (
     Mutex,
     Session,
     StateWatch,
-    Txn,
 )
 from ._stream import Stream
+from ._txn import Txn
 from ._types import (
     Alarm,
     ConfigChange,

@@ -1,4 +1,4 @@
-"""Pending calls, and the two ways to wait for them: in an event loop, or by blocking the thread."""
+"""Pending calls, and the wait for them in an event loop."""
 
 from __future__ import annotations
 
@@ -31,10 +31,6 @@ class Call(Generic[T]):
     def __init__(self, pending: _native.Pending[A], convert: Callable[[A], T]) -> None:
         self.pending = pending
         self._convert = convert
-
-    def fetch(self) -> T:
-        """Return the converted response, or raise the error of the call."""
-        return self._convert(self.pending.fetch())
 
 
 def same(value: A) -> A:
@@ -82,10 +78,3 @@ async def settle(pending: _native.Pending[T]) -> T:
 async def run(call: Call[T]) -> T:
     """Wait for a call in the running event loop, and return the converted response."""
     return call._convert(await settle(call.pending))
-
-
-def wait(call: Call[T]) -> T:
-    """Block this thread until a call completes. Other threads continue to run, and Ctrl-C ends the wait."""
-    while not call.pending.wait_for(3600.0):
-        pass
-    return call.fetch()

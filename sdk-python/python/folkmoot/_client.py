@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
+from typing import TypeVar
 
 from . import _convert as conv
 from . import _encode as enc
@@ -12,9 +13,11 @@ from ._config import Config
 from ._encode import Text
 from ._ops import Keys
 from ._registry import Registry
-from ._requests import AuthBase, ClientBase
-from ._session import LeaderWatch, Session, Txn
+from ._requests import AuthBase, ClientBase, acquire_options
+from ._scope import Acquire, current_caller, until_done
+from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
+from ._txn import Txn
 from ._types import (
     Alarm,
     DeleteResult,
@@ -33,6 +36,8 @@ from ._types import (
     Tls,
     WatchBatch,
 )
+
+T = TypeVar("T")
 
 
 class Watch(Stream[WatchBatch]):
@@ -76,7 +81,7 @@ class Client(ClientBase):
             endpoints as a list, or as one comma-separated string. The default port is 2379. Without
             endpoints, the environment variable ``FOLKMOOT_ENDPOINTS`` is used.
         :param user: user name for authentication. Tokens are renewed automatically.
-        :param password: password of ``user``.
+        :param password: password of ``user``. Without both, ``FOLKMOOT_USER`` and its siblings are used.
         :param tls: TLS settings. ``https://`` endpoints use TLS even if this is not set.
         :param namespace: prefix for all keys.
         :param connect_timeout: timeout of one connection attempt in seconds, 2 by default.
@@ -98,6 +103,7 @@ class Client(ClientBase):
     ) -> None:
         self.close()
 
+    # asyncio only
     async def aclose(self) -> None:
         """Close the client, like ``close()``."""
         self.close()
@@ -236,6 +242,43 @@ class Client(ClientBase):
         """
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
         return Session(self._native, seconds, enc.flag(allow_short_ttl, "allow_short_ttl"))
+
+    def lock(
+        self, name: str, *, timeout: float | None = None, ttl: float | None = None, owner: Text = b""
+    ) -> Acquire[LockGuard]:
+        """Acquire a lock, without a session: ``async with client.lock("locks/import") as guard:``.
+
+        The wait continues through outages of the store, and raises ``DeadlineExceeded`` after ``timeout``
+        seconds. The lock survives ``ttl`` seconds without contact with the store, 15 by default.
+        """
+        name, options = enc.text(name, "name"), acquire_options(enc.data(owner, "owner"), ttl, timeout)
+
+        async def acquire() -> LockGuard:
+            return LockGuard(await settle(self._native.lock(name, options, current_caller())))
+
+        return Acquire(acquire)
+
+    async def lead(
+        self,
+        name: str,
+        work: Callable[[Leadership], Awaitable[T]],
+        *,
+        value: Text = b"",
+        ttl: float | None = None,
+    ) -> T:
+        """Run ``work`` as the leader of an election, resign, and return its result.
+
+        After a loss of the leadership, ``work`` runs again when this process is next elected. A loss cancels
+        a coroutine; a thread must call ``leadership.check()``. ``value`` is published during the leadership.
+        """
+        name, options = enc.text(name, "name"), acquire_options(enc.data(value, "value"), ttl, None)
+        if not callable(work):
+            raise enc.fail("work", "a callable", work)
+
+        async def campaign() -> Leadership:
+            return Leadership(await settle(self._native.campaign(name, options)))
+
+        return await until_done(campaign, work)
 
     async def leader(self, name: str) -> Leader | None:
         """Return the leader of an election, or ``None``."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, TypeVar, Union, cast
 
@@ -12,16 +12,15 @@ from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
 from ._call import Call, run, same
-from ._encode import Text
 from ._requests import publication
-from ._session import Acquire, Held
+from ._scope import Acquire, Held, MaybeAwaitable, callback_loop
 from ._stream import Stream
-from ._typed import checker
+from ._typed import READERS, checker
 from ._types import ConfigChange, ConfigHeard, ConfigItems, ConfigRejected, ConfigSource
 
 T = TypeVar("T")
 
-Validate = Callable[["T | None", T], "bool | Coroutine[Any, Any, bool | None] | None"]
+Validate = Callable[["T | None", T], MaybeAwaitable[bool | None]]
 """Validator that receives the current and the new value. It rejects the new value by raising an exception or
 returning ``False``. Its timeout is five seconds."""
 
@@ -46,7 +45,7 @@ class ConfigWatch(Generic[T]):
                 return event
 
     async def __aenter__(self) -> ConfigWatch[T]:
-        await self._events.open()
+        await self._events.__aenter__()
         return self
 
     async def __aexit__(
@@ -54,6 +53,7 @@ class ConfigWatch(Generic[T]):
     ) -> None:
         self.stop()
 
+    # asyncio only
     async def aclose(self) -> None:
         """Stop watching."""
         self.stop()
@@ -68,6 +68,7 @@ class TypedConfig(Held, Generic[T]):
 
     def __init__(self, reader: native.ConfigReader) -> None:
         self._native = reader
+        READERS.add(self)
 
     @property
     def current(self) -> T:
@@ -125,16 +126,19 @@ class Config:
         """Return all items."""
         return await run(Call(self._native.items(), conv.config_items))
 
-    async def set(self, path: str, value: Text) -> int:
-        """Set one item, and return the revision. A value that does not parse is rejected."""
+    async def set(self, path: str, value: object) -> int:
+        """Set one item, and return the revision. See ``publish`` for the values."""
         return await self.publish({path: value})
 
     async def remove(self, path: str) -> int:
         """Delete one item, and return the revision."""
         return await self.publish({path: None})
 
-    async def publish(self, changes: Mapping[str, Text | None], *, based_on: int | None = None) -> int:
+    async def publish(self, changes: Mapping[str, object], *, based_on: int | None = None) -> int:
         """Change several items in one transaction, and return the revision. ``None`` deletes an item.
+
+        A text that does not parse is rejected. Numbers and booleans are written as JSON. So are dictionaries,
+        lists, dataclasses and pydantic models, whose path must end with ``.json``.
 
         Pass the revision of ``items()`` as ``based_on`` to get ``Conflict`` if an item was changed after it.
         """
@@ -169,7 +173,7 @@ class Config:
         checker(model, validate, _NO_LOOP)
 
         async def acquire() -> TypedConfig[T]:
-            check = checker(model, validate, asyncio.get_running_loop())
+            check = checker(model, validate, callback_loop())
             return TypedConfig(
                 await run(Call(self._native.open(check, below, folder, patience, pause), same))
             )

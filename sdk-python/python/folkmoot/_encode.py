@@ -30,7 +30,12 @@ def data(value: object, argument: str) -> bytes:
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
-        return value.encode()
+        try:
+            return value.encode()
+        except UnicodeEncodeError as error:
+            position = error.start
+        # Outside the handler, because that exception holds the whole value.
+        raise ValueError(f"{argument} contains a surrogate, which UTF-8 cannot hold position={position}")
     if isinstance(value, (bytearray, memoryview)):
         return bytes(value)
     raise fail(argument, "str or bytes", value)

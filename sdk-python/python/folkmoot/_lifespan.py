@@ -16,7 +16,7 @@ from ._types import Health
 
 if TYPE_CHECKING:
     from ._registry import Registration
-    from ._session import Acquire
+    from ._scope import Acquire
 
 log = logging.getLogger("folkmoot")
 

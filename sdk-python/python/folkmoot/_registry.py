@@ -2,71 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
-import logging
-from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import CancelledError, Future
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
-from typing import Any
 
 from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
+from ._balancer import Balancer, prober
 from ._call import Call, run, same
-from ._encode import Text
 from ._errors import Closed
 from ._lifespan import lifespan
-from ._requests import health, outward_address, policy, register_call
-from ._session import Acquire, Held
+from ._requests import attributes, health, outward_address, policy, register_call
+from ._scope import Acquire, Held, MaybeAwaitable, blocking, callback_loop
 from ._stream import Stream
-from ._typed import in_loop
 from ._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
 
-log = logging.getLogger("folkmoot")
-
-HealthCheck = Callable[[], "Health | str | bool | Awaitable[Health | str | bool]"]
+HealthCheck = Callable[[], MaybeAwaitable[Health | str | bool]]
 """A health check, called every five seconds. The health is downgraded after three bad results in a row, and
 upgraded after two good ones. A check that takes more than three seconds counts as bad."""
-
-
-def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[native.Probe], None] | None:
-    """Return the function that runs a health check. A thread of the native part calls it."""
-    if check is None:
-        return None
-    if not callable(check):
-        raise TypeError(f"health must be a callable, not {type(check).__name__}")
-    if loop is None and inspect.iscoroutinefunction(check):
-        raise TypeError("health must not be a coroutine function in folkmoot.sync, use folkmoot.Client")
-    asked: Callable[[], Any] = check
-
-    def probe(probe: native.Probe) -> None:
-        # A check that raises counts as down, and the exception is logged.
-        try:
-            answer = asked()
-            if not inspect.isawaitable(answer):
-                probe.answer(health(answer, "health check result"))
-                return
-            verdict = in_loop(answer, loop)
-        except Exception:
-            log.exception("health check failed, counting it as down")
-            probe.answer("DOWN")
-            return
-
-        def done(verdict: Future[Any]) -> None:
-            try:
-                probe.answer(health(verdict.result(), "health check result"))
-            except (CancelledError, asyncio.CancelledError):
-                # The event loop of the check has ended.
-                probe.answer("DOWN")
-            except BaseException:
-                log.exception("health check failed, counting it as down")
-                probe.answer("DOWN")
-
-        verdict.add_done_callback(done)
-
-    return probe
 
 
 class RegistrationWatch(Stream[RegistrationEvent]):
@@ -115,7 +69,7 @@ class Registration(Held):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if self._grace > 0 and not isinstance(error, asyncio.CancelledError):
+            if self._grace > 0 and (error is None or isinstance(error, Exception)):
                 # `Closed` means that the block has already deregistered the instance.
                 with suppress(Closed):
                     await self.drain(self._grace)
@@ -124,75 +78,6 @@ class Registration(Held):
 
     async def _leave(self) -> None:
         await self.deregister()
-
-
-class PickBase:
-    """An instance that was picked for one call.
-
-    In a ``with`` block, an exception counts as a failure of the instance. Otherwise call ``ok()``, ``fail()``
-    or ``done()``. Without any report, the call counts as a success. Only the first report counts.
-    """
-
-    def __init__(self, pick: native.Pick) -> None:
-        self._native = pick
-        self._instance = conv.instance(pick.instance())
-
-    def __repr__(self) -> str:
-        return f"Pick({self.addr!r})"
-
-    @property
-    def instance(self) -> Instance:
-        """The picked instance."""
-        return self._instance
-
-    @property
-    def addr(self) -> str:
-        """The address of the instance, as ``host:port``."""
-        return self._instance.addr
-
-    def done(self, success: bool, latency: float | None = None) -> None:
-        """Report the result of the call. ``latency`` (seconds) defaults to the time since the pick."""
-        self._native.finish(enc.flag(success, "success"), enc.optional_seconds(latency, "latency"))
-
-    def ok(self) -> None:
-        """Report that the call succeeded."""
-        self.done(True)
-
-    def fail(self) -> None:
-        """Report that the call failed because of the instance."""
-        self.done(False)
-
-    def __enter__(self) -> Pick:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        # A cancellation or Ctrl-C is not a failure of the instance.
-        self.done(error is None or not isinstance(error, Exception))
-
-
-Pick = PickBase
-
-
-class Balancer:
-    """Selects instances of a service, without waiting.
-
-    While the store is unreachable, it uses the last known instances. It avoids an instance for a while after
-    calls to it have failed.
-    """
-
-    def __init__(self, balancer: native.Balancer) -> None:
-        self._native = balancer
-
-    def pick(self, key: Text | None = None) -> Pick:
-        """Select an instance, or raise ``NoInstances``. ``key`` is used only by the policy ``ring_hash``."""
-        return Pick(self._native.pick(None if key is None else enc.data(key, "key")))
-
-    @property
-    def instances(self) -> tuple[Instance, ...]:
-        """The last known instances."""
-        return conv.instances(self._native.instances())
 
 
 class ServiceWatch(Stream[ServiceEvent]):
@@ -225,6 +110,7 @@ class Registry:
         version: str = "",
         zone: str = "",
         attrs: Mapping[str, str] | None = None,
+        tags: Iterable[str] = (),
         ttl: float | None = None,
         on_conflict: OnConflict = "fail",
         health: HealthCheck | None = None,
@@ -233,20 +119,18 @@ class Registry:
         """Register an instance, and keep it registered when the store fails or restarts.
 
         ``async with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
-        end, and deregisters it. If you await the call instead, do both yourself.
+        end, and deregisters it. Without ``async with``, do both yourself.
 
         ``host`` defaults to the local address used to reach the store, and ``id`` to a generated one. ``ttl``
         is how long the instance stays registered without contact with the store, 15 s by default. ``health``
-        is a check that runs every five seconds.
+        is a check that runs at once, and then every five seconds.
+
+        If the store is unavailable, the call logs a warning, and the instance registers when it is back.
         """
         grace = enc.seconds(drain, "drain")
 
         async def acquire() -> Registration:
-            loop = asyncio.get_running_loop()
-            where: object = host
-            if where is None:
-                # Resolves names, which may block.
-                where = await loop.run_in_executor(None, outward_address, self._endpoints)
+            where = await blocking(lambda: outward_address(self._endpoints)) if host is None else host
             pending = register_call(
                 self._native,
                 service,
@@ -259,14 +143,16 @@ class Registry:
                 version=version,
                 zone=zone,
                 attrs={} if attrs is None else attrs,
+                tags=tags,
                 ttl=ttl,
                 on_conflict=on_conflict,
-                check=prober(health, loop),
+                check=prober(health, callback_loop()),
             )
             return Registration(await run(Call(pending, same)), grace)
 
         return Acquire(acquire)
 
+    # asyncio only
     def lifespan(
         self,
         service: str,
@@ -279,6 +165,7 @@ class Registry:
         version: str = "",
         zone: str = "",
         attrs: Mapping[str, str] | None = None,
+        tags: Iterable[str] = (),
         ttl: float | None = None,
         on_conflict: OnConflict = "fail",
         drain: float = 5.0,
@@ -302,12 +189,30 @@ class Registry:
             version=version,
             zone=zone,
             attrs=attrs,
+            tags=tags,
             ttl=ttl,
             on_conflict=on_conflict,
             # Do not drain on exit: the port is already closed when the lifespan ends.
             drain=0,
         )
         return lifespan(registering, host, port, grace)
+
+    def matching(
+        self,
+        *,
+        version: str | None = None,
+        zone: str | None = None,
+        tags: Iterable[str] = (),
+        attrs: Mapping[str, str] | None = None,
+    ) -> Registry:
+        """Return a registry whose ``resolve``, ``subscribe`` and ``balancer`` find only such instances."""
+        registry = self._native.matching(
+            enc.optional_text(version, "version"),
+            enc.optional_text(zone, "zone"),
+            enc.texts(tags, "tags"),
+            attributes({} if attrs is None else attrs),
+        )
+        return Registry(registry, self._namespace, self._endpoints)
 
     async def resolve(self, service: str) -> tuple[Instance, ...]:
         """Return the current instances of a service."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+import json
 import os
 import socket
 from collections.abc import Mapping
@@ -293,6 +295,7 @@ def register_call(
     version: object,
     zone: object,
     attrs: object,
+    tags: object,
     ttl: object,
     on_conflict: object,
     check: Any,
@@ -301,10 +304,6 @@ def register_call(
     named_ports = {
         enc.text(name, "ports"): enc.integer(number, "ports", 0, 65535)
         for name, number in enc.mapping(ports, "ports").items()
-    }
-    texts = {
-        enc.text(name, "attrs"): enc.text(value, "attrs", empty=True)
-        for name, value in enc.mapping(attrs, "attrs").items()
     }
     return registry.register(
         "" if id is None else enc.text(id, "id"),
@@ -316,11 +315,23 @@ def register_call(
         health(status, "status"),
         enc.text(version, "version", empty=True),
         enc.text(zone, "zone", empty=True),
-        texts,
+        attributes(attrs),
+        enc.texts(tags, "tags"),
         enc.optional_seconds(ttl, "ttl", zero=False),
         enc.choice(on_conflict, "on_conflict", OnConflict),
         check,
     )
+
+
+def attributes(attrs: object) -> dict[str, str]:
+    """Validate the attributes of an instance."""
+    entries = enc.mapping(attrs, "attrs").items()
+    return {enc.text(name, "attrs"): enc.text(value, "attrs", empty=True) for name, value in entries}
+
+
+def acquire_options(value: bytes, ttl: object, timeout: object) -> native.AcquireTuple:
+    """Validate the options of a resource that has a session of its own."""
+    return value, enc.optional_seconds(ttl, "ttl", zero=False), enc.optional_seconds(timeout, "timeout")
 
 
 def health(value: object, argument: str) -> str:
@@ -344,6 +355,24 @@ def policy(value: object) -> str:
 def publication(changes: object) -> list[tuple[str, bytes | None]]:
     """Validate changes of configuration items."""
     return [
-        (enc.text(path, "changes"), None if value is None else enc.data(value, "changes"))
-        for path, value in enc.mapping(changes, "changes").items()
+        _item(enc.text(path, "changes"), value) for path, value in enc.mapping(changes, "changes").items()
     ]
+
+
+def _item(path: str, value: object) -> tuple[str, bytes | None]:
+    if value is None or isinstance(value, (str, bytes, bytearray, memoryview)):
+        return path, None if value is None else enc.data(value, "changes")
+    # A plain item with an exponent would be read as a text.
+    is_plain = isinstance(value, int) or (isinstance(value, float) and "e" not in repr(value))
+    if not is_plain and not path.endswith(".json"):
+        raise TypeError(f"changes: the path of this value must end with .json path={path!r}")
+    return path, json.dumps(value, allow_nan=False, default=_fields).encode()
+
+
+def _fields(value: Any) -> object:
+    if hasattr(value, "model_dump"):
+        # The mode "json" would publish asterisks in place of a `SecretStr`.
+        return value.model_dump(by_alias=True)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return dataclasses.asdict(value)
+    raise TypeError(f"changes: JSON cannot hold a {type(value).__name__}, convert it first")

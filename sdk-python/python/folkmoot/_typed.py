@@ -9,13 +9,17 @@ import enum
 import inspect
 import json
 import logging
+import os
 import types
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Literal, TypeVar, Union, get_args, get_origin
+from weakref import WeakSet
 
+from ._errors import FolkmootError
 from ._native import Candidate
 
 log = logging.getLogger("folkmoot")
@@ -44,6 +48,20 @@ def parser(model: object) -> Callable[[str], Any]:
         "model must be a pydantic model, a dataclass or a callable that takes a dict, "
         f"not {type(model).__name__}"
     )
+
+
+READERS: WeakSet[Any] = WeakSet()
+"""The typed configurations of this process."""
+
+
+def _follow_in_child() -> None:
+    # The first use restarts a reader. A worker that waits for its first request must not keep an old value.
+    for reader in list(READERS):
+        with suppress(FolkmootError):
+            reader._native.current()
+
+
+os.register_at_fork(after_in_child=_follow_in_child)
 
 
 def checker(

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from functools import total_ordering
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 if TYPE_CHECKING:
@@ -95,6 +94,9 @@ class RangeResult:
     count: int
     """Number of keys in the range, regardless of the limit."""
 
+    def __iter__(self) -> Iterator[KeyValue]:
+        return iter(self.kvs)
+
 
 @dataclass(frozen=True, slots=True)
 class PutResult:
@@ -152,15 +154,15 @@ class WatchBatch:
     events: tuple[Event, ...]
     """In the order of the transaction; empty in a progress notification."""
 
+    def __iter__(self) -> Iterator[Event]:
+        return iter(self.events)
 
-@total_ordering
-@dataclass(frozen=True, slots=True)
-class FencingToken:
+
+class FencingToken(int):
     """A fencing token: a number that grows with every holder.
 
     Send it to every resource that an old holder must not change. The resource must store the largest token
-    that it has received, and reject smaller ones. ``token.revision``, ``int(token)`` and ``str(token)``
-    return the number. Tokens of the same cluster can be compared.
+    that it has received, and reject smaller ones. It is an ``int``, also in comparisons and in JSON.
     """
 
     cluster_id: int
@@ -170,22 +172,14 @@ class FencingToken:
     key: bytes
     """Key of the holder in the store."""
 
-    def __int__(self) -> int:
-        return self.revision
+    def __new__(cls, cluster_id: int, revision: int, key: bytes) -> FencingToken:
+        """Create the token whose value is ``revision``."""
+        token = super().__new__(cls, revision)
+        token.cluster_id, token.revision, token.key = cluster_id, revision, key
+        return token
 
-    def __index__(self) -> int:
-        return self.revision
-
-    def __str__(self) -> str:
-        return str(self.revision)
-
-    def __format__(self, spec: str) -> str:
-        return format(self.revision, spec)
-
-    def __lt__(self, other: object) -> bool:
-        if isinstance(other, FencingToken) and other.cluster_id == self.cluster_id:
-            return self.revision < other.revision
-        return NotImplemented
+    def __reduce__(self) -> tuple[type[FencingToken], tuple[int, int, bytes]]:
+        return FencingToken, (self.cluster_id, self.revision, self.key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,6 +335,7 @@ class Instance:
     """TTL of the session of the instance, in seconds."""
     addr: str
     """``host:port``."""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

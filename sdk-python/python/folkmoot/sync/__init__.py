@@ -3,12 +3,13 @@
 A blocking call lets other threads run, and Ctrl-C ends it.
 """
 
-from .._registry import Balancer, Pick
+from .._balancer import Balancer, Pick
 from ._client import Auth, Client, Snapshot, Watch
 from ._config import Config, ConfigEvents, ConfigWatch, TypedConfig
 from ._registry import HealthCheck, Registration, RegistrationWatch, Registry, ServiceWatch
-from ._session import Election, Leadership, LeaderWatch, LockGuard, Mutex, Session, StateWatch, Txn
+from ._session import Election, Leadership, LeaderWatch, LockGuard, Mutex, Session, StateWatch
 from ._stream import Stream
+from ._txn import Txn
 
 __all__ = [
     "Auth",

@@ -1,16 +1,17 @@
+# Generated from ../_client.py by `make python-sync`. Do not edit.
 """The client for threads."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from types import TracebackType
+from typing import TypeVar
 
 from .. import _convert as conv
 from .. import _encode as enc
-from .._call import Call, same, wait
 from .._encode import Text
 from .._ops import Keys
-from .._requests import AuthBase, ClientBase
+from .._requests import AuthBase, ClientBase, acquire_options
 from .._types import (
     Alarm,
     DeleteResult,
@@ -29,10 +30,15 @@ from .._types import (
     Tls,
     WatchBatch,
 )
+from ._call import Call, run, same, settle
 from ._config import Config
 from ._registry import Registry
-from ._session import LeaderWatch, Session, Txn
+from ._scope import current_caller, until_done
+from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
+from ._txn import Txn
+
+T = TypeVar("T")
 
 
 class Watch(Stream[WatchBatch]):
@@ -49,12 +55,13 @@ class Snapshot(Stream[bytes]):
 class Client(ClientBase):
     """A client of one store, Folkmoot or etcd, which connects to any of its members.
 
-    ``with Client("n1:2379,n2:2379") as client:`` waits for the store to respond on entry, and closes the
-    client on exit. Without ``with``, the client connects at its first call. Any number of threads can share a
-    client. In a forked child it opens new connections. Pickling a client saves only its configuration.
+    ``with Client("n1:2379,n2:2379") as client:`` waits for the store to respond on entry, and closes
+    the client on exit. Without ``with``, the client connects at its first call. Any number of tasks,
+    event loops and threads can share a client. In a forked child it opens new connections. Pickling a client
+    saves only its configuration.
 
     A read is retried on other members until ``request_timeout``. A write is sent once, and raises
-    ``Ambiguous`` if its response is lost. A call interrupted by Ctrl-C may or may not have been applied.
+    ``Ambiguous`` if its response is lost. A cancelled call may or may not have been applied.
     """
 
     def __init__(
@@ -75,7 +82,7 @@ class Client(ClientBase):
             endpoints as a list, or as one comma-separated string. The default port is 2379. Without
             endpoints, the environment variable ``FOLKMOOT_ENDPOINTS`` is used.
         :param user: user name for authentication. Tokens are renewed automatically.
-        :param password: password of ``user``.
+        :param password: password of ``user``. Without both, ``FOLKMOOT_USER`` and its siblings are used.
         :param tls: TLS settings. ``https://`` endpoints use TLS even if this is not set.
         :param namespace: prefix for all keys.
         :param connect_timeout: timeout of one connection attempt in seconds, 2 by default.
@@ -99,7 +106,7 @@ class Client(ClientBase):
 
     def verify(self) -> None:
         """Authenticate if a user is configured, and wait for any member to respond."""
-        wait(self._verify())
+        run(self._verify())
 
     def namespace(self, prefix: Text) -> Client:
         """Return a client of the same store that adds this prefix to every key. Namespaces can be nested."""
@@ -114,7 +121,7 @@ class Client(ClientBase):
         :param serializable: let one member respond from its own state. It may be stale, but never older than
             an earlier response to this client.
         """
-        return wait(self._get(key, revision, serializable))
+        return run(self._get(key, revision, serializable))
 
     def get_range(
         self,
@@ -137,7 +144,7 @@ class Client(ClientBase):
         A ``limit`` of 0 means no limit, and ``revision`` 0 means the latest. The ``min_`` and ``max_``
         arguments filter keys by mod or create revision; 0 disables a filter.
         """
-        return wait(
+        return run(
             self._get_range(
                 keys,
                 {
@@ -158,7 +165,7 @@ class Client(ClientBase):
 
     def get_prefix(self, prefix: Text, *, limit: int = 0, serializable: bool = False) -> RangeResult:
         """Read all keys with this prefix."""
-        return wait(self._get_range(Keys.prefix(prefix), {"limit": limit, "serializable": serializable}))
+        return run(self._get_range(Keys.prefix(prefix), {"limit": limit, "serializable": serializable}))
 
     def put(
         self,
@@ -177,15 +184,15 @@ class Client(ClientBase):
         :param keep_value: keep the current value; ``value`` must be empty.
         :param keep_lease: keep the current lease.
         """
-        return wait(Call(self._put(key, value, lease, prev, keep_value, keep_lease), same))
+        return settle(self._put(key, value, lease, prev, keep_value, keep_lease))
 
     def delete(self, keys: Text | Keys, *, prev: bool = False) -> DeleteResult:
         """Delete a key or a range of keys; with ``prev``, return the deleted keys and values."""
-        return wait(self._delete(keys, prev))
+        return run(self._delete(keys, prev))
 
     def delete_prefix(self, prefix: Text, *, prev: bool = False) -> DeleteResult:
         """Delete all keys with this prefix."""
-        return wait(self._delete(Keys.prefix(prefix), prev))
+        return run(self._delete(Keys.prefix(prefix), prev))
 
     def txn(self) -> Txn:
         """Create a transaction."""
@@ -193,7 +200,7 @@ class Client(ClientBase):
 
     def compact(self, revision: int, *, physical: bool = False) -> Header:
         """Compact the history before this revision; with ``physical``, wait until the space is free."""
-        return wait(self._compact(revision, physical))
+        return run(self._compact(revision, physical))
 
     def watch(
         self,
@@ -207,9 +214,9 @@ class Client(ClientBase):
         fail_when_full: bool = False,
         buffer: tuple[int, int] | None = None,
     ) -> Watch:
-        """Watch keys: ``for batch in client.watch(Keys.prefix("a/")):``.
+        """Watch keys: ``with client.watch(Keys.prefix("a/")) as watch: for batch in watch:``.
 
-        The watch delivers every change after this call has returned.
+        The watch delivers every change after ``with`` was entered.
 
         :param from_revision: first revision to deliver, instead of the next one.
         :param prev: include the previous key and value in each event.
@@ -221,26 +228,62 @@ class Client(ClientBase):
             default.
         """
         options = self._watch(keys, from_revision, prev, puts, deletes, progress, fail_when_full, buffer)
-        return Watch(wait(Call(self._native.watch(*options), same)), conv.batch)
+        return Watch(lambda: self._native.watch(*options), conv.batch)
 
     def session(self, *, ttl: float | None = None, allow_short_ttl: bool = False) -> Session:
-        """Open a session: ``with client.session(ttl=15) as session:``.
+        """Create a session: ``with client.session(ttl=15) as session:``.
 
         :param ttl: seconds the session survives without reaching the store, 15 by default, at least 5.
         :param allow_short_ttl: allow a TTL below 5 s. A short interruption may then end the session.
         """
         seconds = enc.optional_seconds(ttl, "ttl", zero=False)
-        pending = self._native.session(seconds, enc.flag(allow_short_ttl, "allow_short_ttl"))
-        return Session(wait(Call(pending, same)))
+        return Session(self._native, seconds, enc.flag(allow_short_ttl, "allow_short_ttl"))
+
+    def lock(
+        self, name: str, *, timeout: float | None = None, ttl: float | None = None, owner: Text = b""
+    ) -> LockGuard:
+        """Acquire a lock, without a session: ``with client.lock("locks/import") as guard:``.
+
+        The wait continues through outages of the store, and raises ``DeadlineExceeded`` after ``timeout``
+        seconds. The lock survives ``ttl`` seconds without contact with the store, 15 by default.
+        """
+        name, options = enc.text(name, "name"), acquire_options(enc.data(owner, "owner"), ttl, timeout)
+
+        def acquire() -> LockGuard:
+            return LockGuard(settle(self._native.lock(name, options, current_caller())))
+
+        return acquire()
+
+    def lead(
+        self,
+        name: str,
+        work: Callable[[Leadership], T],
+        *,
+        value: Text = b"",
+        ttl: float | None = None,
+    ) -> T:
+        """Run ``work`` as the leader of an election, resign, and return its result.
+
+        After a loss of the leadership, ``work`` runs again when this process is next elected. A loss cancels
+        a coroutine; a thread must call ``leadership.check()``. ``value`` is published during the leadership.
+        """
+        name, options = enc.text(name, "name"), acquire_options(enc.data(value, "value"), ttl, None)
+        if not callable(work):
+            raise enc.fail("work", "a callable", work)
+
+        def campaign() -> Leadership:
+            return Leadership(settle(self._native.campaign(name, options)))
+
+        return until_done(campaign, work)
 
     def leader(self, name: str) -> Leader | None:
         """Return the leader of an election, or ``None``."""
-        return wait(self._leader(name))
+        return run(self._leader(name))
 
     def observe(self, name: str) -> LeaderWatch:
         """Observe the leaders of an election, without being a candidate."""
-        pending = self._native.observe(enc.text(name, "name"))
-        return LeaderWatch(wait(Call(pending, same)), conv.leader_event)
+        election = enc.text(name, "name")
+        return LeaderWatch(lambda: self._native.observe(election), conv.leader_event)
 
     def registry(self, namespace: str, *, zone: str = "") -> Registry:
         """Return the registry of a namespace. ``zone`` is this process's zone, which balancers prefer."""
@@ -253,72 +296,72 @@ class Client(ClientBase):
 
     def lease_grant(self, ttl: float, *, id: int | None = None) -> Lease:  # noqa: A002
         """Grant a lease with this TTL in seconds. It is not renewed automatically; use a session for that."""
-        return wait(self._lease_grant(ttl, id))
+        return run(self._lease_grant(ttl, id))
 
     def lease_revoke(self, lease: int) -> bool:
         """Revoke a lease and delete its keys; return whether the lease existed."""
-        return wait(self._lease_revoke(lease))
+        return run(self._lease_revoke(lease))
 
     def lease_ttl(self, lease: int, *, keys: bool = False) -> LeaseTtl | None:
         """Return a lease's remaining TTL, or ``None`` if it does not exist. ``keys`` also lists its keys."""
-        return wait(self._lease_ttl(lease, keys))
+        return run(self._lease_ttl(lease, keys))
 
     def lease_renew(self, lease: int) -> Lease:
         """Renew a lease once. Sessions renew theirs automatically."""
-        return wait(self._lease_renew(lease))
+        return run(self._lease_renew(lease))
 
     def leases(self) -> tuple[int, ...]:
         """Return the ids of all leases."""
-        return wait(self._leases())
+        return run(self._leases())
 
     def members(self) -> tuple[Member, ...]:
         """Return all members."""
-        return wait(self._members())
+        return run(self._members())
 
     def member_add(self, peer_urls: Iterable[str], *, learner: bool = False) -> Member:
         """Add a member. Start it afterwards."""
-        return wait(self._member_add(peer_urls, learner))
+        return run(self._member_add(peer_urls, learner))
 
     def member_remove(self, member: int) -> tuple[Member, ...]:
         """Remove a member permanently; return the remaining members."""
-        return wait(self._member_remove(member))
+        return run(self._member_remove(member))
 
     def member_update(self, member: int, peer_urls: Iterable[str]) -> tuple[Member, ...]:
         """Change the peer URLs of a member; return all members."""
-        return wait(self._member_update(member, peer_urls))
+        return run(self._member_update(member, peer_urls))
 
     def member_promote(self, member: int) -> tuple[Member, ...]:
         """Promote a learner to a voting member; return all members."""
-        return wait(self._member_promote(member))
+        return run(self._member_promote(member))
 
     def status(self, endpoint: str) -> MemberStatus:
         """Return the status of the member at this endpoint."""
-        return wait(self._status(endpoint))
+        return run(self._status(endpoint))
 
     def alarms(self) -> tuple[Alarm, ...]:
         """Return all active alarms."""
-        return wait(self._alarms())
+        return run(self._alarms())
 
     def alarm_disarm(self, alarm: Alarm) -> tuple[Alarm, ...]:
         """Clear an alarm; return the cleared alarm, or an empty tuple if it was not active."""
-        return wait(self._alarm_disarm(alarm))
+        return run(self._alarm_disarm(alarm))
 
     def defragment(self, endpoint: str) -> None:
         """Defragment the member at this endpoint: return unused space to its file system."""
-        wait(self._defragment(endpoint))
+        run(self._defragment(endpoint))
 
     def hash_kv(self, endpoint: str, revision: int = 0) -> HashKv:
         """Return the hash of the keys of the member at this endpoint, up to a revision; 0 for the latest."""
-        return wait(self._hash_kv(endpoint, revision))
+        return run(self._hash_kv(endpoint, revision))
 
     def move_leader(self, endpoint: str, member: int) -> None:
         """Transfer leadership to another member. The endpoint must be that of the current leader."""
-        wait(self._move_leader(endpoint, member))
+        run(self._move_leader(endpoint, member))
 
     def snapshot(self, endpoint: str) -> Snapshot:
         """Download a snapshot of the member at this endpoint."""
-        pending = self._native.snapshot(enc.text(endpoint, "endpoint"))
-        return Snapshot(wait(Call(pending, same)), same)
+        member = enc.text(endpoint, "endpoint")
+        return Snapshot(lambda: self._native.snapshot(member), same)
 
     @property
     def auth(self) -> Auth:
@@ -331,66 +374,66 @@ class Auth(AuthBase):
 
     def enable(self) -> None:
         """Enable authentication; requires a user ``root`` with the role ``root``."""
-        wait(Call(self._native.enable(), same))
+        run(Call(self._native.enable(), same))
 
     def disable(self) -> None:
         """Disable authentication."""
-        wait(Call(self._native.disable(), same))
+        run(Call(self._native.disable(), same))
 
     def is_enabled(self) -> bool:
         """Return whether authentication is enabled."""
-        return wait(Call(self._native.is_enabled(), same))
+        return run(Call(self._native.is_enabled(), same))
 
     def user_add(self, name: str, password: str | None = None) -> None:
         """Add a user. Without a password, the user can authenticate only by certificate."""
         secret = enc.optional_text(password, "password")
-        wait(Call(self._native.user_add(enc.text(name, "name"), secret), same))
+        run(Call(self._native.user_add(enc.text(name, "name"), secret), same))
 
     def user_delete(self, name: str) -> None:
         """Delete a user."""
-        wait(Call(self._native.user_delete(enc.text(name, "name")), same))
+        run(Call(self._native.user_delete(enc.text(name, "name")), same))
 
     def user_change_password(self, name: str, password: str) -> None:
         """Change the password of a user."""
         secret = enc.text(password, "password")
-        wait(Call(self._native.user_change_password(enc.text(name, "name"), secret), same))
+        run(Call(self._native.user_change_password(enc.text(name, "name"), secret), same))
 
     def user_roles(self, name: str) -> tuple[str, ...]:
         """Return the roles of a user."""
-        return wait(Call(self._native.user_roles(enc.text(name, "name")), same))
+        return run(Call(self._native.user_roles(enc.text(name, "name")), same))
 
     def users(self) -> tuple[str, ...]:
         """Return all users."""
-        return wait(Call(self._native.users(), same))
+        return run(Call(self._native.users(), same))
 
     def user_grant_role(self, user: str, role: str) -> None:
         """Grant a role to a user."""
-        wait(Call(self._native.user_grant_role(enc.text(user, "user"), enc.text(role, "role")), same))
+        run(Call(self._native.user_grant_role(enc.text(user, "user"), enc.text(role, "role")), same))
 
     def user_revoke_role(self, user: str, role: str) -> None:
         """Revoke a role from a user."""
-        wait(Call(self._native.user_revoke_role(enc.text(user, "user"), enc.text(role, "role")), same))
+        run(Call(self._native.user_revoke_role(enc.text(user, "user"), enc.text(role, "role")), same))
 
     def role_add(self, name: str) -> None:
         """Add a role."""
-        wait(Call(self._native.role_add(enc.text(name, "name")), same))
+        run(Call(self._native.role_add(enc.text(name, "name")), same))
 
     def role_delete(self, role: str) -> None:
         """Delete a role."""
-        wait(Call(self._native.role_delete(enc.text(role, "role")), same))
+        run(Call(self._native.role_delete(enc.text(role, "role")), same))
 
     def roles(self) -> tuple[str, ...]:
         """Return all roles."""
-        return wait(Call(self._native.roles(), same))
+        return run(Call(self._native.roles(), same))
 
     def role_grant(self, role: str, keys: Text | Keys, *, read: bool = False, write: bool = False) -> None:
         """Grant a role permission to read or write these keys, or both."""
-        wait(self._grant(role, keys, read, write))
+        run(self._grant(role, keys, read, write))
 
     def role_revoke(self, role: str, keys: Text | Keys) -> None:
         """Revoke the permissions of a role for exactly these keys."""
-        wait(self._revoke(role, keys))
+        run(self._revoke(role, keys))
 
     def role_permissions(self, role: str) -> tuple[Permission, ...]:
         """Return the permissions of a role."""
-        return wait(self._permissions(role))
+        return run(self._permissions(role))

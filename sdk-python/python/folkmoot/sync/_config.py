@@ -1,7 +1,9 @@
+# Generated from ../_config.py by `make python-sync`. Do not edit.
 """Typed configuration, for threads."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import TracebackType
@@ -10,19 +12,18 @@ from typing import Any, Generic, TypeVar, Union, cast
 from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
-from .._call import Call, same, wait
-from .._encode import Text
 from .._requests import publication
-from .._typed import checker
+from .._typed import READERS, checker
 from .._types import ConfigChange, ConfigHeard, ConfigItems, ConfigRejected, ConfigSource
-from ._session import Held
+from ._call import Call, run, same
+from ._scope import Held, callback_loop
 from ._stream import Stream
 
 T = TypeVar("T")
 
-Validate = Callable[["T | None", T], "bool | None"]
-"""Validator, called in a separate thread with the current and the new value. It rejects the new value by
-raising an exception or returning ``False``. Its timeout is five seconds."""
+Validate = Callable[["T | None", T], bool | None]
+"""Validator that receives the current and the new value. It rejects the new value by raising an exception or
+returning ``False``. Its timeout is five seconds."""
 
 
 class ConfigEvents(Stream[Union[ConfigChange[T], ConfigRejected, ConfigHeard]], Generic[T]):
@@ -40,11 +41,12 @@ class ConfigWatch(Generic[T]):
 
     def __next__(self) -> ConfigChange[T]:
         while True:
-            event = next(self._events)
+            event = self._events.__next__()
             if isinstance(event, ConfigChange):
                 return event
 
     def __enter__(self) -> ConfigWatch[T]:
+        self._events.__enter__()
         return self
 
     def __exit__(
@@ -62,6 +64,7 @@ class TypedConfig(Held, Generic[T]):
 
     def __init__(self, reader: native.ConfigReader) -> None:
         self._native = reader
+        READERS.add(self)
 
     @property
     def current(self) -> T:
@@ -89,7 +92,7 @@ class TypedConfig(Held, Generic[T]):
 
     def events(self) -> ConfigEvents[T]:
         """Watch the changes, the rejected configurations, and the store's reachability."""
-        return ConfigEvents(self._native.watch(), conv.config_event)
+        return ConfigEvents(self._native.watch, conv.config_event)
 
     def stop(self) -> None:
         """Stop updating the configuration."""
@@ -113,27 +116,30 @@ class Config:
 
     def get(self, path: str) -> bytes | None:
         """Return the stored bytes of one item; ``None`` if it does not exist."""
-        return wait(Call(self._native.get(enc.text(path, "path")), same))
+        return run(Call(self._native.get(enc.text(path, "path")), same))
 
     def items(self) -> ConfigItems:
         """Return all items."""
-        return wait(Call(self._native.items(), conv.config_items))
+        return run(Call(self._native.items(), conv.config_items))
 
-    def set(self, path: str, value: Text) -> int:
-        """Set one item, and return the revision. A value that does not parse is rejected."""
+    def set(self, path: str, value: object) -> int:
+        """Set one item, and return the revision. See ``publish`` for the values."""
         return self.publish({path: value})
 
     def remove(self, path: str) -> int:
         """Delete one item, and return the revision."""
         return self.publish({path: None})
 
-    def publish(self, changes: Mapping[str, Text | None], *, based_on: int | None = None) -> int:
+    def publish(self, changes: Mapping[str, object], *, based_on: int | None = None) -> int:
         """Change several items in one transaction, and return the revision. ``None`` deletes an item.
+
+        A text that does not parse is rejected. Numbers and booleans are written as JSON. So are dictionaries,
+        lists, dataclasses and pydantic models, whose path must end with ``.json``.
 
         Pass the revision of ``items()`` as ``based_on`` to get ``Conflict`` if an item was changed after it.
         """
         revision = None if based_on is None else enc.count(based_on, "based_on")
-        return wait(Call(self._native.publish(publication(changes), revision), same))
+        return run(Call(self._native.publish(publication(changes), revision), same))
 
     def typed(
         self,
@@ -156,11 +162,18 @@ class Config:
         respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
         ``debounce``, 0.05 s by default.
         """
-        pending = self._native.open(
-            checker(model, validate, None),
-            enc.texts(extends, "extends"),
-            enc.folder(cache_dir, "cache_dir"),
-            enc.optional_seconds(initial_timeout, "initial_timeout", zero=False),
-            enc.optional_seconds(debounce, "debounce"),
-        )
-        return TypedConfig(wait(Call(pending, same)))
+        below = enc.texts(extends, "extends")
+        folder = enc.folder(cache_dir, "cache_dir")
+        patience = enc.optional_seconds(initial_timeout, "initial_timeout", zero=False)
+        pause = enc.optional_seconds(debounce, "debounce")
+        checker(model, validate, _NO_LOOP)
+
+        def acquire() -> TypedConfig[T]:
+            check = checker(model, validate, callback_loop())
+            return TypedConfig(run(Call(self._native.open(check, below, folder, patience, pause), same)))
+
+        return acquire()
+
+
+# Placeholder for the event loop, used when arguments are only being validated.
+_NO_LOOP = cast("asyncio.AbstractEventLoop", object())

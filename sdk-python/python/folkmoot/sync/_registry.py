@@ -1,27 +1,26 @@
+# Generated from ../_registry.py by `make python-sync`. Do not edit.
 """Services and their instances, for threads."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from types import TracebackType
 
 from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
-from .._call import Call, same, wait
+from .._balancer import Balancer, prober
 from .._errors import Closed
-from .._registry import Balancer, prober
-from .._requests import health as to_health
-from .._requests import outward_address, register_call
-from .._requests import policy as to_policy
+from .._requests import attributes, health, outward_address, policy, register_call
 from .._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
-from ._session import Held
+from ._call import Call, run, same
+from ._scope import Held, blocking, callback_loop
 from ._stream import Stream
 
-HealthCheck = Callable[[], "Health | str | bool"]
-"""A health check, called every five seconds in a separate thread. The health is downgraded after three bad
-results in a row, and upgraded after two good ones. A check that takes over three seconds counts as bad."""
+HealthCheck = Callable[[], Health | str | bool]
+"""A health check, called every five seconds. The health is downgraded after three bad results in a row, and
+upgraded after two good ones. A check that takes more than three seconds counts as bad."""
 
 
 class RegistrationWatch(Stream[RegistrationEvent]):
@@ -31,7 +30,7 @@ class RegistrationWatch(Stream[RegistrationEvent]):
 class Registration(Held):
     """A registered instance. It is registered again after failures, until it is deregistered.
 
-    Leaving the ``with`` block drains and deregisters it. Dropping the object does not.
+    Leaving ``with`` drains and deregisters it. Dropping the object does not.
     """
 
     def __init__(self, registration: native.Registration, grace: float) -> None:
@@ -49,23 +48,22 @@ class Registration(Held):
 
     def set_health(self, status: Health | str | bool) -> None:
         """Report the health of the instance."""
-        self._native.set_health(to_health(status, "status"))
+        self._native.set_health(health(status, "status"))
 
     def events(self) -> RegistrationWatch:
         """Watch the events of the registration."""
-        return RegistrationWatch(self._native.events(), conv.registration_event)
+        return RegistrationWatch(self._native.events, conv.registration_event)
 
     def drain(self, grace: float = 5.0) -> None:
         """Report the instance as draining, and wait ``grace`` seconds for clients to notice.
 
-        Afterwards, close your listeners and call ``deregister()``. If another thread calls it earlier, the
-        wait is cut short.
+        Afterwards, close your listeners and call ``deregister()``. Deregistering earlier ends the wait.
         """
-        wait(Call(self._native.drain(enc.seconds(grace, "grace")), same))
+        run(Call(self._native.drain(enc.seconds(grace, "grace")), same))
 
     def deregister(self) -> None:
         """Remove the instance from the registry. Further calls have no effect."""
-        wait(Call(self._native.deregister(), same))
+        run(Call(self._native.deregister(), same))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -112,6 +110,7 @@ class Registry:
         version: str = "",
         zone: str = "",
         attrs: Mapping[str, str] | None = None,
+        tags: Iterable[str] = (),
         ttl: float | None = None,
         on_conflict: OnConflict = "fail",
         health: HealthCheck | None = None,
@@ -119,42 +118,70 @@ class Registry:
     ) -> Registration:
         """Register an instance, and keep it registered when the store fails or restarts.
 
-        ``with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the end,
-        and deregisters it.
+        ``with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
+        end, and deregisters it. Without ``with``, do both yourself.
 
         ``host`` defaults to the local address used to reach the store, and ``id`` to a generated one. ``ttl``
         is how long the instance stays registered without contact with the store, 15 s by default. ``health``
-        is a check that runs every five seconds.
+        is a check that runs at once, and then every five seconds.
+
+        If the store is unavailable, the call logs a warning, and the instance registers when it is back.
         """
         grace = enc.seconds(drain, "drain")
-        pending = register_call(
-            self._native,
-            service,
-            port=port,
-            host=outward_address(self._endpoints) if host is None else host,
-            id=id,
-            ports={} if ports is None else ports,
-            weight=weight,
-            status=status,
-            version=version,
-            zone=zone,
-            attrs={} if attrs is None else attrs,
-            ttl=ttl,
-            on_conflict=on_conflict,
-            check=prober(health, None),
+
+        def acquire() -> Registration:
+            where = blocking(lambda: outward_address(self._endpoints)) if host is None else host
+            pending = register_call(
+                self._native,
+                service,
+                port=port,
+                host=where,
+                id=id,
+                ports={} if ports is None else ports,
+                weight=weight,
+                status=status,
+                version=version,
+                zone=zone,
+                attrs={} if attrs is None else attrs,
+                tags=tags,
+                ttl=ttl,
+                on_conflict=on_conflict,
+                check=prober(health, callback_loop()),
+            )
+            return Registration(run(Call(pending, same)), grace)
+
+        return acquire()
+
+    def matching(
+        self,
+        *,
+        version: str | None = None,
+        zone: str | None = None,
+        tags: Iterable[str] = (),
+        attrs: Mapping[str, str] | None = None,
+    ) -> Registry:
+        """Return a registry whose ``resolve``, ``subscribe`` and ``balancer`` find only such instances."""
+        registry = self._native.matching(
+            enc.optional_text(version, "version"),
+            enc.optional_text(zone, "zone"),
+            enc.texts(tags, "tags"),
+            attributes({} if attrs is None else attrs),
         )
-        return Registration(wait(Call(pending, same)), grace)
+        return Registry(registry, self._namespace, self._endpoints)
 
     def resolve(self, service: str) -> tuple[Instance, ...]:
         """Return the current instances of a service."""
-        return wait(Call(self._native.resolve(enc.text(service, "service")), conv.instances))
+        return run(Call(self._native.resolve(enc.text(service, "service")), conv.instances))
 
     def subscribe(self, service: str) -> ServiceWatch:
         """Watch the instances of a service."""
-        pending = self._native.subscribe(enc.text(service, "service"))
-        return ServiceWatch(wait(Call(pending, same)), conv.service_event)
+        name = enc.text(service, "service")
+        return ServiceWatch(lambda: self._native.subscribe(name), conv.service_event)
 
     def balancer(self, service: str, policy: Policy = "round_robin") -> Balancer:
         """Return a balancer for a service."""
-        pending = self._native.balancer(enc.text(service, "service"), to_policy(policy))
-        return Balancer(wait(Call(pending, same)))
+        pending = self._native.balancer(enc.text(service, "service"), _policy(policy))
+        return Balancer(run(Call(pending, same)))
+
+
+_policy = policy

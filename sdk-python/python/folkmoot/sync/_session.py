@@ -1,115 +1,22 @@
+# Generated from ../_session.py by `make python-sync`. Do not edit.
 """Sessions, locks and elections for threads."""
 
 from __future__ import annotations
 
 import logging
-import threading
-from abc import ABC, abstractmethod
 from types import TracebackType
-from typing import TypeVar
 
 from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
-from .._call import Call, same, wait
 from .._encode import Text
 from .._errors import FolkmootError
-from .._held import Fenced, SessionBase, caller_id
-from .._ops import Compare, Keys, Op, TxnBase
-from .._types import Contender, Leader, LeaderEvent, SessionState, TxnResult
+from .._types import Contender, Leader, LeaderEvent, SessionState
+from ._call import Call, run, same
+from ._scope import Exclusive, SessionScope, current_caller
 from ._stream import Stream
 
 log = logging.getLogger("folkmoot")
-
-H = TypeVar("H", bound="Held")
-E = TypeVar("E", bound="Exclusive")
-
-
-class Txn(TxnBase):
-    """A transaction, which runs one list of operations if all conditions hold, and another one otherwise."""
-
-    __slots__ = ()
-
-    def when(self, *compares: Compare) -> Txn:
-        """Add conditions. All of them must hold."""
-        self._add_when(compares)
-        return self
-
-    def then(self, *ops: Op) -> Txn:
-        """Add operations that run if all conditions hold."""
-        self._add_then(ops)
-        return self
-
-    def otherwise(self, *ops: Op) -> Txn:
-        """Add operations that run if a condition does not hold."""
-        self._add_otherwise(ops)
-        return self
-
-    def put(self, key: Text, value: Text, *, lease: int = 0) -> Txn:
-        """Add a put that runs if all conditions hold."""
-        return self.then(Op.put(key, value, lease=lease))
-
-    def get(self, keys: Text | Keys) -> Txn:
-        """Add a read that runs if all conditions hold."""
-        return self.then(Op.get(keys))
-
-    def delete(self, keys: Text | Keys) -> Txn:
-        """Add a deletion that runs if all conditions hold."""
-        return self.then(Op.delete(keys))
-
-    def commit(self) -> TxnResult:
-        """Run the transaction. It is sent once, and raises ``Ambiguous`` if the response is lost."""
-        return wait(Call(self._commit(self._build()), conv.txn_result))
-
-
-class Held(ABC):
-    """Base class of objects that are released at the end of ``with``."""
-
-    @abstractmethod
-    def _leave(self) -> None:
-        """Release the object."""
-
-    def __enter__(self: H) -> H:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            self._leave()
-        except FolkmootError as problem:
-            if error is None:
-                raise
-            # Only log this, so that it does not mask the exception raised by the block.
-            log.warning("release failed: %s", problem)
-
-
-def wait_lost(pending: native.Pending[FolkmootError | None], timeout: object) -> FolkmootError | None:
-    """Wait for a lock or leadership to be lost, for at most ``timeout`` seconds."""
-    seconds = enc.optional_seconds(timeout, "timeout")
-    if seconds is None:
-        return wait(Call(pending, same))
-    return pending.fetch() if pending.wait_for(seconds) else None
-
-
-class Exclusive(Fenced, Held):
-    """A held lock or leadership. Python cannot stop a thread, so call ``check()`` during the work."""
-
-    def txn(self) -> Txn:
-        """Create a transaction whose commit raises ``NotHeld`` or ``NotLeader`` after a loss."""
-        return Txn(self._native.commit)
-
-    def lost(self, timeout: float | None = None) -> FolkmootError | None:
-        """Wait for the loss, and return the reason; ``None`` after ``timeout`` seconds or a release."""
-        return wait_lost(self._native.lost(), timeout)
-
-    def __enter__(self: E) -> E:
-        # While this call runs, `check` also detects that another client has deleted the key.
-        self._loss = self._native.lost()
-        return self
-
-    def _leave(self) -> None:
-        wait(Call(self._native.leave(), same))
 
 
 class LockGuard(Exclusive):
@@ -121,9 +28,10 @@ class LockGuard(Exclusive):
     def unlock(self) -> bool:
         """Release the lock, and return whether it was still held. The lock of a newer holder is not affected.
 
-        If the store does not respond, the call keeps waiting until the session ends.
+        If the store does not respond, the call keeps waiting until the session ends. If the wait is
+        cancelled, the lock is released in the background.
         """
-        return wait(Call(self._native.release(), same))
+        return run(Call(self._native.release(), same))
 
     def detach(self) -> None:
         """Keep the lock until the session ends, without a warning if this object is dropped."""
@@ -133,9 +41,9 @@ class LockGuard(Exclusive):
 class Mutex:
     """A distributed lock, identified by its name.
 
-    The lock is granted to one holder at a time, in request order, even among threads of one process.
-    If a process is paused for longer than its session's TTL, it resumes without noticing that the lock is
-    lost. Protect work that must not be done twice: write to the store with ``guard.txn()``, and send
+    The lock is granted to one holder at a time, in request order, even within one process. If a
+    process is paused for longer than its session's TTL, it resumes without noticing that the lock is lost.
+    Protect work that must not be done twice: write to the store with ``guard.txn()``, and send
     ``guard.token`` to other resources.
     """
 
@@ -149,21 +57,29 @@ class Mutex:
         return self._name
 
     def lock(self, *, timeout: float | None = None) -> LockGuard:
-        """Acquire the lock: ``with mutex.lock() as guard:``.
+        """Acquire the lock: ``with mutex.lock() as guard:`` or ``guard = mutex.lock()``.
 
         After ``timeout`` seconds, the call raises ``DeadlineExceeded`` (a ``TimeoutError``). A wait that
-        times out, or that Ctrl-C ends, leaves no key in the queue.
+        times out or is cancelled leaves no key in the queue.
         """
-        seconds, caller = enc.optional_seconds(timeout, "timeout"), caller_id(threading.current_thread())
-        return LockGuard(wait(Call(self._native.lock(seconds, caller), same)))
+        seconds = enc.optional_seconds(timeout, "timeout")
+
+        def acquire() -> LockGuard:
+            return LockGuard(run(Call(self._native.lock(seconds, current_caller()), same)))
+
+        return acquire()
 
     def try_lock(self) -> LockGuard:
         """Acquire the lock if it has no holder and no waiters, and otherwise raise ``WouldBlock``."""
-        return LockGuard(wait(Call(self._native.try_lock(), same)))
+
+        def acquire() -> LockGuard:
+            return LockGuard(run(Call(self._native.try_lock(), same)))
+
+        return acquire()
 
     def contenders(self) -> tuple[Contender, ...]:
         """Return the holder and the waiters, in the order of the queue."""
-        return wait(Call(self._native.contenders(), conv.contenders))
+        return run(Call(self._native.contenders(), conv.contenders))
 
 
 class Leadership(Exclusive):
@@ -174,11 +90,11 @@ class Leadership(Exclusive):
 
     def proclaim(self, value: Text) -> None:
         """Change the published value, without losing the leadership."""
-        wait(Call(self._native.proclaim(enc.data(value, "value")), same))
+        run(Call(self._native.proclaim(enc.data(value, "value")), same))
 
     def resign(self) -> bool:
         """Resign, and return whether the leadership was still held."""
-        return wait(Call(self._native.release(), same))
+        return run(Call(self._native.release(), same))
 
 
 class LeaderWatch(Stream[LeaderEvent]):
@@ -205,34 +121,31 @@ class Election:
         """
         proposal = enc.data(value, "value")
         seconds = enc.optional_seconds(timeout, "timeout")
-        return Leadership(wait(Call(self._native.campaign(proposal, seconds), same)))
+
+        def acquire() -> Leadership:
+            return Leadership(run(Call(self._native.campaign(proposal, seconds), same)))
+
+        return acquire()
 
     def leader(self) -> Leader | None:
         """Return the current leader, or ``None``."""
-        return wait(Call(self._native.leader(), conv.leader))
+        return run(Call(self._native.leader(), conv.leader))
 
     def observe(self) -> LeaderWatch:
         """Observe the leaders of the election."""
-        return LeaderWatch(wait(Call(self._native.observe(), same)), conv.leader_event)
+        return LeaderWatch(self._native.observe, conv.leader_event)
 
 
 class StateWatch(Stream[SessionState]):
     """The states of a session: the current one, then each change. It ends after the final state."""
 
 
-class Session(SessionBase):
+class Session(SessionScope):
     """A lease that is kept alive in the background, and that reliably reports its loss.
 
-    Leaving the ``with`` block closes it. A native thread sends the keepalives, so a busy interpreter does not
-    lose the session.
+    Leaving ``with`` closes it. A native thread sends the keepalives, so a busy program does not lose
+    the session.
     """
-
-    def __init__(self, session: native.Session) -> None:
-        self._session = session
-
-    def __enter__(self) -> Session:
-        self.check()
-        return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -245,15 +158,7 @@ class Session(SessionBase):
 
     def states(self) -> StateWatch:
         """Watch the state of the session."""
-        return StateWatch(self._native.watch_state(), same)
-
-    def lost(self, timeout: float | None = None) -> FolkmootError | None:
-        """Wait until the session ends, and return the reason; ``None`` after ``timeout`` seconds."""
-        pending = self._native.lost()
-        seconds = enc.optional_seconds(timeout, "timeout")
-        if seconds is None:
-            return wait(Call(pending, same))
-        return pending.fetch() if pending.wait_for(seconds) else None
+        return StateWatch(lambda: self._native.watch_state(), same)
 
     def mutex(self, name: str, *, owner: Text = b"", lock_delay: float = 0.0) -> Mutex:
         """Return the lock with this name.
@@ -273,4 +178,5 @@ class Session(SessionBase):
 
         The call waits for the store for at most five seconds. After that, the lease is left to expire.
         """
-        wait(Call(self._native.end(), same))
+        if self._session is not None:
+            run(Call(self._session.end(), same))

@@ -8,8 +8,9 @@ from typing import Any, Generic, TypeVar
 
 from .. import _encode as enc
 from .. import _native as native
-from .._call import Call, same, wait
 from .._errors import Closed, DeadlineExceeded
+from .._stream import Open
+from ._call import settle, wait_for
 
 T = TypeVar("T")
 S = TypeVar("S", bound="Stream[Any]")
@@ -18,8 +19,9 @@ S = TypeVar("S", bound="Stream[Any]")
 class Stream(Generic[T]):
     """A blocking iterator, which is also a context manager."""
 
-    def __init__(self, stream: native.Stream[Any], convert: Callable[[Any], T]) -> None:
-        self._stream = stream
+    def __init__(self, opener: Open, convert: Callable[[Any], T]) -> None:
+        opened = opener()
+        self._stream = settle(opened) if isinstance(opened, native.Pending) else opened
         self._convert = convert
         self._stopped = False
 
@@ -55,9 +57,7 @@ class Stream(Generic[T]):
             if self._stream.done():
                 raise Closed("stream has ended")
             ready = self._stream.ready()
-            if seconds is None:
-                wait(Call(ready, same))
-            elif ready.wait_for(seconds):
+            if wait_for(ready, seconds):
                 ready.fetch()
             else:
                 raise DeadlineExceeded(f"no item received in time timeout={seconds}", retryable=True)

@@ -1,0 +1,125 @@
+"""Health checks and balancers, which do not wait. The asyncio and blocking clients share them."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Callable
+from concurrent.futures import CancelledError, Future
+from types import TracebackType
+from typing import Any
+
+from . import _convert as conv
+from . import _encode as enc
+from . import _native as native
+from ._encode import Text
+from ._requests import health
+from ._typed import in_loop
+from ._types import Instance
+
+log = logging.getLogger("folkmoot")
+
+
+def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[native.Probe], None] | None:
+    """Return the function that runs a health check. A thread of the native part calls it."""
+    if check is None:
+        return None
+    if not callable(check):
+        raise TypeError(f"health must be a callable, not {type(check).__name__}")
+    if loop is None and inspect.iscoroutinefunction(check):
+        raise TypeError("health must not be a coroutine function in folkmoot.sync, use folkmoot.Client")
+    asked: Callable[[], Any] = check
+
+    def probe(probe: native.Probe) -> None:
+        # A check that raises counts as down, and the exception is logged.
+        try:
+            answer = asked()
+            if not inspect.isawaitable(answer):
+                probe.answer(health(answer, "health check result"))
+                return
+            verdict = in_loop(answer, loop)
+        except Exception:
+            log.exception("health check failed, counting it as down")
+            probe.answer("DOWN")
+            return
+
+        def done(verdict: Future[Any]) -> None:
+            try:
+                probe.answer(health(verdict.result(), "health check result"))
+            except (CancelledError, asyncio.CancelledError):
+                # The event loop of the check has ended.
+                probe.answer("DOWN")
+            except BaseException:
+                log.exception("health check failed, counting it as down")
+                probe.answer("DOWN")
+
+        verdict.add_done_callback(done)
+
+    return probe
+
+
+class Pick:
+    """An instance that was picked for one call.
+
+    In a ``with`` block, an exception counts as a failure of the instance. Otherwise call ``ok()``, ``fail()``
+    or ``done()``. Without any report, the call counts as a success. Only the first report counts.
+    """
+
+    def __init__(self, pick: native.Pick) -> None:
+        self._native = pick
+        self._instance = conv.instance(pick.instance())
+
+    def __repr__(self) -> str:
+        return f"Pick({self.addr!r})"
+
+    @property
+    def instance(self) -> Instance:
+        """The picked instance."""
+        return self._instance
+
+    @property
+    def addr(self) -> str:
+        """The address of the instance, as ``host:port``."""
+        return self._instance.addr
+
+    def done(self, success: bool, latency: float | None = None) -> None:
+        """Report the result of the call. ``latency`` (seconds) defaults to the time since the pick."""
+        self._native.finish(enc.flag(success, "success"), enc.optional_seconds(latency, "latency"))
+
+    def ok(self) -> None:
+        """Report that the call succeeded."""
+        self.done(True)
+
+    def fail(self) -> None:
+        """Report that the call failed because of the instance."""
+        self.done(False)
+
+    def __enter__(self) -> Pick:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        # A cancellation or Ctrl-C is not a failure of the instance.
+        self.done(error is None or not isinstance(error, Exception))
+
+
+class Balancer:
+    """Selects instances of a service, without waiting.
+
+    While the store is unreachable, it uses the last known instances. It avoids an instance for a while after
+    calls to it have failed.
+    """
+
+    def __init__(self, balancer: native.Balancer) -> None:
+        self._native = balancer
+
+    def pick(self, key: Text | None = None) -> Pick:
+        """Select an instance, or raise ``NoInstances``. ``key`` is used only by the policy ``ring_hash``."""
+        return Pick(self._native.pick(None if key is None else enc.data(key, "key")))
+
+    @property
+    def instances(self) -> tuple[Instance, ...]:
+        """The last known instances."""
+        return conv.instances(self._native.instances())

@@ -1,0 +1,234 @@
+"""Held resources for asyncio. ``sync/_scope.py`` has the same names for threads."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from types import TracebackType
+from typing import Any, Generic, TypeVar, Union
+
+from . import _native as native
+from ._call import Call, run, same
+from ._errors import FolkmootError
+from ._held import Fenced, SessionBase, caller_id
+from ._txn import Txn
+
+log = logging.getLogger("folkmoot")
+
+T = TypeVar("T")
+H = TypeVar("H", bound="Held")
+E = TypeVar("E", bound="Exclusive")
+S = TypeVar("S", bound="SessionScope")
+
+MaybeAwaitable = Union[T, Awaitable[T]]
+"""The result of a callback, which may be a coroutine function."""
+
+
+def current_caller() -> int:
+    """Return the id of this task."""
+    return caller_id(asyncio.current_task())
+
+
+def callback_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop in which asynchronous callbacks run."""
+    return asyncio.get_running_loop()
+
+
+async def blocking(work: Callable[[], T]) -> T:
+    """Run a function that may block."""
+    return await asyncio.to_thread(work)
+
+
+class Held(ABC):
+    """Base class of objects that are released at the end of ``async with``."""
+
+    @abstractmethod
+    async def _leave(self) -> None:
+        """Release the object."""
+
+    async def __aenter__(self: H) -> H:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            await self._leave()
+        except FolkmootError as problem:
+            if error is None:
+                raise
+            # Only log this, so that it does not mask the exception raised by the block.
+            log.warning("release failed: %s", problem)
+
+
+class Acquire(Generic[H], Coroutine[Any, Any, H]):
+    """A pending acquisition. Await it, pass it to a task, or enter it with ``async with``."""
+
+    __slots__ = ("_acquire", "_begun", "_held")
+
+    def __init__(self, acquire: Callable[[], Coroutine[Any, Any, H]]) -> None:
+        self._acquire = acquire
+        self._held: H | None = None
+        self._begun: Coroutine[Any, Any, H] | None = None
+
+    def __await__(self) -> Generator[Any, Any, H]:
+        return self._acquire().__await__()
+
+    def _coroutine(self) -> Coroutine[Any, Any, H]:
+        if self._begun is None:
+            self._begun = self._acquire()
+        return self._begun
+
+    # The interface of a coroutine, as used by tasks.
+
+    def send(self, value: Any) -> Any:
+        """Resume the coroutine."""
+        return self._coroutine().send(value)
+
+    def throw(self, typ: Any, val: Any = None, tb: TracebackType | None = None) -> Any:
+        """Resume the coroutine with an exception."""
+        if val is None and tb is None:
+            return self._coroutine().throw(typ)
+        return self._coroutine().throw(typ, val, tb)
+
+    def close(self) -> None:
+        """Cancel the acquisition."""
+        if self._begun is not None:
+            self._begun.close()
+
+    async def __aenter__(self) -> H:
+        self._held = await self._acquire()
+        return await self._held.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        held, self._held = self._held, None
+        if held is not None:
+            await held.__aexit__(kind, error, trace)
+
+
+class CancelOnLost:
+    """Context manager that cancels its block if the lock or leadership is lost, and raises the reason."""
+
+    def __init__(self, lost: Callable[[], Coroutine[Any, Any, FolkmootError | None]]) -> None:
+        self._lost = lost
+        self._task: asyncio.Task[Any] | None = None
+        self._watch: asyncio.Task[None] | None = None
+        self._why: FolkmootError | None = None
+        self._cancels = 0
+
+    async def __aenter__(self) -> CancelOnLost:
+        task = asyncio.current_task()
+        if task is None:
+            raise RuntimeError("cancel_on_lost() must be used in a task")
+        self._task = task
+        cancelling = getattr(task, "cancelling", None)
+        self._cancels = 0 if cancelling is None else cancelling()
+
+        async def watch() -> None:
+            self._why = await self._lost()
+            if self._why is not None:
+                task.cancel()
+
+        self._watch = asyncio.ensure_future(watch())
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        task, watch, self._watch = self._task, self._watch, None
+        if task is None or watch is None:
+            return
+        watch.cancel()
+        why = self._why
+        if why is None:
+            return
+        uncancel = getattr(task, "uncancel", None)
+        if uncancel is not None and uncancel() > self._cancels and isinstance(error, asyncio.CancelledError):
+            # The task was also cancelled by other code, so let that cancellation propagate.
+            return
+        if error is None or isinstance(error, asyncio.CancelledError):
+            raise why from error
+
+
+class Exclusive(Fenced, Held):
+    """A held lock or leadership. A loss cancels its ``async with`` block, which then raises the reason."""
+
+    _scope: CancelOnLost | None = None
+
+    def txn(self) -> Txn:
+        """Create a transaction whose commit raises ``NotHeld`` or ``NotLeader`` after a loss."""
+        return Txn(self._native.commit)
+
+    async def lost(self) -> FolkmootError | None:
+        """Wait for the loss, and return the reason; ``None`` after a release by the holder."""
+        return await run(Call(self._native.lost(), same))
+
+    def cancel_on_lost(self) -> CancelOnLost:
+        """Return an async context manager that cancels its block on a loss, for work in another task.
+
+        Leaving the block then raises the reason, for example ``SessionLost``.
+        """
+        return CancelOnLost(self.lost)
+
+    async def __aenter__(self: E) -> E:
+        self._scope = await self.cancel_on_lost().__aenter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        scope, self._scope = self._scope, None
+        try:
+            if scope is not None:
+                await scope.__aexit__(kind, error, trace)
+        except FolkmootError as lost:
+            error = lost
+            raise
+        finally:
+            await super().__aexit__(kind, error, trace)
+
+    async def _leave(self) -> None:
+        await run(Call(self._native.leave(), same))
+
+
+async def until_done(acquire: Callable[[], Awaitable[E]], work: Callable[[E], Awaitable[T]]) -> T:
+    """Run ``work`` under a resource, and again under a new one after each loss."""
+    cancelling: Callable[[], int] = getattr(asyncio.current_task(), "cancelling", lambda: 0)
+    cancels = cancelling()
+    while True:
+        held = await acquire()
+        try:
+            async with held:
+                return await work(held)
+        except Exception:
+            # An error in the cleanup of the work can hide a cancellation.
+            if cancelling() > cancels or not held._native.should_retry():
+                raise
+
+
+class SessionScope(SessionBase):
+    """A session that opens with ``async with``, or with ``await session.open()``."""
+
+    def __init__(self, client: native.Client, ttl: float | None, allow_short_ttl: bool) -> None:
+        self._client = client
+        self._ttl = ttl
+        self._short = allow_short_ttl
+
+    async def open(self: S) -> S:
+        """Open the session, if it is not open. A session that has ended cannot be opened again."""
+        if self._session is None:
+            self._session = await run(Call(self._client.session(self._ttl, self._short), same))
+        else:
+            self._session.check()
+        return self
+
+    async def __aenter__(self: S) -> S:
+        return await self.open()
+
+    async def lost(self) -> FolkmootError:
+        """Wait until the session ends, and return the reason."""
+        return await run(Call(self._native.lost(), same))
