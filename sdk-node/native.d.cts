@@ -71,6 +71,8 @@ export declare class Client {
   observe(name: string, cancel?: number | undefined | null): Promise<LeaderStream>
   config(namespace: string): Config
   registry(namespace: string, zone: string): Registry
+  lock(name: string, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
+  campaign(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
 }
 
 export declare class Config {
@@ -102,6 +104,7 @@ export declare class Election {
   observe(cancel?: number | undefined | null): Promise<LeaderStream>
 }
 
+/** A lock or leadership, and whether it has a session of its own. */
 export declare class Held {
   token(): Token
   check(): void
@@ -110,6 +113,7 @@ export declare class Held {
   detach(): void
   leave(): Promise<undefined>
   proclaim(value: Buffer, cancel?: number | undefined | null): Promise<undefined>
+  shouldRetry(): boolean
   handOver(): void
   /** Calls the function once with the error after a loss, but not after a release. */
   onLost(callback: (arg: string) => void): void
@@ -162,6 +166,7 @@ export declare class RegistrationStream {
 
 export declare class Registry {
   register(register: RegisterIn, check?: ((arg: number) => void) | undefined | null, cancel?: number | undefined | null): Promise<Registration>
+  matching(version: string | undefined | null, zone: string | undefined | null, tags: Array<string>, attrs: Record<string, string>): Registry
   resolve(service: string, cancel?: number | undefined | null): Promise<Array<Instance>>
   subscribe(service: string, cancel?: number | undefined | null): Promise<ServiceStream>
   balancer(service: string, policy: string, cancel?: number | undefined | null): Promise<Balancer>
@@ -214,6 +219,12 @@ export declare class WatchStream {
   take(): WatchBatch | null
   done(): boolean
   stop(): void
+}
+
+export interface AcquireIn {
+  value: Buffer
+  ttlMs?: number
+  timeoutMs?: number
 }
 
 export interface Alarm {
@@ -369,6 +380,7 @@ export interface Instance {
   version: string
   zone: string
   attrs: Record<string, string>
+  tags: Array<string>
   incarnation: string
   /** In seconds. */
   ttl: number
@@ -405,7 +417,7 @@ export interface KeyValue {
 export interface Leader {
   key: Buffer
   value: Buffer
-  token: bigint
+  token: number
   revision: bigint
 }
 
@@ -511,6 +523,7 @@ export interface RegisterIn {
   version: string
   zone: string
   attrs: Record<string, string>
+  tags: Array<string>
   ttlMs?: number
   /** `fail`, `takeover` or `suffix`. */
   conflict: string

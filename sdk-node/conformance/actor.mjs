@@ -72,11 +72,10 @@ async function reasonOf(lost, signal) {
 }
 
 /** Work done while a lock is held: puts a key, and returns when another actor deletes it. */
-const work = (args) => async (guard) => {
+const work = (args, heedsLoss) => async (guard) => {
   const { header } = await client.put(args.key, '')
   const watch = await client.watch(args.key, { fromRevision: header.revision + 1n })
-  await watch.next()
-  watch.close()
+  await watch.read({ signal: heedsLoss ? guard.lostSignal : undefined }).finally(() => watch.close())
   return show.token(guard.fencingToken)
 }
 
@@ -98,7 +97,8 @@ function operation(ops, one) {
   throw new Fault('operation is not put, get or delete')
 }
 
-const registry = (args) => client.registry(text(args.namespace), { zone: text(args.zone) })
+const registry = (args) =>
+  client.registry(text(args.namespace), { zone: text(args.zone) }).matching(args.filter ?? {})
 const election = (args) => needSession().election(text(args.name))
 const mutex = (args) =>
   needSession().mutex(text(args.name), {
@@ -111,6 +111,8 @@ const held = (kind, guard) => [{ kind, guard }, show.token(guard.fencingToken)]
 
 const opens = {
   'mutex.lock': async (args, signal) => held('lock', await mutex(args).lock({ signal })),
+  'client.lock': async (args, signal) =>
+    held('lock', await client.lock(args.name, { timeoutMs: args.timeout && args.timeout * 1000, signal })),
   'mutex.try_lock': async (args, signal) => held('lock', await mutex(args).tryLock({ signal })),
   'election.campaign': async (args, signal) =>
     held('lead', await election(args).campaign(text(args.value), { signal })),
@@ -129,6 +131,7 @@ const opens = {
         host: text(args.addr).slice(0, at),
         port: Number(text(args.addr).slice(at + 1)),
         zone: text(args.zone),
+        tags: args.tags,
         weight: args.weight ?? 100,
       },
       { ttl: args.ttl ?? 15, onConflict: args.on_conflict || 'fail', signal },
@@ -227,6 +230,8 @@ const operations = {
   'session.lease': async () => ({ id: needSession().lease.toString(16) }),
   'mutex.contenders': async (args, signal) => (await mutex(args).contenders({ signal })).map(show.contender),
   'mutex.run': (args, signal) => mutex(args).withLock(work(args), { signal }),
+  'client.with_lock': (args) => client.withLock(args.name, args.nested ? () => client.lock(args.name) : work(args)),
+  'client.lead': (args, signal) => client.lead(args.name, work(args, true), { value: args.value, signal }),
   'mutex.unlock': async (args) => ({ held: await taken(args, 'lock').guard.unlock() }),
   'election.run': (args, signal) => election(args).lead(text(args.value), work(args), { signal }),
   'election.resign': async (args) => ({ held: await taken(args, 'lead').guard.resign() }),

@@ -47,6 +47,7 @@ pub struct Instance {
     pub version: String,
     pub zone: String,
     pub attrs: HashMap<String, String>,
+    pub tags: Vec<String>,
     pub incarnation: String,
     /// In seconds.
     pub ttl: f64,
@@ -68,6 +69,7 @@ impl From<bridge::Instance> for Instance {
             version: one.version,
             zone: one.zone,
             attrs: one.attrs.into_iter().collect(),
+            tags: one.tags,
             incarnation: one.incarnation,
             ttl: one.ttl as f64,
         }
@@ -90,6 +92,7 @@ pub struct RegisterIn {
     pub version: String,
     pub zone: String,
     pub attrs: HashMap<String, String>,
+    pub tags: Vec<String>,
     pub ttl_ms: Option<f64>,
     /// `fail`, `takeover` or `suffix`.
     pub conflict: String,
@@ -230,6 +233,7 @@ impl Registry {
         (instance.host, instance.port) = (register.host, register.port);
         instance.ports = register.ports.into_iter().collect();
         instance.attrs = register.attrs.into_iter().collect();
+        instance.tags = register.tags;
         let check = match check {
             Some(check) => {
                 Some(std::sync::Arc::new(Check(weak(&check)?)) as std::sync::Arc<dyn bridge::HealthCheck>)
@@ -238,6 +242,17 @@ impl Registry {
         };
         let registry = self.0.clone();
         call(env, cancel, async move { registry.register(instance, options, check).await }, Registration)
+    }
+
+    #[napi]
+    pub fn matching(
+        &self,
+        version: Option<String>,
+        zone: Option<String>,
+        tags: Vec<String>,
+        attrs: HashMap<String, String>,
+    ) -> Registry {
+        Self(self.0.matching(bridge::Filter { version, zone, tags, attrs: attrs.into_iter().collect() }))
     }
 
     #[napi]

@@ -6,6 +6,7 @@ use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
 
 use super::call::{buffer, bytes, call, fail, in_millis, maybe_millis, millis, text, weak};
+use super::client::Client;
 use super::kv::{Token, TxnIn, TxnOut};
 use super::stream::stream;
 
@@ -111,13 +112,13 @@ impl Mutex {
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let (mutex, timeout) = (self.0.clone(), maybe_millis(timeout_ms)?);
-        call(env, cancel, async move { mutex.lock(timeout, caller).await }, Held)
+        call(env, cancel, async move { mutex.lock(timeout, caller).await }, Held::in_session)
     }
 
     #[napi]
     pub fn try_lock<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, Held>> {
         let mutex = self.0.clone();
-        call(env, cancel, async move { mutex.try_lock().await }, Held)
+        call(env, cancel, async move { mutex.try_lock().await }, Held::in_session)
     }
 
     #[napi]
@@ -140,8 +141,70 @@ impl Mutex {
     }
 }
 
+#[napi(object)]
+pub struct AcquireIn {
+    pub value: Buffer,
+    pub ttl_ms: Option<f64>,
+    pub timeout_ms: Option<f64>,
+}
+
+impl AcquireIn {
+    fn convert(self) -> Result<bridge::AcquireOptions> {
+        let (ttl, timeout) = (maybe_millis(self.ttl_ms)?, maybe_millis(self.timeout_ms)?);
+        Ok(bridge::AcquireOptions { value: bytes(&self.value), ttl, timeout })
+    }
+}
+
 #[napi]
-pub struct Held(bridge::Held);
+impl Client {
+    #[napi]
+    pub fn lock<'e>(
+        &self,
+        env: &'e Env,
+        name: String,
+        options: AcquireIn,
+        caller: i64,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, Held>> {
+        let (client, options) = (self.0.clone(), options.convert()?);
+        call(env, cancel, async move { client.lock(name, options, caller).await }, Held::with_own_session)
+    }
+
+    #[napi]
+    pub fn campaign<'e>(
+        &self,
+        env: &'e Env,
+        name: String,
+        options: AcquireIn,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, Held>> {
+        let (client, options) = (self.0.clone(), options.convert()?);
+        call(env, cancel, async move { client.campaign(name, options).await }, Held::with_own_session)
+    }
+}
+
+/// A lock or leadership, and whether it has a session of its own.
+#[napi]
+pub struct Held(bridge::Held, bool);
+
+impl Held {
+    fn in_session(held: bridge::Held) -> Self {
+        Self(held, false)
+    }
+
+    fn with_own_session(held: bridge::Held) -> Self {
+        Self(held, true)
+    }
+}
+
+/// As for [`Session`]: TypeScript keeps a guard that has a session of its own.
+impl Drop for Held {
+    fn drop(&mut self) {
+        if self.1 {
+            drop(self.0.release());
+        }
+    }
+}
 
 #[napi]
 impl Held {
@@ -193,6 +256,11 @@ impl Held {
     }
 
     #[napi]
+    pub fn should_retry(&self) -> bool {
+        self.0.should_retry()
+    }
+
+    #[napi]
     pub fn hand_over(&self) {
         self.0.hand_over();
     }
@@ -214,7 +282,7 @@ impl Held {
 pub struct Leader {
     pub key: Buffer,
     pub value: Buffer,
-    pub token: BigInt,
+    pub token: i64,
     pub revision: BigInt,
 }
 
@@ -223,7 +291,7 @@ impl From<bridge::Leader> for Leader {
         Self {
             key: buffer(&leader.key),
             value: buffer(&leader.value),
-            token: leader.token.into(),
+            token: leader.token,
             revision: leader.revision.into(),
         }
     }
@@ -273,7 +341,7 @@ impl Election {
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let (election, value, timeout) = (self.0.clone(), bytes(&value), maybe_millis(timeout_ms)?);
-        call(env, cancel, async move { election.campaign(value, timeout).await }, Held)
+        call(env, cancel, async move { election.campaign(value, timeout).await }, Held::in_session)
     }
 
     #[napi]

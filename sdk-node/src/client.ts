@@ -6,8 +6,10 @@ import { atOnce, type CallOptions, call, kind } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { Config } from './config.js'
-import { type Leader, type LeaderEvent, leaderEvent } from './election.js'
+import { type Leader, type LeaderEvent, Leadership, type LeadOptions, leaderEvent } from './election.js'
+import { acquireIn, keep, untilDone } from './held.js'
 import * as kv from './kv.js'
+import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
 import { put as plainPut } from './puts.js'
 import { Registry } from './registry.js'
 import { Session } from './session.js'
@@ -43,7 +45,7 @@ export interface ClientOptions {
    * `FOLKMOOT_ENDPOINTS` is used.
    */
   endpoints?: string | string[] | undefined
-  /** User name and password. */
+  /** User name and password; by default from `FOLKMOOT_USER` and its siblings. */
   auth?: { user: string; password: string } | undefined
   tls?: TlsOptions | undefined
   /** Prefix for all keys. */
@@ -97,6 +99,10 @@ function tlsIn(options: TlsOptions): native.TlsIn {
     serverName: check.maybe(options.serverName, (name) => check.text('tls.serverName', name)),
     skipVerify: check.maybe(options.skipVerify, (skip) => check.truth('tls.skipVerify', skip)),
   }
+}
+
+function optionsOf(to: ClientOptions | string | string[]): ClientOptions & CallOptions {
+  return typeof to === 'string' || Array.isArray(to) ? { endpoints: to } : to
 }
 
 function connectIn(options: ClientOptions): native.ConnectIn {
@@ -155,7 +161,8 @@ export class Client implements AsyncDisposable {
   }
 
   /** Creates a client, and waits for the store to respond, so that wrong options are detected here. */
-  static async connect(options: ClientOptions & CallOptions = {}): Promise<Client> {
+  static async connect(to: (ClientOptions & CallOptions) | string | string[] = {}): Promise<Client> {
+    const options = optionsOf(to)
     const client = Client.create(options)
     try {
       await call(options, (cancel) => client.#native.verify(cancel))
@@ -166,8 +173,8 @@ export class Client implements AsyncDisposable {
     return client
   }
   /** Creates a client without connecting to the store. */
-  static create(options: ClientOptions = {}): Client {
-    const given = connectIn(options)
+  static create(to: ClientOptions | string | string[] = {}): Client {
+    const given = connectIn(optionsOf(to))
     return new Client(atOnce(() => native.Client.create(given)))
   }
 
@@ -272,6 +279,34 @@ export class Client implements AsyncDisposable {
     const ttl = check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl))
     const short = check.truth('allowShortTtl', options?.allowShortTtl ?? false)
     return new Session(await call(options, (cancel) => this.#native.session(ttl, short, cancel)))
+  }
+  /** Acquires a lock, without a session. The wait continues through outages of the store. */
+  async lock(name: string, options?: LockOptions): Promise<LockGuard> {
+    check.known('options of lock', options, ['owner', 'ttl', 'timeoutMs', 'signal'])
+    const given = acquireIn(check.bytes('owner', options?.owner ?? ''), options)
+    const caller = callerOf(check.text('name', name))
+    return new LockGuard(
+      keep(await call(options, (cancel) => this.#native.lock(name, given, caller, cancel))),
+    )
+  }
+  /** Runs `work` under {@link Client.lock}. A loss rejects at once; pass `lostSignal` to all that `work` awaits. */
+  withLock<T>(name: string, work: (guard: LockGuard) => Promise<T> | T, options?: LockOptions): Promise<T> {
+    return scoped(name, () => this.lock(name, options), work)
+  }
+  /**
+   * Runs `work` as the leader of an election, resigns, and returns its result. A loss aborts `lostSignal`. When `work`
+   * has ended, this process campaigns again, and repeats `work` once it is elected.
+   */
+  async lead<T>(
+    name: string,
+    work: (leadership: Leadership) => Promise<T> | T,
+    options?: LeadOptions,
+  ): Promise<T> {
+    check.known('options of lead', options, ['value', 'ttl', 'signal'])
+    const given = acquireIn(check.bytes('value', options?.value ?? ''), options)
+    const won = () =>
+      call(options, (cancel) => this.#native.campaign(check.text('name', name), given, cancel))
+    return untilDone(async () => new Leadership(keep(await won())), work, options?.signal)
   }
   /** Returns the leader of the election with this name. */
   async leader(name: string, options?: CallOptions): Promise<Leader | undefined> {

@@ -1,7 +1,7 @@
 /** Typed configuration. It keeps the last valid value, and reports when that may be stale. */
 
 import * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, warn } from './call.js'
+import { atOnce, type CallOptions, call, kind, warn } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
@@ -55,6 +55,29 @@ export type ConfigEvent<T> =
   /** The store is reachable again. */
   | { type: 'fresh' }
 
+/** The text of an item, or a value that is written as JSON. The path of an object must end with `.json`. */
+export type ItemValue = Bytes | number | boolean | object
+
+function itemOf(path: string, value: unknown): Buffer {
+  if (typeof value === 'string' || value instanceof Uint8Array || value == null)
+    return check.bytes(`items.${path}`, value)
+  // As a plain item, a tiny number would be read as a text.
+  const isTiny = typeof value === 'number' && value !== 0 && Math.abs(value) < 1e-4
+  if ((typeof value === 'object' || isTiny) && !path.endsWith('.json')) {
+    throw new TypeError(`the path of this value must end with .json; got ${path}`)
+  }
+  // `JSON.stringify` would write other values as `null` or `{}`, round them, or leave them out.
+  function exact(this: Record<string, unknown>, key: string, one: unknown) {
+    const isExact =
+      typeof one === 'number'
+        ? Math.abs(one) <= Number.MAX_SAFE_INTEGER
+        : ['string', 'boolean', 'an array', 'an object', 'Object'].includes(kind(one))
+    if (isExact || this[key] === null || (one === undefined && !Array.isArray(this))) return one
+    throw new TypeError(`JSON cannot hold this ${kind(this[key])}, publish a text path=${path} field=${key}`)
+  }
+  return Buffer.from(JSON.stringify(value, exact))
+}
+
 /** A configuration item, as stored. */
 export interface ConfigItem {
   path: string
@@ -81,21 +104,25 @@ export class Config {
     return { items: items.map(({ path, value }) => ({ path, value: value ?? Buffer.alloc(0) })), revision }
   }
   /** Sets one item, and returns the revision. */
-  set(path: string, value: Bytes, options?: CallOptions & { basedOn?: Int64 | undefined }): Promise<bigint> {
-    return this.publish({ [check.text('path', path)]: check.bytes('value', value) }, options)
+  set(
+    path: string,
+    value: ItemValue,
+    options?: CallOptions & { basedOn?: Int64 | undefined },
+  ): Promise<bigint> {
+    return this.publish({ [check.text('path', path)]: itemOf(path, value) }, options)
   }
   /**
    * Changes several items in one transaction, and returns the revision. `null` deletes an item. Rejects with
    * `CONFLICT` if one of the items was changed after the revision `basedOn`.
    */
   async publish(
-    items: Record<string, Bytes | null>,
+    items: Record<string, ItemValue | null>,
     options?: CallOptions & { basedOn?: Int64 | undefined },
   ): Promise<bigint> {
     check.known('options of publish', options, ['basedOn', 'signal'])
     const changes = Object.entries(check.record('items', items)).map(([path, value]) => ({
       path,
-      value: value === null ? undefined : check.bytes(`items.${path}`, value),
+      value: value === null ? undefined : itemOf(path, value),
     }))
     const basedOn = check.maybe(options?.basedOn, (revision) => check.int64('basedOn', revision))
     return call(options, (cancel) => this.#native.publish(changes, basedOn, cancel))

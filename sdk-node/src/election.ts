@@ -1,10 +1,10 @@
 /** Elections. */
 
 import type * as native from '../native.cjs'
-import { type CallOptions, call, giveBack } from './call.js'
+import { type CallOptions, call } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
-import { during, Held, type WaitOptions } from './held.js'
+import { during, Held, release, type WaitOptions } from './held.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
 
 /** The leader of an election. */
@@ -13,9 +13,17 @@ export interface Leader {
   /** The value that the leader published. */
   value: Buffer
   /** The fencing token of the leader. */
-  token: bigint
+  token: number
   /** Revision at which the value was published. */
   revision: bigint
+}
+
+/** Options of a leadership that has a session of its own. `signal` also aborts the work's `lostSignal`. */
+export interface LeadOptions extends CallOptions {
+  /** Seconds that the leadership survives without contact with the store; 15 by default, at least 5. */
+  ttl?: number | undefined
+  /** Value that is published during the leadership. */
+  value?: Bytes | undefined
 }
 
 /** A change of the leader. */
@@ -93,6 +101,6 @@ export class Leadership extends Held {
    * continues in the background.
    */
   resign(options?: CallOptions): Promise<boolean> {
-    return giveBack(options, (cancel) => this.#native.release(cancel))
+    return release(this.#native, options)
   }
 }

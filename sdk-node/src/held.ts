@@ -1,8 +1,10 @@
 /** Common parts of locks and leaderships. */
 
+import { types } from 'node:util'
 import type * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, onAbort, warn } from './call.js'
-import { errorOf, SessionLostError } from './errors.js'
+import { atOnce, type CallOptions, call, giveBack, onAbort, warn } from './call.js'
+import * as check from './check.js'
+import { errorOf, FolkmootError, SessionLostError } from './errors.js'
 import { fencedTxn, type Txn } from './kv.js'
 
 /** A fencing token: a number that grows with every holder. Tokens of the same cluster can be compared. */
@@ -13,6 +15,10 @@ export interface FencingToken {
   revision: bigint
   /** Key of the holder in the store. */
   key: Buffer
+  /** JSON holds the number alone. */
+  toJSON(): number
+  /** Lets `<` and `>` compare tokens. */
+  valueOf(): number
 }
 
 /** Options of calls that wait for a lock or a leadership. */
@@ -35,6 +41,38 @@ const aborting = (lost: AbortController) => (text: string) => {
   lost.abort(errorOf(text))
 }
 
+function tokenOf(token: native.Token): FencingToken {
+  const number = { value: () => Number(token.revision) }
+  return Object.defineProperties(token, { toJSON: number, valueOf: number }) as FencingToken
+}
+
+/** Guards with a session of their own. The native layer releases them when they are garbage-collected. */
+const kept = new Set<native.Held>()
+
+/** @internal Keeps a guard until it is released. */
+export function keep(held: native.Held): native.Held {
+  kept.add(held)
+  return held
+}
+
+/** @internal Unlocks or resigns. */
+export function release(held: native.Held, options: CallOptions | undefined): Promise<boolean> {
+  kept.delete(held)
+  return giveBack(options, (cancel) => held.release(cancel))
+}
+
+/** @internal Validates the options of a resource that has a session of its own. */
+export function acquireIn(
+  value: Buffer,
+  options?: WaitOptions & { ttl?: number | undefined },
+): native.AcquireIn {
+  return {
+    value,
+    ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
+    timeoutMs: check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout)),
+  }
+}
+
 /** Base class of held locks and leaderships. */
 export abstract class Held implements AsyncDisposable {
   readonly #held: native.Held
@@ -44,13 +82,13 @@ export abstract class Held implements AsyncDisposable {
   /** @internal */
   constructor(held: native.Held) {
     this.#held = held
-    this.#token = held.token()
+    this.#token = tokenOf(held.token())
     held.handOver()
   }
 
   /** The number of the fencing token. Send it to other resources, which must then reject older tokens. */
-  get token(): bigint {
-    return this.#token.revision
+  get token(): number {
+    return this.#token.valueOf()
   }
   /** The fencing token, with the cluster and the key. */
   get fencingToken(): FencingToken {
@@ -80,26 +118,67 @@ export abstract class Held implements AsyncDisposable {
 
   /** Releases the lock or leadership, unless already released. Rejects if it was lost before. */
   async [Symbol.asyncDispose](): Promise<void> {
+    kept.delete(this.#held)
     await call(undefined, () => this.#held.leave())
+  }
+  /** @internal Aborts `lostSignal`, but releases nothing. */
+  stop(reason: unknown): void {
+    if (!this.lostSignal.aborted) this.#lost?.abort(reason)
+  }
+  /** @internal */
+  shouldRetry(): boolean {
+    return this.#held.shouldRetry()
   }
 }
 
 /** @internal Runs `work` and then releases `held`, even if `work` throws. Rejects at once on a loss. */
 export async function during<H extends Held, T>(held: H, work: (held: H) => Promise<T> | T): Promise<T> {
+  // After a stop by the caller, the resource is still held, and stays so until the work has ended.
+  const isLost = () => held.lostSignal.reason instanceof FolkmootError
   let done: T
   try {
     const signal = held.lostSignal
     signal.throwIfAborted()
-    const lost = new Promise<never>((_, reject) => onAbort(signal, () => reject(signal.reason)))
+    const lost = new Promise<never>((_, reject) => onAbort(signal, () => isLost() && reject(signal.reason)))
     done = await Promise.race([lost, (async () => work(held))()])
+    if (types.isGeneratorObject(done))
+      throw new TypeError('work must be no generator, which would run after the release')
   } catch (thrown) {
     const released = held[Symbol.asyncDispose]().catch((trouble: Error) => {
       // Only warn, so that this does not mask the error thrown by `work`.
       if (thrown !== held.lostSignal.reason) warn(`release failed: ${trouble.message}`)
     })
-    if (!held.lostSignal.aborted) await released
+    if (!isLost()) await released
     throw thrown
   }
   await held[Symbol.asyncDispose]()
   return done
+}
+
+/** @internal Runs `work` under a resource, and again under a new one after each loss. */
+export async function untilDone<H extends Held, T>(
+  acquire: () => Promise<H>,
+  work: (held: H) => Promise<T> | T,
+  signal: AbortSignal | undefined,
+): Promise<T> {
+  check.callable('work', work)
+  for (;;) {
+    const held = await acquire()
+    const stop = () => held.stop(signal?.reason)
+    if (signal?.aborted) stop()
+    else if (signal) onAbort(signal, stop)
+    let running: Promise<T> | T | undefined
+    try {
+      return await during(held, () => {
+        running = work(held)
+        return running
+      })
+    } catch (thrown) {
+      if (!held.shouldRetry()) throw signal?.aborted ? signal.reason : thrown
+      // JavaScript cannot stop the work, and two runs of it must not overlap.
+      await Promise.allSettled([running])
+    } finally {
+      signal?.removeEventListener('abort', stop)
+    }
+  }
 }

@@ -21,9 +21,10 @@ export type {
   ConfigOptions,
   ConfigReader,
   ConfigSource,
+  ItemValue,
   Parser,
 } from './config.js'
-export { type Election, type Leader, type LeaderEvent, Leadership } from './election.js'
+export { type Election, type Leader, type LeaderEvent, Leadership, type LeadOptions } from './election.js'
 export {
   AmbiguousError,
   AuthError,
@@ -71,9 +72,10 @@ export {
   type WatchBatch,
   type WatchEvent,
 } from './kv.js'
-export { type Contender, LockGuard, type Mutex, type MutexOptions } from './mutex.js'
+export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
   Balancer,
+  FilterOptions,
   Health,
   Instance,
   NewInstance,

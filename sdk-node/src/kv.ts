@@ -64,7 +64,7 @@ export interface KeyValue {
 }
 
 /** Response to a read. */
-export interface GetResult {
+export interface GetResult extends Iterable<KeyValue> {
   header: Header
   kvs: KeyValue[]
   /** The first key; `undefined` if there is none. */
@@ -355,7 +355,10 @@ class FencedTxn extends Txn {}
 
 /** @internal */
 export function getResult(out: native.GetOut): GetResult {
-  return { header: out.header, kvs: out.kvs, kv: out.kvs[0], more: out.more, count: out.count }
+  return iterable(
+    { header: out.header, kvs: out.kvs, kv: out.kvs[0], more: out.more, count: out.count },
+    out.kvs,
+  )
 }
 /** @internal */
 export function putResult(out: native.PutOut): PutResult {
@@ -393,7 +396,7 @@ export interface WatchEvent {
 }
 
 /** All changes of the watched keys at one revision. */
-export interface WatchBatch {
+export interface WatchBatch extends Iterable<WatchEvent> {
   revision: bigint
   /** In the order of the transaction; empty in a progress notification. */
   events: WatchEvent[]
@@ -408,5 +411,9 @@ export function watchBatch(out: native.WatchBatch): WatchBatch {
       prev: event.prev ?? undefined,
     }),
   )
-  return { revision: out.revision, events }
+  return iterable({ revision: out.revision, events }, events)
+}
+
+function iterable<R, T>(result: R, items: T[]): R & Iterable<T> {
+  return Object.defineProperty(result, Symbol.iterator, { value: () => items.values() }) as R & Iterable<T>
 }

@@ -2,10 +2,10 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, giveBack } from './call.js'
+import { atOnce, type CallOptions, call } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
-import { during, Held, type WaitOptions } from './held.js'
+import { during, Held, release, type WaitOptions } from './held.js'
 
 /** The ids of the enclosing `withLock` calls, by the name of their lock. */
 const callers = new AsyncLocalStorage<ReadonlyMap<string, { id: number }>>()
@@ -20,6 +20,14 @@ export interface MutexOptions {
    * holder finish work that no fencing token protects.
    */
   lockDelayMs?: number | undefined
+}
+
+/** Options of a lock that has a session of its own. */
+export interface LockOptions extends WaitOptions {
+  /** Seconds that the lock survives without contact with the store; 15 by default, at least 5. */
+  ttl?: number | undefined
+  /** Text that is shown to other clients that list the contenders. */
+  owner?: Bytes | undefined
 }
 
 /** The holder of a lock, or a waiter. */
@@ -47,7 +55,7 @@ export class Mutex {
 
   /** Acquires the lock. A call that is cancelled or times out leaves no key in the queue. */
   async lock(options?: WaitOptions): Promise<LockGuard> {
-    const caller = callers.getStore()?.get(this.name)?.id ?? 0
+    const caller = callerOf(this.name)
     check.known('options of lock', options, ['timeoutMs', 'signal'])
     const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
     return new LockGuard(await call(options, (cancel) => this.#native.lock(timeout, caller, cancel)))
@@ -66,15 +74,29 @@ export class Mutex {
    * `lostSignal` to all that it awaits.
    */
   async withLock<T>(work: (guard: LockGuard) => Promise<T> | T, options?: WaitOptions): Promise<T> {
-    check.callable('work', work)
-    const caller = { id: callers.getStore()?.get(this.name)?.id || ++lastCaller }
-    try {
-      const scope = new Map(callers.getStore()).set(this.name, caller)
-      return await callers.run(scope, async () => during(await this.lock(options), work))
-    } finally {
-      // Timers that the work has started inherit its context, but not its lock.
-      caller.id = 0
-    }
+    return scoped(this.name, () => this.lock(options), work)
+  }
+}
+
+/** @internal Returns the id of the enclosing `withLock` call for this lock, or 0. */
+export function callerOf(name: string): number {
+  return callers.getStore()?.get(name)?.id ?? 0
+}
+
+/** @internal Implements `withLock`. */
+export async function scoped<T>(
+  name: string,
+  lock: () => Promise<LockGuard>,
+  work: (guard: LockGuard) => Promise<T> | T,
+): Promise<T> {
+  check.callable('work', work)
+  const caller = { id: callerOf(name) || ++lastCaller }
+  try {
+    const scope = new Map(callers.getStore()).set(name, caller)
+    return await callers.run(scope, async () => during(await lock(), work))
+  } finally {
+    // Timers that the work has started inherit its context, but not its lock.
+    caller.id = 0
   }
 }
 
@@ -92,7 +114,7 @@ export class LockGuard extends Held {
    * until the session ends. If the call is cancelled, the lock is released in the background.
    */
   unlock(options?: CallOptions): Promise<boolean> {
-    return giveBack(options, (cancel) => this.#native.release(cancel))
+    return release(this.#native, options)
   }
   /** Keeps the lock until the session ends, without a warning if this object is dropped. */
   detach(): void {

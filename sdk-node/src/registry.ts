@@ -32,6 +32,8 @@ export interface Instance {
   zone: string
   /** Further attributes. */
   attrs: Record<string, string>
+  /** Labels without a value, such as `canary`. */
+  tags: string[]
   /** Changes when an instance restarts with the same id. */
   incarnation: string
   /** TTL of the session of the instance, in seconds. */
@@ -58,6 +60,15 @@ export interface NewInstance {
   version?: string | undefined
   zone?: string | undefined
   attrs?: Record<string, string> | undefined
+  tags?: string[] | undefined
+}
+
+/** Conditions that an instance must all meet. It may have further tags and attributes. */
+export interface FilterOptions {
+  version?: string | undefined
+  zone?: string | undefined
+  tags?: string[] | undefined
+  attrs?: Record<string, string> | undefined
 }
 
 /** Options of a registration. */
@@ -70,7 +81,7 @@ export interface RegisterOptions extends CallOptions {
    * Returns the health of the instance. It runs every 5 s. The health is downgraded after three bad results in a row,
    * and upgraded after two good ones. An error, or a result that takes longer than 3 s, counts as `down`.
    */
-  healthCheck?: (() => Health | Promise<Health>) | undefined
+  healthCheck?: (() => Health | boolean | Promise<Health | boolean>) | undefined
 }
 
 /** A change of the instances of a service. */
@@ -150,6 +161,7 @@ export class Registry {
       'version',
       'zone',
       'attrs',
+      'tags',
     ])
     check.known('options of register', options, ['ttl', 'onConflict', 'healthCheck', 'signal'])
     const given: native.RegisterIn = {
@@ -163,6 +175,7 @@ export class Registry {
       version: check.text('version', instance.version ?? ''),
       zone: check.text('zone', instance.zone ?? ''),
       attrs: strings('attrs', instance.attrs ?? {}),
+      tags: check.texts('tags', instance.tags ?? []),
       ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
       conflict: check.oneOf('onConflict', options?.onConflict ?? 'fail', ['fail', 'takeover', 'suffix']),
     }
@@ -174,13 +187,23 @@ export class Registry {
     const entry = await call(options, (cancel) => this.#native.register(given, ask, cancel))
     return new Registration(entry)
   }
+  /** Returns a registry whose `resolve`, `subscribe` and `balancer` find only such instances. */
+  matching(filter: FilterOptions): Registry {
+    check.known('filter', check.record('filter', filter), ['version', 'zone', 'tags', 'attrs'])
+    const version = check.maybe(filter.version, (version) => check.text('version', version))
+    const zone = check.maybe(filter.zone, (zone) => check.text('zone', zone))
+    const tags = check.texts('tags', filter.tags ?? [])
+    return new Registry(this.#native.matching(version, zone, tags, strings('attrs', filter.attrs ?? {})))
+  }
   /** Returns the current instances of a service. */
   async resolve(service: string, options?: CallOptions): Promise<Instance[]> {
+    check.known('options of resolve', options, ['signal'])
     const name = check.text('service', service)
     return (await call(options, (cancel) => this.#native.resolve(name, cancel))) as Instance[]
   }
   /** Watches the instances of a service: all instances first, then each change. */
   subscribe(service: string, options?: StreamOptions): Promise<Stream<ServiceEvent>> {
+    check.known('options of subscribe', options, ['ref', 'signal'])
     const name = check.text('service', service)
     return opened(options, (cancel) => this.#native.subscribe(name, cancel), serviceEvent)
   }
@@ -197,7 +220,7 @@ export class Registry {
 }
 
 interface HealthProbe {
-  healthCheck: () => Health | Promise<Health>
+  healthCheck: () => Health | boolean | Promise<Health | boolean>
   /** Whether the last check failed. Consecutive failures cause only one warning. */
   warned: boolean
   service: string
@@ -208,7 +231,8 @@ async function reportHealth(request: number, probe: HealthProbe): Promise<void> 
   let trouble: string | undefined
   try {
     const said = await probe.healthCheck()
-    if (HEALTHS.includes(said)) health = said
+    if (typeof said === 'boolean') health = said ? 'up' : 'down'
+    else if (HEALTHS.includes(said)) health = said
     else trouble = `expected ${HEALTHS.join(', ')}, not ${inspect(said)}`
   } catch (thrown) {
     trouble = inspect(thrown)

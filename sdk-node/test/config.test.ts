@@ -202,3 +202,27 @@ test('a validator rejects by returning false, and no rejection repeats a value',
   const validate = (_old: unknown, next: unknown) => assert.fail(JSON.stringify(next))
   await assert.rejects(config.typed(parse, { validate }), /"password":"\*\*\*"/)
 })
+
+test('objects and tokens are published as JSON, or rejected', async () => {
+  const config = client.config('objects')
+  await using guard = await client.lock('objects')
+  await config.publish({ 'a.json': { pin: '007', tokens: [guard.token, guard.fencingToken] }, on: true })
+  const reader = await config.typed((value) => value)
+  assert.deepEqual(reader.current, { a: { pin: '007', tokens: [guard.token, guard.token] }, on: true })
+  reader.close()
+  assert.deepEqual(
+    Array.from(await client.get('config/objects/items/on'), (kv) => `${kv.value}`),
+    ['true'],
+  )
+  for (const [path, value] of Object.entries({
+    b: {},
+    c: Number.NaN,
+    'd.json': [new Map()],
+    'e.json': [new Date('x')],
+    'f.json': [undefined],
+    g: 2 ** 60,
+    h: 1e-6,
+  })) {
+    await assert.rejects(config.publish({ [path]: value }), TypeError)
+  }
+})

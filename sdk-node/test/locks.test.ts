@@ -59,7 +59,7 @@ test('a lock has one holder at a time, in the order of the requests, and fences 
       return contenders.length === 2 ? contenders : undefined
     })
     assert.equal(`${holder?.owner}`, 'one')
-    assert.equal(holder?.revision, guard.token)
+    assert.equal(holder?.revision, BigInt(guard.token))
     assert.equal((await guard.txn().put('l/fenced', '1').commit()).succeeded, true)
     assert.throws(() => client.txn().txn(guard.txn()), /cannot be nested/)
     assert.equal(await guard.unlock(), true)
@@ -405,4 +405,26 @@ test('an out-of-range TTL is rejected, and the error names the option', async ()
   await assert.rejects(client.session({ ttl: -1 }), { name: 'RangeError', message: /ttl must be/ })
   await assert.rejects(client.session({ ttl: Number.NaN }), { name: 'RangeError', message: /ttl must be/ })
   await sleep(0)
+})
+
+test('a signal stops the work of a leader, which resigns after the work has ended', async () => {
+  await using client = store.client()
+  const shutdown = new AbortController()
+  const leading = client.lead(
+    'stopped',
+    async (leadership) => {
+      shutdown.abort()
+      await client.get('stopped')
+      await leadership.txn().put('last-words', '').commit()
+      leadership.lostSignal.throwIfAborted()
+    },
+    { signal: shutdown.signal },
+  )
+  await assert.rejects(leading, { name: 'AbortError' })
+  assert.equal((await client.get('last-words')).count, 1n)
+  assert.equal(await client.leader('stopped'), undefined)
+  await assert.rejects(
+    client.withLock('stopped', function* () {}),
+    TypeError,
+  )
 })

@@ -116,9 +116,10 @@ test('threads_ok: worker threads have their own clients and may be terminated at
     const { Client } = require('folkmoot')
     const { parentPort, workerData } = require('node:worker_threads')
     ;(async () => {
-      const client = await Client.connect({ endpoints: workerData.endpoint })
+      const client = await Client.connect(workerData.endpoint)
       const session = await client.session({ ttl: 5 })
       globalThis.guard = await session.mutex('worker/' + workerData.number).lock()
+      await client.lock('worker/own-' + workerData.number)
       session.on('state', () => {})
       const watch = await client.watch('worker')
       watch.next()
@@ -129,11 +130,11 @@ test('threads_ok: worker threads have their own clients and may be terminated at
     const workers = [0, 1, 2].map((number) => {
       const worker = new Worker(program, { eval: true, workerData: { endpoint: store.endpoint, number } })
       // Attach the listener now: the loop below awaits the workers in order, and would miss an early message.
-      const token = new Promise<bigint>((done, failed) => worker.once('message', done).once('error', failed))
+      const token = new Promise<number>((done, failed) => worker.once('message', done).once('error', failed))
       return { worker, token }
     })
     for (const { worker, token } of workers) {
-      assert.ok((await token) > 0n)
+      assert.ok((await token) > 0)
       await worker.terminate()
     }
   }
