@@ -70,6 +70,9 @@ class Actor
     when "session.lost" then @session.lost
     when "session.lease" then { id: @session.lease.to_s(16) }
     when "mutex.lock" then (@objects[save] = mutex(a).lock).token
+    when "client.lock" then (@objects[save] = @client.lock(a[:name], **a.slice(:timeout))).token
+    when "client.with_lock" then @client.lock(a[:name]) { a[:nested] == true ? @client.lock(a[:name]) : work(a, _1) }
+    when "client.lead" then @client.lead(a[:name], value: a[:value]) { work(a, _1) }
     when "mutex.try_lock" then (@objects[save] = mutex(a).try_lock).token
     when "mutex.unlock" then { held: handle.unlock }
     when "mutex.contenders" then mutex(a).contenders
@@ -122,7 +125,7 @@ class Actor
 
   def mutex(a) = @session.mutex(a[:name], **a.slice(:owner, :lock_delay))
 
-  def registry(a) = @client.registry(a[:namespace], zone: a[:zone])
+  def registry(a) = @client.registry(a[:namespace], zone: a[:zone]).matching(**a.fetch(:filter, {}))
 
   def config(a) = @client.config(a[:namespace])
 
@@ -148,7 +151,7 @@ class Actor
 
   def register(a, save)
     host, _, port = a[:addr].to_s.rpartition(":")
-    options = a.slice(:id, :zone, :weight, :ttl, :on_conflict)
+    options = a.slice(:id, :zone, :tags, :weight, :ttl, :on_conflict)
     registration = @objects[save] = registry(a).register(a[:service], host:, port: port.to_i, **options)
     @streams[save] = registration.events
     { id: registration.id }

@@ -123,6 +123,23 @@ class ClientTest < Minitest::Test
     end
   end
 
+  def test_cf_13_a_configuration_follows_the_store_in_a_forked_child
+    @client.config("c").publish({ "n" => 1 })
+    config = @client.config("c").typed
+    child = fork do
+      @client.config("c").publish({ "db.json" => Struct.new(:pin).new("007") })
+      Timeout.timeout(60) { eventually { config.current == { n: 1, db: { pin: "007" } } } }
+    end
+    assert_predicate Process.wait2(child).last, :success?
+  end
+
+  def test_tokens_compare_and_results_enumerate
+    first, second = Array.new(2) { @client.lock("m", &:token) }
+    assert_operator first, :<, second
+    @client.put("k", JSON.generate([first]))
+    assert_equal ["[#{first.revision}]"], @client.range(prefix: "k").map(&:value)
+  end
+
   def test_holder_sees_a_lost_session
     session = @client.session(ttl: 5)
     guard = session.mutex("m").lock

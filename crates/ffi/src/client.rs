@@ -144,6 +144,14 @@ impl NativeClient {
         start_call!(call, self.0 => session(options));
     }
 
+    pub fn lock(&self, call: i64, name: String, options: bridge::AcquireOptions, caller: i64) {
+        start_call!(call, self.0 => lock(name, options, caller));
+    }
+
+    pub fn campaign(&self, call: i64, name: String, options: bridge::AcquireOptions) {
+        start_call!(call, self.0 => campaign(name, options));
+    }
+
     pub fn leader(&self, call: i64, name: String) {
         start_call!(call, self.0 => leader(name));
     }

@@ -56,6 +56,10 @@ impl NativeRegistry {
         start_call!(call, self.0 => register(instance, options, check));
     }
 
+    pub fn matching(&self, filter: bridge::Filter) -> Self {
+        Self(self.0.matching(filter))
+    }
+
     pub fn resolve(&self, call: i64, service: String) {
         start_call!(call, self.0 => resolve(service));
     }

@@ -144,6 +144,10 @@ impl NativeHeld {
         Ok(self.0.detach()?)
     }
 
+    pub fn should_retry(&self) -> bool {
+        self.0.should_retry()
+    }
+
     /// For a leadership only.
     pub fn proclaim(&self, call: i64, value: Bytes) {
         start_call!(call, self.0 => proclaim(value));

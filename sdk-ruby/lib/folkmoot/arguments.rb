@@ -68,7 +68,10 @@ module Folkmoot
     def times(**times) = times.to_h { |name, value| [name, optional(:seconds, value, name)] }
 
     # Converts a hash with string or symbol keys. The block converts the values.
-    def table(hash, name) = of_type(hash, Hash, name).to_h { |key, value| [text(key, "key of #{name}"), yield(value)] }
+    def table(hash, name)
+      table = of_type(hash, Hash, name).to_h { |key, value| [text(key, "key of #{name}"), yield(value)] }
+      table.size == hash.size ? table : raise(ArgumentError, "#{name} has a key both as a string and as a symbol")
+    end
 
     # Converts one key, a range such as <tt>"a"..."b"</tt>, or a prefix.
     def keys(key, prefix)

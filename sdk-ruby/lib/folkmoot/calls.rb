@@ -15,18 +15,19 @@ module Folkmoot
       # Spin, because Ruby allows +try_lock+ in a signal handler, but not +lock+.
       Thread.pass until @creation.try_lock
       begin
-        @current&.pid == Process.pid ? @current : @current = new
+        @current&.pid == Process.pid ? @current : @current = new(@current)
       ensure
         @creation.unlock
       end
     end
 
-    attr_reader :pid
+    attr_reader :pid, :callbacks
 
-    def initialize
+    # A forked child keeps the callbacks of its +parent+, because typed configurations continue there.
+    def initialize(parent)
       @pid = Process.pid
       @waiters = {}
-      @callbacks = {}
+      @callbacks = parent&.callbacks || {}
       @reading = Thread::Mutex.new
       @readable = IO.for_fd(Calls.now { Native.open_completions }, "r", autoclose: false)
       @is_stopped = false
@@ -148,6 +149,15 @@ module Folkmoot
 
     # Like {scoped}, for a lock or leadership whose loss ends +body+.
     def holding(body, &open) = scoped(body && ->(held) { until_lost(held) { body.call(held) } }, &open)
+
+    # Like {holding}, but starts again after each loss. Yields for the native handle of a +type+.
+    def until_done(body, type)
+      handle = nil
+      holding(body || raise(ArgumentError, "a block is required")) { type.new(handle = yield) }
+    rescue StandardError => e
+      is_exiting = (e.cause in SignalException | SystemExit)
+      !is_exiting && handle&.should_retry ? retry : raise
+    end
 
     def until_lost(held)
       worker = Thread.current

@@ -103,6 +103,23 @@ module Folkmoot
       Calls.scoped(block) { Session.new(Calls.await { @handle.session(_1, options) }) }
     end
 
+    # Waits for a lock, without a session. The wait continues through outages of the store, for at most +timeout+.
+    # With a block, works like {Mutex#synchronize}.
+    #
+    # @param ttl how long the lock survives without contact with the store; 15 s by default
+    def lock(name, timeout: nil, ttl: nil, owner: "", &block)
+      options = Raw::AcquireOptions.new(value: Arg.bytes(owner, :owner), **Arg.times(ttl:, timeout:))
+      arguments = [Arg.text(name, :name), options, Fiber.current.object_id]
+      Calls.holding(block) { Guard.new(Calls.await { @handle.lock(_1, *arguments) }) }
+    end
+
+    # Runs the block as the leader of an election, resigns, and returns its value. A loss of the leadership ends the
+    # block, which runs again when this process is next elected.
+    def lead(name, value: "", ttl: nil, &block)
+      options = Raw::AcquireOptions.new(value: Arg.bytes(value, :value), timeout: nil, **Arg.times(ttl:))
+      Calls.until_done(block, Leadership) { Calls.await { @handle.campaign(_1, Arg.text(name, :name), options) } }
+    end
+
     # Returns the leader of an election, or nil.
     def leader(name) = Calls.await { @handle.leader(_1, Arg.text(name, :name)) }
 

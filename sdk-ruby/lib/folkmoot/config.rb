@@ -10,9 +10,10 @@ module Folkmoot
     def items = Calls.await { @handle.items(_1) }
 
     # Updates items atomically, and returns the revision: <tt>publish({ "limits/max" => "7", "old" => nil })</tt>.
+    # Values other than strings are written as JSON. The path of a Hash, Array or Struct must end with +.json+.
     # Raises {Conflict} if an item was set after the revision +based_on+.
     def publish(items, based_on: nil)
-      items = Arg.table(items, :items) { Arg.optional(:bytes, _1, "value of an item") }
+      items = Arg.table(items, :items, &:itself).to_h { |path, value| [path, encode(path, value)] }
       Calls.await { @handle.publish(_1, items, Arg.optional(:integer, based_on, :based_on)) }
     end
 
@@ -46,6 +47,26 @@ module Folkmoot
 
     private
 
+    def encode(path, value)
+      return value&.b if value.nil? || value.is_a?(String)
+
+      text = JSON.generate(plain(value))
+      # A plain item with an exponent would be read as a text.
+      return text.b if path.end_with?(".json") || text.match?(/\A(true|false|[-.\d]+)\z/)
+
+      raise TypeError, "the path of this value must end with .json path=#{path}"
+    end
+
+    # JSON would write any other object as the text of +to_s+.
+    def plain(value)
+      case value
+      when nil, true, false, Integer, Float, String, Symbol then value
+      when Array then value.map { plain(_1) }
+      when Hash, ->(record) { record.respond_to?(:members) } then value.to_h.transform_values { plain(_1) }
+      else raise TypeError, "JSON cannot hold a #{value.class}, convert it first"
+      end
+    end
+
     def decoder(type)
       convert = type.is_a?(Class) ? ->(items) { build(type, items) } : Arg.callable(type || :itself.to_proc, :type)
       ->(json) { json && convert.call(JSON.parse(json, symbolize_names: true, freeze: true)) }
@@ -78,12 +99,34 @@ module Folkmoot
     end
   end
 
+  # Restarts the typed configurations in a forked child, so that an idle worker does not keep an old value.
+  module AfterFork
+    READERS = ObjectSpace::WeakMap.new
+
+    def self.restart
+      READERS.values.each do |reader|
+        Dispatcher.current
+        reader.stale?
+      rescue Error
+        next
+      end
+    end
+
+    def _fork = super.tap { AfterFork.restart if _1.zero? }
+
+    def daemon(...) = super.tap { AfterFork.restart }
+
+    Process.singleton_class.prepend(self)
+  end
+  private_constant :AfterFork
+
   # A configuration that is kept in sync with the store. After an invalid update, it keeps its last valid value.
   class ConfigWatch
     def initialize(handle, decode)
       @handle = handle
       @decode = decode
       @last = [0, nil]
+      AfterFork::READERS[self] = self
     end
 
     # The last valid configuration. Sends no request.

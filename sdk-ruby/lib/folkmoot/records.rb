@@ -2,14 +2,21 @@
 
 module Folkmoot
   def self.record(fields, &) = Struct.new(*fields, keyword_init: true, &)
-  private_class_method :record
+
+  # A record that enumerates the list in one of its fields. A plain Struct would enumerate its fields.
+  def self.collection(fields, of:)
+    record(fields) do
+      %i[each to_a select filter size].each { |name| define_method(name) { |&b| self[of].send(name, &b) } }
+    end
+  end
+  private_class_method :record, :collection
 
   # The member that responded, and the revision of the store at that time.
   Header = record(%i[cluster_id member_id revision raft_term])
   # A stored key. Keys and values are UTF-8 strings if they are valid UTF-8, and binary strings otherwise.
   KeyValue = record(%i[key value create_revision mod_revision version lease])
   # +count+ ignores the limit, and +more+ is true if the limit left keys out.
-  GetResponse = record(%i[header kvs more count])
+  GetResponse = collection(%i[header kvs more count], of: :kvs)
   PutResponse = record(%i[header prev])
   DeleteResponse = record(%i[header deleted prev])
   # +succeeded+ is true if all conditions held.
@@ -17,18 +24,31 @@ module Folkmoot
   # +kind+ is +:put+ or +:delete+.
   Event = record(%i[kind kv prev])
   # All watched changes of one revision.
-  WatchBatch = record(%i[revision events])
+  WatchBatch = collection(%i[revision events], of: :events)
   Lease = record(%i[id ttl])
   LeaseTtl = record(%i[granted remaining keys])
   # Identifies one holder of a lock. A protected resource must reject a revision below the highest it has seen.
-  FencingToken = record(%i[cluster_id revision key])
+  FencingToken = record(%i[cluster_id revision key]) do
+    include Comparable
+
+    def <=>(other) = revision <=> (other.is_a?(FencingToken) ? other.revision : other)
+
+    def to_i = revision
+
+    def to_s = revision.to_s
+
+    def to_json(*) = to_s
+
+    # For Rails.
+    def as_json(*) = revision
+  end
   # The holder of a lock, or a waiter.
   Contender = record(%i[key owner lease revision])
   Leader = record(%i[key value token revision])
   # +kind+ is +:elected+ or +:updated+ with a +leader+, or +:vacant+ with a +revision+.
   LeaderEvent = record(%i[kind leader revision])
   # +health+ is +:starting+, +:up+, +:degraded+, +:draining+, +:down+ or +:maintenance+.
-  Instance = record(%i[id service namespace host port ports weight health version zone attrs incarnation ttl]) do
+  Instance = record(%i[id service namespace host port ports weight health version zone attrs tags incarnation ttl]) do
     # Returns "host:port", or the host alone if there is no port.
     def addr = port.zero? ? host : "#{host.include?(":") ? "[#{host}]" : host}:#{port}"
   end

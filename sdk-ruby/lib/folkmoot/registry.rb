@@ -14,12 +14,12 @@ module Folkmoot
     # @param health [#call] runs every 5 s, and returns true, false or a status such as +:degraded+. The health changes
     #   after three bad or two good results in a row. A check that raises, or takes more than 3 s, counts as +:down+.
     def register(service, host:, port:, id: "", weight: 100, zone: "", version: "", ports: {}, attrs: {}, status: :up,
-                 ttl: nil, on_conflict: :fail, health: nil, drain: 5, &block)
+                 tags: [], ttl: nil, on_conflict: :fail, health: nil, drain: 5, &block)
       instance = Raw::Instance.new(
         **{ service:, host:, id:, zone:, version: }.to_h { |name, value| [name, Arg.text(value, name)] },
         port: Arg.integer(port, :port, 0..65_535), weight: Arg.integer(weight, :weight, 0...2**32),
         ports: Arg.table(ports, :ports) { Arg.integer(_1, :ports, 0..65_535) },
-        attrs: Arg.table(attrs, :attrs) { Arg.text(_1, :attrs) },
+        attrs: Arg.table(attrs, :attrs) { Arg.text(_1, :attrs) }, tags: Arg.texts(tags, :tags),
         health: Arg.health(status, :status), namespace: "", incarnation: "", ttl: 0
       )
       options = Raw::RegisterOptions.new(ttl: Arg.optional(:seconds, ttl, :ttl),
@@ -29,6 +29,13 @@ module Folkmoot
       Calls.scoped(block) do
         Registration.new(Calls.await { @handle.register(_1, instance, options, check && callback(check)) }, grace)
       end
+    end
+
+    # Returns a registry whose {#resolve}, {#subscribe} and {#balancer} find only such instances.
+    def matching(version: nil, zone: nil, tags: [], attrs: {})
+      filter = Raw::Filter.new(version: Arg.optional(:text, version, :version), zone: Arg.optional(:text, zone, :zone),
+                               tags: Arg.texts(tags, :tags), attrs: Arg.table(attrs, :attrs) { Arg.text(_1, :attrs) })
+      Registry.new(Calls.now { @handle.matching(filter) })
     end
 
     # Returns the current instances of a service.
@@ -79,6 +86,24 @@ module Folkmoot
 
     # Removes the instance at once. Further calls have no effect.
     def deregister = Calls.await { @handle.deregister(_1) }
+
+    # On SIGTERM, calls {#close} before the present handler of the signal, so that a server goes on serving during the
+    # drain. Call it after the server has set its handler. A second signal ends the wait.
+    def drain_on_stop
+      previous = Signal.trap("TERM") do
+        Signal.trap("TERM", previous)
+        # A handler runs on the main thread, on which the server may accept connections.
+        Thread.new do
+          close
+        rescue Error
+          # The instance expires after its TTL, or belongs to the parent process.
+          nil
+        ensure
+          Process.kill("TERM", Process.pid)
+        end
+      end
+      self
+    end
 
     # Drains the instance, and deregisters it.
     def close

@@ -55,8 +55,8 @@ module Folkmoot
 
     def key = token.key
 
-    # Raises if the lock or leadership was released, or the session has ended. This check sends no request, so it does
-    # not detect that the holder's key was deleted.
+    # Raises if the lock or leadership was released, or the session has ended. This check sends no request, so it
+    # detects a deleted key only within scoped work, or while the loss is awaited.
     def check = Calls.now { @handle.check }
 
     # Returns a transaction that the store rejects once the lock or leadership is lost.

@@ -55,7 +55,6 @@ enum Dispatcher {
         waiters.with { $0.removeValue(forKey: id) }?.resume(throwing: error)
     }
 
-    // A reply without a receiver is dropped, which releases the object in it.
     private static func deliver(_ completion: Completion) {
         if let waiter = waiters.with({ $0.removeValue(forKey: completion.id) }) {
             return waiter.resume(returning: completion.reply)
@@ -63,7 +62,10 @@ enum Dispatcher {
         switch completion.reply {
         case .log(let text, let isWarning): DispatchQueue.global().async { log.with { $0 }(text, isWarning) }
         case .done: _ = callbacks.with { $0.removeValue(forKey: completion.id) }
-        default: DispatchQueue.global().async { callbacks.with { $0[completion.id] }?(completion.reply) }
+        default:
+            // Without a callback, the reply is that of a cancelled call. Dropping it would leave its lock held.
+            guard let body = callbacks.with({ $0[completion.id] }) else { return discardReply(reply: completion.reply) }
+            DispatchQueue.global().async { body(completion.reply) }
         }
     }
 }

@@ -126,6 +126,39 @@ public struct Client: Sendable {
         return Session(handle: try await call { handle.session(call: $0, options: options) })
     }
 
+    /// Waits for a lock, without a session. The wait continues through outages of the store, for at most `timeout`.
+    /// The lock survives `ttl` without contact with the store; 15 s by default.
+    public func lock(
+        _ name: String, timeout: Duration? = nil, ttl: Duration? = nil, owner: String = ""
+    ) async throws -> Guard {
+        let options = try AcquireOptions(
+            value: owner.folkmootData, ttl: ttl?.interval("ttl"), timeout: timeout?.interval("timeout"))
+        let caller = Callers.ids[name] ?? 0
+        return try Guard(await call { handle.lock(call: $0, name: name, options: options, caller: caller) })
+    }
+
+    /// Runs `body` under a lock. If the lock is lost, cancels `body` and throws the reason.
+    @discardableResult
+    public func withLock<T: Sendable>(
+        _ name: String, timeout: Duration? = nil, ttl: Duration? = nil,
+        _ body: @escaping @Sendable (Guard) async throws -> T
+    ) async throws -> T {
+        try await Callers.withLock(name, body) { try await lock(name, timeout: timeout, ttl: ttl) }
+    }
+
+    /// Runs `body` as the leader of an election, resigns, and returns its result. If the leadership is lost, cancels
+    /// `body`, and runs it again when this process is next elected.
+    @discardableResult
+    public func lead<T: Sendable>(
+        _ name: String, value: String = "", ttl: Duration? = nil,
+        _ body: @escaping @Sendable (Leadership) async throws -> T
+    ) async throws -> T {
+        let options = try AcquireOptions(value: value.folkmootData, ttl: ttl?.interval("ttl"), timeout: nil)
+        return try await untilDone(body) {
+            try Leadership(await call { handle.campaign(call: $0, name: name, options: options) })
+        }
+    }
+
     /// Returns the leader of an election.
     public func leader(_ name: String) async throws -> Leader? {
         try await call { handle.leader(call: $0, name: name) }

@@ -55,6 +55,10 @@ public struct Config: Sendable {
                 refuse = candidate.reject
                 try validate?(candidate.oldJson().map(decode), new)
                 candidate.accept()
+            } catch DecodingError.typeMismatch(let expected, let context) {
+                // With the path, the native client offers the other reading of the value.
+                let path = context.codingPath.map { $0.intValue.map(String.init) ?? $0.stringValue }
+                refuse("expected \(expected) path=\"\(path.joined(separator: "/"))\"")
             } catch {
                 refuse("\(error)")
             }
@@ -104,6 +108,9 @@ public struct ConfigWatch<T: Decodable & Sendable>: Sendable {
 
     /// Whether the store is unreachable, in which case the configuration may be outdated.
     public var isStale: Bool { get throws { try now(handle.isStale) } }
+
+    /// Stops updating the configuration once the streams of ``watch()`` are closed too.
+    public func close() { handle.stop() }
 
     /// Streams the current configuration, then each change. It may skip values, but never the latest.
     public func watch() throws -> Events<ConfigEvent<T>> {

@@ -131,7 +131,7 @@ extension Instance {
     public init(service: String, address: String) { self = newInstance(service: service, address: address) }
 
     /// `host:port`, or the host alone if there is no port.
-    public var address: String { port == 0 ? host : host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
+    public var addr: String { port == 0 ? host : host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
 }
 
 /// A transaction: runs one list of operations if all conditions hold, and another one otherwise.
@@ -153,6 +153,9 @@ public struct Transaction: Sendable {
         andThen(.put(key, value))
     }
 
+    /// Deletes keys if all conditions hold.
+    public func delete(_ keys: Keys) -> Transaction { andThen(.delete(keys)) }
+
     /// Runs the transaction. It is sent once, and fails with `ambiguous` if the response is lost.
     @discardableResult
     public func commit() async throws -> TxnResponse { try await call { start($0, request) } }
@@ -162,4 +165,19 @@ public struct Transaction: Sendable {
         copy.request[keyPath: part] += items
         return copy
     }
+}
+
+/// Tokens are compared and encoded as their revisions.
+extension FencingToken: Comparable, Encodable {
+    public static func < (left: Self, right: Self) -> Bool { left.revision < right.revision }
+
+    public func encode(to encoder: any Encoder) throws { try revision.encode(to: encoder) }
+}
+
+extension GetResponse: Sequence {
+    public func makeIterator() -> IndexingIterator<[KeyValue]> { kvs.makeIterator() }
+}
+
+extension WatchBatch: Sequence {
+    public func makeIterator() -> IndexingIterator<[Event]> { events.makeIterator() }
 }

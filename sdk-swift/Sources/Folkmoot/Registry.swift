@@ -34,6 +34,13 @@ public struct Registry: Sendable {
         }
     }
 
+    /// Returns a registry whose `resolve`, `subscribe` and `balancer` find only such instances.
+    public func matching(
+        version: String? = nil, zone: String? = nil, tags: [String] = [], attrs: [String: String] = [:]
+    ) -> Registry {
+        Registry(handle: handle.matching(filter: Filter(version: version, zone: zone, tags: tags, attrs: attrs)))
+    }
+
     /// Returns the current instances of a service.
     public func resolve(_ service: String) async throws -> [Instance] {
         try await call { handle.resolve(call: $0, service: service) }
@@ -49,8 +56,7 @@ public struct Registry: Sendable {
     }
 }
 
-/// A registered instance. It is deregistered when the last copy of this value is dropped, so keep a copy until you call
-/// ``deregister()``.
+/// A registered instance. It stays until it is deregistered or its client closes.
 public struct Registration: Sendable {
     let handle: NativeRegistration
 
@@ -68,6 +74,12 @@ public struct Registration: Sendable {
 
     /// Removes the instance at once, even in a cancelled task. Further calls have no effect.
     public func deregister() async throws { try await perform(isCancellable: false, handle.deregister) }
+
+    /// Drains the instance, and deregisters it.
+    public func close() async throws {
+        try? await drain()
+        try await deregister()
+    }
 }
 
 /// Picks instances of a service locally. While the store is unreachable, it uses the last known instances.
@@ -75,6 +87,9 @@ public struct Balancer: Sendable {
     let handle: NativeBalancer
 
     public var instances: [Instance] { get throws { try now(handle.instances) } }
+
+    /// Ends the subscription. Later picks fail with `closed`.
+    public func close() { handle.stop() }
 
     /// Selects an instance for one call, or fails with `noInstances`. `key` is for the policy `ringHash`.
     public func pick(key: String? = nil) throws -> Pick {
@@ -87,6 +102,9 @@ public struct Balancer: Sendable {
 public struct Pick: Sendable {
     let handle: NativePick
     public let instance: Instance
+
+    /// `host:port`.
+    public var addr: String { instance.addr }
 
     /// Reports the result; only the first report counts. `latency` defaults to the time since the pick.
     public func done(success: Bool, latency: Duration? = nil) throws {

@@ -32,7 +32,7 @@ public struct Session: Sendable {
     /// `lockDelay` is an extra wait after the previous holder has lost its session.
     public func mutex(_ name: String, owner: String = "", lockDelay: Duration = .zero) throws -> Mutex {
         let options = WaiterOptions(value: owner.folkmootData, lockDelay: try lockDelay.interval("lockDelay"))
-        return Mutex(handle: try now { try handle.mutex(name: name, options: options) })
+        return Mutex(handle: try now { try handle.mutex(name: name, options: options) }, name: name)
     }
 
     public func election(_ name: String) throws -> Election {
@@ -52,7 +52,6 @@ public struct Session: Sendable {
 /// to the store with ``txn()``, and send ``token`` to other resources.
 public class Held: @unchecked Sendable {
     let handle: NativeHeld
-    let isReleased = Locked(false)
     /// The fencing token. Its revision is greater than those of all earlier holders.
     public let token: FencingToken
 
@@ -61,9 +60,12 @@ public class Held: @unchecked Sendable {
         token = try now(handle.token)
     }
 
-    /// Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
-    /// not detect that the holder's key was deleted.
+    /// Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it
+    /// detects a deleted key only within scoped work, or while the loss is awaited.
     public func check() throws { try now(handle.check) }
+
+    /// The key of this holder in the store.
+    public var key: Data { token.key }
 
     /// Returns a transaction that the store rejects once the lock or leadership is lost.
     public func txn() -> Transaction { Transaction { [handle] in handle.commit(call: $0, txn: $1) } }
@@ -73,15 +75,15 @@ public class Held: @unchecked Sendable {
         try await call { handle.lost(call: $0) }
     }
 
+    /// Releases the lock or leadership, unless already released. Throws if it was lost earlier.
+    public func close() async throws { try await perform(isCancellable: false, handle.leave) }
+
     func release() async throws -> Bool {
-        isReleased.with { $0 = true }
-        return try await call(isCancellable: false, handle.release)
+        try await call(isCancellable: false, handle.release)
     }
 
     /// Runs `body`, then releases the lock or leadership. If it is lost first, cancels `body` and throws the reason.
-    func run<T: Sendable>(
-        lostCode: FolkmootError.Code, _ body: @escaping @Sendable () async throws -> T
-    ) async throws -> T {
+    func run<T: Sendable>(_ body: @escaping @Sendable () async throws -> T) async throws -> T {
         try await scoped {
             try await withThrowingTaskGroup(of: T?.self) { group in
                 group.addTask { .some(try await body()) }
@@ -91,9 +93,33 @@ public class Held: @unchecked Sendable {
                 throw CancellationError()
             }
         } release: {
-            if self.isReleased.with({ $0 }) { return }
-            try self.check()
-            guard try await self.release() else { throw FolkmootError(lostCode, "lost before it was released") }
+            try await self.close()
+        }
+    }
+}
+
+/// Identifies the enclosing `withLock` calls, by the name of their lock.
+enum Callers {
+    @TaskLocal static var ids: [String: Int64] = [:]
+
+    static func withLock<T: Sendable>(
+        _ name: String, _ body: @escaping @Sendable (Guard) async throws -> T, lock: () async throws -> Guard
+    ) async throws -> T {
+        try await $ids.withValue(ids.merging([name: .random(in: 1 ... .max)]) { outer, _ in outer }) {
+            let held = try await lock()
+            return try await held.run { try await body(held) }
+        }
+    }
+}
+
+/// Runs `body` under a resource, and again under a new one after each loss.
+func untilDone<H: Held, T: Sendable>(
+    _ body: @escaping @Sendable (H) async throws -> T, acquire: () async throws -> H
+) async throws -> T {
+    while true {
+        let held = try await acquire()
+        do { return try await held.run { try await body(held) } } catch {
+            if Task.isCancelled || !held.handle.shouldRetry() { throw error }
         }
     }
 }
@@ -106,7 +132,6 @@ public final class Guard: Held, @unchecked Sendable {
 
     /// Keeps the lock until the session ends, even without a reference to this guard.
     public func detach() throws {
-        isReleased.with { $0 = true }
         try now(handle.detach)
     }
 }
@@ -126,19 +151,20 @@ public final class Leadership: Held, @unchecked Sendable {
 /// A distributed lock. It is granted in request order, and is not reentrant.
 public struct Mutex: Sendable {
     let handle: NativeMutex
+    let name: String
 
     /// Runs `body` under the lock. If the lock is lost, cancels `body` and throws the reason.
     @discardableResult
     public func withLock<T: Sendable>(
         timeout: Duration? = nil, _ body: @escaping @Sendable (Guard) async throws -> T
     ) async throws -> T {
-        let held = try await lock(timeout: timeout)
-        return try await held.run(lostCode: .notHeld) { try await body(held) }
+        try await Callers.withLock(name, body) { try await lock(timeout: timeout) }
     }
 
     /// Waits for the lock. After `timeout`, leaves the queue and fails with `deadlineExceeded`.
     public func lock(timeout: Duration? = nil) async throws -> Guard {
-        try Guard(await call { handle.lock(call: $0, timeout: try timeout?.interval("timeout"), caller: 0) })
+        let (seconds, caller) = (try timeout?.interval("timeout"), Callers.ids[name] ?? 0)
+        return try Guard(await call { handle.lock(call: $0, timeout: seconds, caller: caller) })
     }
 
     /// Acquires the lock if it has no holder and no waiter, and otherwise fails with `wouldBlock`.
@@ -161,7 +187,7 @@ public struct Election: Sendable {
         _ body: @escaping @Sendable (Leadership) async throws -> T
     ) async throws -> T {
         let held = try await campaign(value, timeout: timeout)
-        return try await held.run(lostCode: .notLeader) { try await body(held) }
+        return try await held.run { try await body(held) }
     }
 
     /// Waits until this candidate leads, and publishes `value`. Fails with `deadlineExceeded` after `timeout`.

@@ -35,7 +35,7 @@ try await test("the quick start") { client in
     try await session.mutex("locks/import").withLock { try await $0.txn().put("import/cursor", "42").commit() }
     try await session.election("jobs/report").withLeadership("node-1") { print("token", $0.token.revision) }
     let registration = try await client.registry("prod").register(Instance(service: "users", address: "10.0.3.7:8080"))
-    expect(try await client.registry("prod").balancer("users").pick().instance.address == "10.0.3.7:8080")
+    expect(try await client.registry("prod").balancer("users").pick().addr == "10.0.3.7:8080")
     try await client.config("gateway").publish(["max": "7"])
     for try await change in try await client.config("gateway").watch(Limits.self).prefix(1) { expect(change.new.max == 7) }
     try await registration.deregister()
@@ -52,7 +52,7 @@ try await test("keys, transactions, watches and members") { client in
     expect(try await !client.members().isEmpty)
 }
 
-try await test("a cancelled waiter leaves the queue, and a dropped guard unlocks") { client in
+try await test("a cancelled waiter leaves the queue, and a dropped guard stays") { client in
     let (first, second) = try await (client.session().mutex("m"), client.session().mutex("m"))
     try await first.withLock { _ in
         let waiter = Task { try await second.lock() }
@@ -62,7 +62,34 @@ try await test("a cancelled waiter leaves the queue, and a dropped guard unlocks
         await expect(.deadlineExceeded) { try await second.lock(timeout: .milliseconds(50)) }
     }
     _ = try await first.lock()
-    try await eventually { try await first.contenders().isEmpty }
+    await expect(.deadlineExceeded) { try await second.lock(timeout: .milliseconds(200)) }
+}
+
+try await test("locks and leaders without a session") { client in
+    let first = try await client.withLock("m") { held in
+        await expect(.failedPrecondition) { try await client.lock("m") }
+        return held.token
+    }
+    let last = try await client.lead("e") { leadership in
+        if try await client.get("deposed") == nil {
+            _ = try await client.put("deposed", "")
+            _ = try await client.delete(.prefix("e/"))
+            try await Task.sleep(for: .seconds(1000))
+        }
+        return leadership.token
+    }
+    expect(try first < last && JSONEncoder().encode(last) == Data("\(last.revision)".utf8))
+}
+
+try await test("filters, and a number in a field for text") { client in
+    var instance = Instance(service: "s", address: "h:1")
+    instance.tags = ["a"]
+    let registration = try await client.registry("r").register(instance)
+    expect(try await client.registry("r").matching(tags: ["a"]).resolve("s").count == 1)
+    expect(try await client.registry("r").matching(tags: ["b"]).resolve("s").isEmpty)
+    try await registration.deregister()
+    try await client.config("c").publish(["password": "123456"])
+    expect(try await client.config("c").typed([String: String].self).current == ["password": "123456"])
 }
 
 try await test("random cancellations leak nothing") { client in

@@ -954,6 +954,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeAcquireOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAcquireOptions(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeAcquireOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeAcquireOptions(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeAcquireOptions(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeAcquireOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeAlarm(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAlarm(builder, v)
@@ -1089,6 +1112,29 @@ end
   # above.
   def self.check_lower_TypeFencingToken(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeFencingToken(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeFilter(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeFilter(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeFilter
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeFilter(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeFilter(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeFilter(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -3652,6 +3698,10 @@ module UniFFILib
     [:uint64, RustCallStatus.by_ref],
     :uint64
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_campaign,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id,
     [:uint64, RustCallStatus.by_ref],
     :uint64
@@ -3702,6 +3752,10 @@ module UniFFILib
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_leases,
     [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_lock,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_namespace,
@@ -3892,6 +3946,10 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeregistry_matching,
+    [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :uint64
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeregistry_register,
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
@@ -3971,6 +4029,10 @@ module UniFFILib
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_release,
     [:uint64, :int64, RustCallStatus.by_ref],
     :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry,
+    [:uint64, RustCallStatus.by_ref],
+    :int8
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_token,
     [:uint64, RustCallStatus.by_ref],
@@ -4452,6 +4514,10 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id,
     [],
     :uint16
@@ -4501,6 +4567,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_leases,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_lock,
     [],
     :uint16
 
@@ -4636,6 +4706,10 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeregistry_matching,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeregistry_register,
     [],
     :uint16
@@ -4689,6 +4763,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_release,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry,
     [],
     :uint16
 
@@ -12849,6 +12927,17 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_auth,uniffi_clone_handle(),)
     return NativeAuth.uniffi_lift(result)
   end
+  def campaign(call, name, options)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_campaign,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
+  end
+
   def cluster_id()
     result =
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id,uniffi_clone_handle(),)
@@ -12952,6 +13041,18 @@ end
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_leases,uniffi_clone_handle(),call)
+  end
+
+  def lock(call, name, options, caller)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+        caller = ::FolkmootCalls::uniffi_in_range(caller, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_lock,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options),caller)
   end
 
   def namespace(prefix)
@@ -13522,6 +13623,13 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_balancer,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(service),RustBuffer.alloc_from_TypePolicy(policy))
   end
 
+  def matching(filter)
+        filter = filter
+        RustBuffer.check_lower_TypeFilter(filter)
+    result =
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_matching,uniffi_clone_handle(),RustBuffer.alloc_from_TypeFilter(filter))
+    return NativeRegistry.uniffi_lift(result)
+  end
   def register(call, instance, options, check)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -13771,6 +13879,11 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_release,uniffi_clone_handle(),call)
   end
 
+  def should_retry()
+    result =
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry,uniffi_clone_handle(),)
+    return 1 == result
+  end
   def token()
     result =
     ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeheld_token,uniffi_clone_handle(),)

@@ -184,6 +184,27 @@ end
     end
   end
 
+  # The Record type AcquireOptions.
+
+  def self.check_lower_TypeAcquireOptions(v)
+
+    RustBuffer.check_lower_OptionalDuration(v.ttl)
+    RustBuffer.check_lower_OptionalDuration(v.timeout)
+  end
+
+  def self.alloc_from_TypeAcquireOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAcquireOptions(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeAcquireOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeAcquireOptions(stream)
+    end
+  end
+
   # The Record type Alarm.
 
   def self.check_lower_TypeAlarm(v)
@@ -347,6 +368,28 @@ end
     end
   end
 
+  # The Record type Filter.
+
+  def self.check_lower_TypeFilter(v)
+    RustBuffer.check_lower_Optionalstring(v.version)
+    RustBuffer.check_lower_Optionalstring(v.zone)
+    RustBuffer.check_lower_Sequencestring(v.tags)
+    RustBuffer.check_lower_MapStringString(v.attrs)
+  end
+
+  def self.alloc_from_TypeFilter(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeFilter(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeFilter
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeFilter(stream)
+    end
+  end
+
   # The Record type Get.
 
   def self.check_lower_TypeGet(v)
@@ -457,6 +500,7 @@ end
     RustBuffer.check_lower_TypeHealth(v.health)
 
     RustBuffer.check_lower_MapStringString(v.attrs)
+    RustBuffer.check_lower_Sequencestring(v.tags)
 
   end
 
@@ -1284,6 +1328,27 @@ end
     end
   end
 
+  # The Optional<T> type for string.
+
+  def self.check_lower_Optionalstring(v)
+    if !v.nil?
+
+    end
+  end
+
+  def self.alloc_from_Optionalstring(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_Optionalstring
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream)
+    end
+  end
+
   # The Optional<T> type for Duration.
 
   def self.check_lower_OptionalDuration(v)
@@ -1680,6 +1745,16 @@ module RustBufferStreamMixin
     Time.at(seconds, nanoseconds, :nanosecond, in: '+00:00').utc
   end
 
+  # The Record type AcquireOptions.
+
+  def self.read_TypeAcquireOptions(stream)
+    AcquireOptions.new(
+      value: ::FolkmootRecords::RustBufferStreamMixin.read_TypeBytes(stream),
+      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      timeout: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream)
+    )
+  end
+
   # The Record type Alarm.
 
   def self.read_TypeAlarm(stream)
@@ -1760,6 +1835,17 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type Filter.
+
+  def self.read_TypeFilter(stream)
+    Filter.new(
+      version: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      zone: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      tags: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
+      attrs: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream)
+    )
+  end
+
   # The Record type Get.
 
   def self.read_TypeGet(stream)
@@ -1835,6 +1921,7 @@ module RustBufferStreamMixin
       version: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       zone: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       attrs: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
+      tags: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
       incarnation: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       ttl: ::FolkmootRecords::RustBufferStreamMixin.read_u64(stream)
     )
@@ -2433,6 +2520,20 @@ module RustBufferStreamMixin
     end
   end
 
+  # The Optional<T> type for string.
+
+  def self.read_Optionalstring(stream)
+    flag = stream.unpack_from 1, 'c'
+
+    if flag == 0
+      return nil
+    elsif flag == 1
+      return ::FolkmootRecords::RustBufferStreamMixin.read_string(stream)
+    else
+      raise InternalError, 'Unexpected flag byte for Optionalstring'
+    end
+  end
+
   # The Optional<T> type for Duration.
 
   def self.read_OptionalDuration(stream)
@@ -2784,6 +2885,14 @@ module RustBufferBuilderMixin
     builder.pack_into 4, 'L>', nanoseconds
   end
 
+  # The Record type AcquireOptions.
+
+  def self.write_TypeAcquireOptions(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBytes(builder, v.value)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.ttl)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.timeout)
+  end
+
   # The Record type Alarm.
 
   def self.write_TypeAlarm(builder, v)
@@ -2846,6 +2955,15 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_u64(builder, v.cluster_id)
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.revision)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBytes(builder, v.key)
+  end
+
+  # The Record type Filter.
+
+  def self.write_TypeFilter(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.version)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.zone)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.tags)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.attrs)
   end
 
   # The Record type Get.
@@ -2912,6 +3030,7 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.version)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.zone)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.attrs)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.tags)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.incarnation)
     ::FolkmootRecords::RustBufferBuilderMixin.write_u64(builder, v.ttl)
   end
@@ -3378,6 +3497,17 @@ module RustBufferBuilderMixin
     else
       builder.pack_into(1, 'c', 1)
       ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v)
+    end
+  end
+
+  # The Optional<T> type for string.
+
+  def self.write_Optionalstring(builder, v)
+    if v.nil?
+      builder.pack_into(1, 'c', 0)
+    else
+      builder.pack_into(1, 'c', 1)
+      ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v)
     end
   end
 
@@ -6065,6 +6195,32 @@ class MemberStatus
 
 end
 
+  # Record type AcquireOptions
+class AcquireOptions
+  attr_reader :value, :ttl, :timeout
+
+  def initialize(value:, ttl:, timeout:)
+    @value = value
+    @ttl = ttl
+    @timeout = timeout
+  end
+
+  def ==(other)
+    if @value != other.value
+      return false
+    end
+    if @ttl != other.ttl
+      return false
+    end
+    if @timeout != other.timeout
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type ConfigOptions
 class ConfigOptions
   attr_reader :extends, :cache_dir, :initial_timeout, :debounce
@@ -6203,11 +6359,41 @@ class WaiterOptions
 
 end
 
+  # Record type Filter
+class Filter
+  attr_reader :version, :zone, :tags, :attrs
+
+  def initialize(version:, zone:, tags:, attrs:)
+    @version = version
+    @zone = zone
+    @tags = tags
+    @attrs = attrs
+  end
+
+  def ==(other)
+    if @version != other.version
+      return false
+    end
+    if @zone != other.zone
+      return false
+    end
+    if @tags != other.tags
+      return false
+    end
+    if @attrs != other.attrs
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type Instance
 class Instance
-  attr_reader :v, :id, :service, :namespace, :host, :port, :ports, :weight, :health, :version, :zone, :attrs, :incarnation, :ttl
+  attr_reader :v, :id, :service, :namespace, :host, :port, :ports, :weight, :health, :version, :zone, :attrs, :tags, :incarnation, :ttl
 
-  def initialize(v: 1, id:, service:, namespace:, host:, port:, ports:, weight:, health:, version:, zone:, attrs:, incarnation:, ttl:)
+  def initialize(v: 1, id:, service:, namespace:, host:, port:, ports:, weight:, health:, version:, zone:, attrs:, tags:, incarnation:, ttl:)
     @v = v
     @id = id
     @service = service
@@ -6220,6 +6406,7 @@ class Instance
     @version = version
     @zone = zone
     @attrs = attrs
+    @tags = tags
     @incarnation = incarnation
     @ttl = ttl
   end
@@ -6259,6 +6446,9 @@ class Instance
       return false
     end
     if @attrs != other.attrs
+      return false
+    end
+    if @tags != other.tags
       return false
     end
     if @incarnation != other.incarnation

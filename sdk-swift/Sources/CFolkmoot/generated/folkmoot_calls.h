@@ -413,6 +413,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_status(uint64_t ptr, int64_t cal
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_auth(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CAMPAIGN
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CAMPAIGN
+void uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(uint64_t ptr, int64_t call, RustBuffer name, RustBuffer options, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CLUSTER_ID
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CLUSTER_ID
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id(uint64_t ptr, RustCallStatus *_Nonnull out_status
@@ -476,6 +481,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_lease_ttl(uint64_t ptr, int64_t 
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LEASES
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LEASES
 void uniffi_folkmoot_ffi_fn_method_nativeclient_leases(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LOCK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LOCK
+void uniffi_folkmoot_ffi_fn_method_nativeclient_lock(uint64_t ptr, int64_t call, RustBuffer name, RustBuffer options, int64_t caller, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_NAMESPACE
@@ -713,6 +723,11 @@ void uniffi_folkmoot_ffi_fn_free_nativeregistry(uint64_t handle, RustCallStatus 
 void uniffi_folkmoot_ffi_fn_method_nativeregistry_balancer(uint64_t ptr, int64_t call, RustBuffer service, RustBuffer policy, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_MATCHING
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_MATCHING
+uint64_t uniffi_folkmoot_ffi_fn_method_nativeregistry_matching(uint64_t ptr, RustBuffer filter, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_REGISTER
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_REGISTER
 void uniffi_folkmoot_ffi_fn_method_nativeregistry_register(uint64_t ptr, int64_t call, RustBuffer instance, RustBuffer options, RustBuffer check, RustCallStatus *_Nonnull out_status
@@ -811,6 +826,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeheld_proclaim(uint64_t ptr, int64_t cal
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_RELEASE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_RELEASE
 void uniffi_folkmoot_ffi_fn_method_nativeheld_release(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_SHOULD_RETRY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_SHOULD_RETRY
+int8_t uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEHELD_TOKEN
@@ -1451,6 +1471,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_auth(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CAMPAIGN
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CAMPAIGN
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CLUSTER_ID
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CLUSTER_ID
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id(void
@@ -1526,6 +1552,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_lease_ttl(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LEASES
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LEASES
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_leases(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LOCK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LOCK
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_lock(void
 
 );
 #endif
@@ -1727,6 +1759,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_balancer(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_MATCHING
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_MATCHING
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_matching(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_REGISTER
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_REGISTER
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_register(void
@@ -1808,6 +1846,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_proclaim(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_RELEASE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_RELEASE
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_release(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_SHOULD_RETRY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEHELD_SHOULD_RETRY
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry(void
 
 );
 #endif

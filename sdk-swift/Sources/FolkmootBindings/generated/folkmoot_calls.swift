@@ -1249,6 +1249,8 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func auth()  -> NativeAuth
 
+    func campaign(call: Int64, name: String, options: AcquireOptions)
+
     func clusterId()  -> UInt64
 
     func commit(call: Int64, txn: Txn)
@@ -1274,6 +1276,8 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func leaseTtl(call: Int64, id: Int64, keys: Bool)
 
     func leases(call: Int64)
+
+    func lock(call: Int64, name: String, options: AcquireOptions, caller: Int64)
 
     func namespace(prefix: Bytes) throws  -> NativeClient
 
@@ -1487,6 +1491,17 @@ open func auth() -> NativeAuth  {
 })
 }
 
+open func campaign(call: Int64, name: String, options: AcquireOptions)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
 open func clusterId() -> UInt64  {
     return try!  FfiConverterUInt64.lift(try! rustCall() {
         uniffiCallStatus in
@@ -1613,6 +1628,18 @@ open func leases(call: Int64)  {try! rustCall() {
     uniffi_folkmoot_ffi_fn_method_nativeclient_leases(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func lock(call: Int64, name: String, options: AcquireOptions, caller: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_lock(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeAcquireOptions_lower(options),
+        FfiConverterInt64.lower(caller),uniffiCallStatus
     )
 }
 }
@@ -2200,6 +2227,8 @@ public protocol NativeHeldProtocol: AnyObject, Sendable {
      */
     func release(call: Int64)
 
+    func shouldRetry()  -> Bool
+
     func token() throws  -> FencingToken
 
 }
@@ -2326,6 +2355,15 @@ open func release(call: Int64)  {try! rustCall() {
         FfiConverterInt64.lower(call),uniffiCallStatus
     )
 }
+}
+
+open func shouldRetry() -> Bool  {
+    return try!  FfiConverterBool.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
 }
 
 open func token()throws  -> FencingToken  {
@@ -2778,6 +2816,8 @@ public protocol NativeRegistryProtocol: AnyObject, Sendable {
 
     func balancer(call: Int64, service: String, policy: Policy)
 
+    func matching(filter: Filter)  -> NativeRegistry
+
     /**
      * `check` is the id of a callback, which receives `Reply::CheckHealth`.
      */
@@ -2847,6 +2887,16 @@ open func balancer(call: Int64, service: String, policy: Policy)  {try! rustCall
         FfiConverterTypePolicy_lower(policy),uniffiCallStatus
     )
 }
+}
+
+open func matching(filter: Filter) -> NativeRegistry  {
+    return try!  FfiConverterTypeNativeRegistry_lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeregistry_matching(
+            self.uniffiCloneHandle(),
+        FfiConverterTypeFilter_lower(filter),uniffiCallStatus
+    )
+})
 }
 
     /**
@@ -4990,6 +5040,9 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_auth() != 8134) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign() != 1211) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id() != 13210) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -5027,6 +5080,9 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_leases() != 63638) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_lock() != 54027) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace() != 64054) {
@@ -5128,6 +5184,9 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_balancer() != 28853) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_matching() != 32685) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_register() != 45304) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -5168,6 +5227,9 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_release() != 36396) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() != 27366) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_token() != 60168) {

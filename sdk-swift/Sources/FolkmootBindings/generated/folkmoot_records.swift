@@ -663,6 +663,80 @@ fileprivate struct FfiConverterDuration: FfiConverterRustBuffer {
 }
 
 /**
+ * Options of [`Client::lock_with`] and [`Client::lead_with`].
+ */
+public struct AcquireOptions: Equatable, Hashable {
+    /**
+     * The description of a lock's owner, or the value that a leader publishes.
+     */
+    public var value: Bytes
+    /**
+     * How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
+     */
+    public var ttl: TimeInterval?
+    /**
+     * Longest wait for the lock or leadership; unlimited by default.
+     */
+    public var timeout: TimeInterval?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * The description of a lock's owner, or the value that a leader publishes.
+         */value: Bytes,
+        /**
+         * How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
+         */ttl: TimeInterval?,
+        /**
+         * Longest wait for the lock or leadership; unlimited by default.
+         */timeout: TimeInterval?) {
+        self.value = value
+        self.ttl = ttl
+        self.timeout = timeout
+    }
+
+}
+
+#if compiler(>=6)
+extension AcquireOptions: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeAcquireOptions: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> AcquireOptions {
+        return
+            try AcquireOptions(
+                value: FfiConverterTypeBytes.read(from: &buf),
+                ttl: FfiConverterOptionDuration.read(from: &buf),
+                timeout: FfiConverterOptionDuration.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: AcquireOptions, into buf: inout [UInt8]) {
+        FfiConverterTypeBytes.write(value.value, into: &buf)
+        FfiConverterOptionDuration.write(value.ttl, into: &buf)
+        FfiConverterOptionDuration.write(value.timeout, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeAcquireOptions_lift(_ buf: RustBuffer) throws -> AcquireOptions {
+    return try FfiConverterTypeAcquireOptions.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeAcquireOptions_lower(_ value: AcquireOptions) -> RustBuffer {
+    return FfiConverterTypeAcquireOptions.lower(value)
+}
+
+/**
  * An active alarm.
  */
 public struct Alarm: Equatable, Hashable {
@@ -1157,7 +1231,8 @@ public func FfiConverterTypeEvent_lift(_ buf: RustBuffer) throws -> Event {
 /**
  * A number that grows with each holder of a lock or leadership.
  *
- * A resource outside the store can use it to reject requests of former holders.
+ * A resource outside the store can use it to reject requests of former holders. It prints and serializes as its
+ * revision. Tokens of the same cluster are ordered by their revisions.
  */
 public struct FencingToken: Equatable, Hashable {
     /**
@@ -1228,6 +1303,90 @@ public func FfiConverterTypeFencingToken_lift(_ buf: RustBuffer) throws -> Fenci
 #endif
 @Sendable public func FfiConverterTypeFencingToken_lower(_ value: FencingToken) -> RustBuffer {
     return FfiConverterTypeFencingToken.lower(value)
+}
+
+/**
+ * Conditions that an instance must all meet. The default accepts every instance.
+ */
+public struct Filter: Equatable, Hashable {
+    /**
+     * The exact version.
+     */
+    public var version: String?
+    /**
+     * The exact zone.
+     */
+    public var zone: String?
+    /**
+     * Tags that the instance has, among others.
+     */
+    public var tags: [String]
+    /**
+     * Attributes that the instance has, among others.
+     */
+    public var attrs: Attributes
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * The exact version.
+         */version: String?,
+        /**
+         * The exact zone.
+         */zone: String?,
+        /**
+         * Tags that the instance has, among others.
+         */tags: [String],
+        /**
+         * Attributes that the instance has, among others.
+         */attrs: Attributes) {
+        self.version = version
+        self.zone = zone
+        self.tags = tags
+        self.attrs = attrs
+    }
+
+}
+
+#if compiler(>=6)
+extension Filter: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeFilter: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> Filter {
+        return
+            try Filter(
+                version: FfiConverterOptionString.read(from: &buf),
+                zone: FfiConverterOptionString.read(from: &buf),
+                tags: FfiConverterSequenceString.read(from: &buf),
+                attrs: FfiConverterTypeAttributes.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: Filter, into buf: inout [UInt8]) {
+        FfiConverterOptionString.write(value.version, into: &buf)
+        FfiConverterOptionString.write(value.zone, into: &buf)
+        FfiConverterSequenceString.write(value.tags, into: &buf)
+        FfiConverterTypeAttributes.write(value.attrs, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeFilter_lift(_ buf: RustBuffer) throws -> Filter {
+    return try FfiConverterTypeFilter.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeFilter_lower(_ value: Filter) -> RustBuffer {
+    return FfiConverterTypeFilter.lower(value)
 }
 
 /**
@@ -1731,6 +1890,10 @@ public struct Instance: Equatable, Hashable {
      */
     public var attrs: Attributes
     /**
+     * Labels without a value, such as `canary`.
+     */
+    public var tags: [String]
+    /**
      * Id that distinguishes this run of the instance from earlier runs; generated on registration.
      */
     public var incarnation: String
@@ -1779,6 +1942,9 @@ public struct Instance: Equatable, Hashable {
          * Further attributes.
          */attrs: Attributes,
         /**
+         * Labels without a value, such as `canary`.
+         */tags: [String],
+        /**
          * Id that distinguishes this run of the instance from earlier runs; generated on registration.
          */incarnation: String,
         /**
@@ -1796,6 +1962,7 @@ public struct Instance: Equatable, Hashable {
         self.version = version
         self.zone = zone
         self.attrs = attrs
+        self.tags = tags
         self.incarnation = incarnation
         self.ttl = ttl
     }
@@ -1825,6 +1992,7 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
                 version: FfiConverterString.read(from: &buf),
                 zone: FfiConverterString.read(from: &buf),
                 attrs: FfiConverterTypeAttributes.read(from: &buf),
+                tags: FfiConverterSequenceString.read(from: &buf),
                 incarnation: FfiConverterString.read(from: &buf),
                 ttl: FfiConverterUInt64.read(from: &buf)
         )
@@ -1843,6 +2011,7 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
         FfiConverterString.write(value.version, into: &buf)
         FfiConverterString.write(value.zone, into: &buf)
         FfiConverterTypeAttributes.write(value.attrs, into: &buf)
+        FfiConverterSequenceString.write(value.tags, into: &buf)
         FfiConverterString.write(value.incarnation, into: &buf)
         FfiConverterUInt64.write(value.ttl, into: &buf)
     }
@@ -4353,7 +4522,7 @@ public func FfiConverterTypePolicy_lift(_ buf: RustBuffer) throws -> Policy {
 public enum RegistrationEvent: Equatable, Hashable {
 
     /**
-     * The instance was registered again after its session was lost.
+     * The instance was registered after its session was lost, or after a start without the store.
      */
     case reregistered(
         /**
@@ -4801,6 +4970,30 @@ fileprivate struct FfiConverterOptionInt64: FfiConverterRustBuffer {
         switch try readInt(&buf) as Int8 {
         case 0: return nil
         case 1: return try FfiConverterInt64.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterOptionString: FfiConverterRustBuffer {
+    typealias SwiftType = String?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterString.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterString.read(from: &buf)
         default: throw UniffiInternalError.unexpectedOptionalTag
         }
     }

@@ -199,6 +199,56 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.session(call, options), Session::new);
     }
 
+    /** Waits for a lock, without a session. The wait continues through outages of the store. */
+    public Guard lock(String name) {
+        return lock(name, new AcquireOptions());
+    }
+
+    public Guard lock(String name, AcquireOptions options) {
+        return Calls.await(lockAsync(name, options, Thread.currentThread().getId()));
+    }
+
+    public CompletableFuture<Guard> lockAsync(String name) {
+        return lockAsync(name, new AcquireOptions());
+    }
+
+    public CompletableFuture<Guard> lockAsync(String name, AcquireOptions options) {
+        return lockAsync(name, options, 0);
+    }
+
+    /** {@code caller} is as for {@link Mutex#lockAsync(Duration, long)}. */
+    public CompletableFuture<Guard> lockAsync(String name, AcquireOptions options, long caller) {
+        return Calls.start(call -> handle.lock(call, name, options.toNative(), caller), Guard::new);
+    }
+
+    /** Runs the work under a lock. If the lock is lost, interrupts the work and throws the reason. */
+    public <T, E extends Exception> T withLock(String name, Work<Guard, T, E> work) throws E {
+        return withLock(name, new AcquireOptions(), work);
+    }
+
+    public <T, E extends Exception> T withLock(String name, AcquireOptions options, Work<Guard, T, E> work) throws E {
+        return Held.run(lock(name, options), work);
+    }
+
+    /**
+     * Runs the work as the leader of an election, resigns, and returns its result. If the leadership is lost, interrupts
+     * the work, and runs it again when this process is next elected.
+     *
+     * <p>An interrupt that coincides with a loss can be mistaken for it. {@link #close} always ends the call.
+     */
+    public <T, E extends Exception> T lead(String name, Work<Leadership, T, E> work) throws E {
+        return lead(name, new AcquireOptions(), work);
+    }
+
+    public <T, E extends Exception> T lead(String name, AcquireOptions options, Work<Leadership, T, E> work) throws E {
+        return Held.untilDone(() -> Calls.await(campaignAsync(name, options)), work);
+    }
+
+    /** Runs one campaign of {@link #lead}, for asynchronous work. */
+    public CompletableFuture<Leadership> campaignAsync(String name, AcquireOptions options) {
+        return Calls.start(call -> handle.campaign(call, name, options.toNative()), Leadership::new);
+    }
+
     /** Returns the leader of an election. */
     public Optional<Leader> leader(String name) {
         return Calls.await(leaderAsync(name));

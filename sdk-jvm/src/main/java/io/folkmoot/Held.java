@@ -6,6 +6,7 @@ import io.folkmoot.internal.calls.NativeHeld;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
 
 /**
  * A held lock or leadership. It stays held until it is released or its session ends.
@@ -31,8 +32,8 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
     }
 
     /**
-     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
-     * not detect that the holder's key was deleted.
+     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it
+     * detects a deleted key only within scoped work, or while the loss is awaited.
      */
     public void check() {
         Calls.run(handle::check);
@@ -65,6 +66,26 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::leave);
     }
 
+    /** For retry loops: returns whether closing has found the lock or leadership lost, and logs that. */
+    public boolean shouldRetry() {
+        return handle.shouldRetry();
+    }
+
+    /** Runs the work under a resource, and again under a new one after each loss. */
+    static <H extends Held, T, E extends Exception> T untilDone(Supplier<H> acquire, Work<H, T, E> work) throws E {
+        while (true) {
+            H held = acquire.get();
+            try {
+                return run(held, work);
+            } catch (Exception error) {
+                if (error instanceof InterruptedException || Thread.currentThread().isInterrupted()
+                        || !held.shouldRetry()) {
+                    throw error;
+                }
+            }
+        }
+    }
+
     CompletableFuture<Boolean> release() {
         return Calls.start(handle::release);
     }
@@ -77,9 +98,11 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         try (held) {
             Thread worker = Thread.currentThread();
             var isOver = new AtomicBoolean();
+            var wasInterrupted = new AtomicBoolean();
             var lost = held.lostAsync();
             var interrupted = lost.thenAccept(reason -> {
                 if (reason.isPresent() && !isOver.getAndSet(true)) {
+                    wasInterrupted.set(worker.isInterrupted());
                     worker.interrupt();
                 }
             });
@@ -94,6 +117,9 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
                     // Wait for the interrupt before clearing the flag, so that it cannot hit later code.
                     interrupted.join();
                     Thread.interrupted();
+                    if (wasInterrupted.get()) {
+                        worker.interrupt();
+                    }
                     FolkmootException reason = lost.join().orElseThrow();
                     Optional.ofNullable(failure).ifPresent(reason::addSuppressed);
                     throw reason;

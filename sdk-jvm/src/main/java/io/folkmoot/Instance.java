@@ -1,11 +1,13 @@
 package io.folkmoot;
 
+import java.util.List;
 import java.util.Map;
 
 /** A registered instance of a service. {@code incarnation} changes on restart; {@code ttl} is in seconds. */
 public record Instance(
         String id, String service, String namespace, String host, int port, Map<String, Integer> ports, long weight,
-        Health health, String version, String zone, Map<String, String> attrs, String incarnation, long ttl) {
+        Health health, String version, String zone, Map<String, String> attrs, List<String> tags, String incarnation,
+        long ttl) {
     /** Returns {@code host:port}, or the host alone if there is no port. */
     public String addr() {
         return port == 0 ? host : (host.contains(":") ? "[" + host + "]" : host) + ":" + port;

@@ -25,14 +25,15 @@ public final class Mutex {
 
     /** Waits for the lock. After the timeout, leaves the queue and fails with {@code DeadlineExceeded}. */
     public Guard lock(@Nullable Duration timeout) {
-        return Calls.await(start(timeout, Thread.currentThread().getId()));
+        return Calls.await(lockAsync(timeout, Thread.currentThread().getId()));
     }
 
     public CompletableFuture<Guard> lockAsync(@Nullable Duration timeout) {
-        return start(timeout, 0);
+        return lockAsync(timeout, 0);
     }
 
-    private CompletableFuture<Guard> start(@Nullable Duration timeout, long caller) {
+    /** Fails with {@code FailedPrecondition} if the thread or task with the id {@code caller} holds the lock. */
+    public CompletableFuture<Guard> lockAsync(@Nullable Duration timeout, long caller) {
         return Calls.start(call -> handle.lock(call, Checks.duration(timeout, "timeout"), caller), Guard::new);
     }
 

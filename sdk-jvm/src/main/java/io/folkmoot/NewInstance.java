@@ -3,7 +3,9 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.records.RegisterOptions;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Callable;
@@ -13,6 +15,7 @@ public final class NewInstance {
     private final String service, address;
     private final Map<String, Integer> ports = new HashMap<>();
     private final Map<String, String> attrs = new HashMap<>();
+    private final List<String> tags = new ArrayList<>();
     private String id = "", version = "", zone = "";
     private Integer weight;
     private Health status = Health.UP;
@@ -63,6 +66,11 @@ public final class NewInstance {
         return this;
     }
 
+    public NewInstance tag(String tag) {
+        tags.add(tag);
+        return this;
+    }
+
     /** Sets the initial health; {@code UP} by default. */
     public NewInstance status(Health status) {
         this.status = status;
@@ -96,7 +104,7 @@ public final class NewInstance {
     }
 
     io.folkmoot.internal.records.Instance toNative() {
-        return Records.instance(service, address, id, ports, weight, status, version, zone, Map.copyOf(attrs));
+        return Records.instance(service, address, id, ports, weight, status, version, zone, Map.copyOf(attrs), tags);
     }
 
     RegisterOptions options() {

@@ -42,6 +42,11 @@ public final class Registry {
         }
     }
 
+    /** Returns a registry whose {@code resolve}, {@code subscribe} and {@code balancer} find only such instances. */
+    public Registry matching(Filter filter) {
+        return new Registry(handle.matching(filter.toNative()));
+    }
+
     /** Returns the current instances of a service. */
     public List<Instance> resolve(String service) {
         return Calls.await(resolveAsync(service));

@@ -31,6 +31,7 @@ import java.nio.charset.CodingErrorAction
 import java.util.concurrent.atomic.AtomicLong
 import java.util.concurrent.ConcurrentHashMap
 import io.folkmoot.internal.records.Access
+import io.folkmoot.internal.records.AcquireOptions
 import io.folkmoot.internal.records.Alarm
 import io.folkmoot.internal.records.Bytes
 import io.folkmoot.internal.records.ConfigOptions
@@ -39,6 +40,7 @@ import io.folkmoot.internal.records.Delete
 import io.folkmoot.internal.records.DeleteResponse
 import io.folkmoot.internal.records.FencingToken
 import io.folkmoot.internal.records.FfiConverterTypeAccess
+import io.folkmoot.internal.records.FfiConverterTypeAcquireOptions
 import io.folkmoot.internal.records.FfiConverterTypeAlarm
 import io.folkmoot.internal.records.FfiConverterTypeBytes
 import io.folkmoot.internal.records.FfiConverterTypeConfigOptions
@@ -46,6 +48,7 @@ import io.folkmoot.internal.records.FfiConverterTypeContender
 import io.folkmoot.internal.records.FfiConverterTypeDelete
 import io.folkmoot.internal.records.FfiConverterTypeDeleteResponse
 import io.folkmoot.internal.records.FfiConverterTypeFencingToken
+import io.folkmoot.internal.records.FfiConverterTypeFilter
 import io.folkmoot.internal.records.FfiConverterTypeGet
 import io.folkmoot.internal.records.FfiConverterTypeGetResponse
 import io.folkmoot.internal.records.FfiConverterTypeHashKv
@@ -74,6 +77,7 @@ import io.folkmoot.internal.records.FfiConverterTypeTxnResponse
 import io.folkmoot.internal.records.FfiConverterTypeWaiterOptions
 import io.folkmoot.internal.records.FfiConverterTypeWatchBatch
 import io.folkmoot.internal.records.FfiConverterTypeWatchOptions
+import io.folkmoot.internal.records.Filter
 import io.folkmoot.internal.records.Get
 import io.folkmoot.internal.records.GetResponse
 import io.folkmoot.internal.records.HashKv
@@ -104,6 +108,7 @@ import io.folkmoot.internal.records.WatchBatch
 import io.folkmoot.internal.records.WatchOptions
 import java.util.concurrent.atomic.AtomicBoolean
 import io.folkmoot.internal.records.RustBuffer as RustBufferAccess
+import io.folkmoot.internal.records.RustBuffer as RustBufferAcquireOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferAlarm
 import io.folkmoot.internal.records.RustBuffer as RustBufferBytes
 import io.folkmoot.internal.records.RustBuffer as RustBufferConfigOptions
@@ -111,6 +116,7 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferContender
 import io.folkmoot.internal.records.RustBuffer as RustBufferDelete
 import io.folkmoot.internal.records.RustBuffer as RustBufferDeleteResponse
 import io.folkmoot.internal.records.RustBuffer as RustBufferFencingToken
+import io.folkmoot.internal.records.RustBuffer as RustBufferFilter
 import io.folkmoot.internal.records.RustBuffer as RustBufferGet
 import io.folkmoot.internal.records.RustBuffer as RustBufferGetResponse
 import io.folkmoot.internal.records.RustBuffer as RustBufferHashKv
@@ -913,6 +919,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_auth(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_commit(
@@ -938,6 +946,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_lease_ttl(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_leases(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_lock(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace(
     ): Int
@@ -1005,6 +1015,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_balancer(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_matching(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_register(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_resolve(
@@ -1032,6 +1044,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_proclaim(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_release(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_token(
     ): Int
@@ -1161,6 +1175,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_auth(`ptr`: Long,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_cluster_id(`ptr`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_commit(`ptr`: Long,`call`: Long,`txn`: RustBufferTxn.ByValue,uniffi_out_err: Pointer,
@@ -1186,6 +1202,8 @@ internal object UniffiLib {
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_lease_ttl(`ptr`: Long,`call`: Long,`id`: Long,`keys`: Byte,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_leases(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_lock(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,`caller`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_namespace(`ptr`: Long,`prefix`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
     ): Long
@@ -1281,6 +1299,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_balancer(`ptr`: Long,`call`: Long,`service`: RustBuffer.ByValue,`policy`: RustBufferPolicy.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_matching(`ptr`: Long,`filter`: RustBufferFilter.ByValue,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_register(`ptr`: Long,`call`: Long,`instance`: RustBufferInstance.ByValue,`options`: RustBufferRegisterOptions.ByValue,`check`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_resolve(`ptr`: Long,`call`: Long,`service`: RustBuffer.ByValue,uniffi_out_err: Pointer,
@@ -1321,6 +1341,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_release(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Byte
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_token(`ptr`: Long,uniffi_out_err: Pointer,
     ): RustBufferFencingToken.ByValue
     external fun uniffi_folkmoot_ffi_fn_clone_nativemutex(`handle`: Long,uniffi_out_err: Pointer,
@@ -1611,6 +1633,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_auth() and 0xFFFF) != 8134) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_campaign() and 0xFFFF) != 1211) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_cluster_id() and 0xFFFF) != 13210) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1648,6 +1673,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_leases() and 0xFFFF) != 63638) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_lock() and 0xFFFF) != 54027) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace() and 0xFFFF) != 64054) {
@@ -1749,6 +1777,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_balancer() and 0xFFFF) != 28853) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_matching() and 0xFFFF) != 32685) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_register() and 0xFFFF) != 45304) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1789,6 +1820,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_release() and 0xFFFF) != 36396) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_should_retry() and 0xFFFF) != 27366) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_token() and 0xFFFF) != 60168) {
@@ -3385,6 +3419,8 @@ public interface NativeClientInterface {
 
     fun `auth`(): NativeAuth
 
+    fun `campaign`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+
     fun `clusterId`(): kotlin.ULong
 
     fun `commit`(`call`: kotlin.Long, `txn`: Txn)
@@ -3410,6 +3446,8 @@ public interface NativeClientInterface {
     fun `leaseTtl`(`call`: kotlin.Long, `id`: kotlin.Long, `keys`: kotlin.Boolean)
 
     fun `leases`(`call`: kotlin.Long)
+
+    fun `lock`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions, `caller`: kotlin.Long)
 
     fun `namespace`(`prefix`: Bytes): NativeClient
 
@@ -3707,6 +3745,19 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
     )
     }
 
+    override fun `campaign`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_campaign(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+}
+    }
+
     override fun `clusterId`(): kotlin.ULong {
             return FfiConverterULong.lift(
     callWithHandle {
@@ -3863,6 +3914,20 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
         it,
 
         FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    override fun `lock`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions, `caller`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_lock(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeAcquireOptions.lower(`options`),
+        FfiConverterLong.lower(`caller`),_status)
 }
     }
 
@@ -4998,6 +5063,8 @@ public interface NativeHeldInterface {
      */
     fun `release`(`call`: kotlin.Long)
 
+    fun `shouldRetry`(): kotlin.Boolean
+
     fun `token`(): FencingToken
 
     companion object
@@ -5193,6 +5260,18 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
 
         FfiConverterLong.lower(`call`),_status)
 }
+    }
+
+    override fun `shouldRetry`(): kotlin.Boolean {
+            return FfiConverterBoolean.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_should_retry(
+        it,
+        _status)
+}
+    }
+    )
     }
 
     @Throws(CallException::class)override fun `token`(): FencingToken {
@@ -6177,6 +6256,8 @@ public interface NativeRegistryInterface {
 
     fun `balancer`(`call`: kotlin.Long, `service`: kotlin.String, `policy`: Policy)
 
+    fun `matching`(`filter`: Filter): NativeRegistry
+
     /**
      * `check` is the id of a callback, which receives `Reply::CheckHealth`.
      */
@@ -6306,6 +6387,19 @@ open class NativeRegistry: Disposable, AutoCloseable, NativeRegistryInterface
         FfiConverterString.lower(`service`),
         FfiConverterTypePolicy.lower(`policy`),_status)
 }
+    }
+
+    override fun `matching`(`filter`: Filter): NativeRegistry {
+            return FfiConverterTypeNativeRegistry.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeregistry_matching(
+        it,
+
+        FfiConverterTypeFilter.lower(`filter`),_status)
+}
+    }
+    )
     }
 
     /**

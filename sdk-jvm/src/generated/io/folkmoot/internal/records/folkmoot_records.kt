@@ -1192,6 +1192,55 @@ public object FfiConverterDuration: FfiConverterRustBuffer<java.time.Duration> {
 }
 
 /**
+ * Options of [`Client::lock_with`] and [`Client::lead_with`].
+ */
+data class AcquireOptions (
+    /**
+     * The description of a lock's owner, or the value that a leader publishes.
+     */
+    val `value`: Bytes
+    ,
+    /**
+     * How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
+     */
+    val `ttl`: java.time.Duration?
+    ,
+    /**
+     * Longest wait for the lock or leadership; unlimited by default.
+     */
+    val `timeout`: java.time.Duration?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeAcquireOptions: FfiConverterRustBuffer<AcquireOptions> {
+    override fun read(buf: ByteBuffer): AcquireOptions {
+        return AcquireOptions(
+            FfiConverterTypeBytes.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: AcquireOptions) = (
+            FfiConverterTypeBytes.allocationSize(value.`value`) +
+            FfiConverterOptionalDuration.allocationSize(value.`ttl`) +
+            FfiConverterOptionalDuration.allocationSize(value.`timeout`)
+    )
+
+    override fun write(value: AcquireOptions, buf: ByteBuffer) {
+            FfiConverterTypeBytes.write(value.`value`, buf)
+            FfiConverterOptionalDuration.write(value.`ttl`, buf)
+            FfiConverterOptionalDuration.write(value.`timeout`, buf)
+    }
+}
+
+/**
  * An active alarm.
  */
 data class Alarm (
@@ -1525,7 +1574,8 @@ public object FfiConverterTypeEvent: FfiConverterRustBuffer<Event> {
 /**
  * A number that grows with each holder of a lock or leadership.
  *
- * A resource outside the store can use it to reject requests of former holders.
+ * A resource outside the store can use it to reject requests of former holders. It prints and serializes as its
+ * revision. Tokens of the same cluster are ordered by their revisions.
  */
 data class FencingToken (
     /**
@@ -1570,6 +1620,63 @@ public object FfiConverterTypeFencingToken: FfiConverterRustBuffer<FencingToken>
             FfiConverterULong.write(value.`clusterId`, buf)
             FfiConverterLong.write(value.`revision`, buf)
             FfiConverterTypeBytes.write(value.`key`, buf)
+    }
+}
+
+/**
+ * Conditions that an instance must all meet. The default accepts every instance.
+ */
+data class Filter (
+    /**
+     * The exact version.
+     */
+    val `version`: kotlin.String?
+    ,
+    /**
+     * The exact zone.
+     */
+    val `zone`: kotlin.String?
+    ,
+    /**
+     * Tags that the instance has, among others.
+     */
+    val `tags`: List<kotlin.String>
+    ,
+    /**
+     * Attributes that the instance has, among others.
+     */
+    val `attrs`: Attributes
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeFilter: FfiConverterRustBuffer<Filter> {
+    override fun read(buf: ByteBuffer): Filter {
+        return Filter(
+            FfiConverterOptionalString.read(buf),
+            FfiConverterOptionalString.read(buf),
+            FfiConverterSequenceString.read(buf),
+            FfiConverterTypeAttributes.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: Filter) = (
+            FfiConverterOptionalString.allocationSize(value.`version`) +
+            FfiConverterOptionalString.allocationSize(value.`zone`) +
+            FfiConverterSequenceString.allocationSize(value.`tags`) +
+            FfiConverterTypeAttributes.allocationSize(value.`attrs`)
+    )
+
+    override fun write(value: Filter, buf: ByteBuffer) {
+            FfiConverterOptionalString.write(value.`version`, buf)
+            FfiConverterOptionalString.write(value.`zone`, buf)
+            FfiConverterSequenceString.write(value.`tags`, buf)
+            FfiConverterTypeAttributes.write(value.`attrs`, buf)
     }
 }
 
@@ -1949,6 +2056,11 @@ data class Instance (
     val `attrs`: Attributes
     ,
     /**
+     * Labels without a value, such as `canary`.
+     */
+    val `tags`: List<kotlin.String>
+    ,
+    /**
      * Id that distinguishes this run of the instance from earlier runs; generated on registration.
      */
     val `incarnation`: kotlin.String
@@ -1981,6 +2093,7 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterString.read(buf),
             FfiConverterString.read(buf),
             FfiConverterTypeAttributes.read(buf),
+            FfiConverterSequenceString.read(buf),
             FfiConverterString.read(buf),
             FfiConverterULong.read(buf),
         )
@@ -1999,6 +2112,7 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterString.allocationSize(value.`version`) +
             FfiConverterString.allocationSize(value.`zone`) +
             FfiConverterTypeAttributes.allocationSize(value.`attrs`) +
+            FfiConverterSequenceString.allocationSize(value.`tags`) +
             FfiConverterString.allocationSize(value.`incarnation`) +
             FfiConverterULong.allocationSize(value.`ttl`)
     )
@@ -2016,6 +2130,7 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterString.write(value.`version`, buf)
             FfiConverterString.write(value.`zone`, buf)
             FfiConverterTypeAttributes.write(value.`attrs`, buf)
+            FfiConverterSequenceString.write(value.`tags`, buf)
             FfiConverterString.write(value.`incarnation`, buf)
             FfiConverterULong.write(value.`ttl`, buf)
     }
@@ -3888,7 +4003,7 @@ public object FfiConverterTypePolicy: FfiConverterRustBuffer<Policy> {
 sealed class RegistrationEvent {
 
     /**
-     * The instance was registered again after its session was lost.
+     * The instance was registered after its session was lost, or after a start without the store.
      */
     data class Reregistered(
         /**
@@ -4320,6 +4435,35 @@ public object FfiConverterOptionalLong: FfiConverterRustBuffer<kotlin.Long?> {
         } else {
             buf.put(1)
             FfiConverterLong.write(value, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterOptionalString: FfiConverterRustBuffer<kotlin.String?> {
+    override fun read(buf: ByteBuffer): kotlin.String? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterString.read(buf)
+    }
+
+    override fun allocationSize(value: kotlin.String?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterString.allocationSize(value)
+        }
+    }
+
+    override fun write(value: kotlin.String?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterString.write(value, buf)
         }
     }
 }

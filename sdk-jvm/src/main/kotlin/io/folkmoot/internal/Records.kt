@@ -119,7 +119,7 @@ private fun of(it: RawLeaderEvent): LeaderEvent = when (it) {
 internal fun of(instance: RawInstance) = with(instance) {
     Instance(
         id, service, namespace, host, port.toInt(), ports.mapValues { it.value.toInt() }, weight.toLong(),
-        Health.valueOf(health.name), version, zone, attrs, incarnation, ttl.toLong(),
+        Health.valueOf(health.name), version, zone, attrs, tags, incarnation, ttl.toLong(),
     )
 }
 
@@ -151,12 +151,12 @@ internal fun toNative(access: Access) = RawAccess.valueOf(access.name)
 
 internal fun instance(
     service: String, address: String, id: String, ports: Map<String, Int>, weight: Int?, status: Health,
-    version: String, zone: String, attrs: Map<String, String>,
+    version: String, zone: String, attrs: Map<String, String>, tags: List<String>,
 ): RawInstance {
     val defaults = newInstance(service, address)
     return defaults.copy(
         id = id, ports = ports.mapValues { it.value.toUShort() }, weight = weight?.toUInt() ?: defaults.weight,
-        health = toNative(status), version = version, zone = zone, attrs = attrs,
+        health = toNative(status), version = version, zone = zone, attrs = attrs, tags = tags.toList(),
     )
 }
 

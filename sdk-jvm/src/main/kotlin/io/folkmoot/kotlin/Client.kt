@@ -1,5 +1,6 @@
 package io.folkmoot.kotlin
 
+import io.folkmoot.AcquireOptions
 import io.folkmoot.Alarm
 import io.folkmoot.Bytes
 import io.folkmoot.Compare
@@ -133,6 +134,31 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      */
     public suspend fun session(ttl: Duration? = null, allowShortTtl: Boolean = false): Session =
         Session(java.sessionAsync(ttl?.toJavaDuration(), allowShortTtl).await { it.closeAsync() })
+
+    /**
+     * Waits for a lock, without a session. The wait continues through outages of the store, for at most [timeout]. The
+     * lock survives [ttl] without contact with the store; 15 s by default.
+     */
+    public suspend fun lock(name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = ""): Guard {
+        val options = AcquireOptions().value(owner).ttl(ttl?.toJavaDuration()).timeout(timeout?.toJavaDuration())
+        return Guard(java.lockAsync(name, options, callerOf(name)).await { it.unlockAsync() })
+    }
+
+    /** Runs [block] under [lock]. If the lock is lost, cancels the block and throws the reason. */
+    public suspend fun <T> withLock(
+        name: String, timeout: Duration? = null, ttl: Duration? = null, block: suspend (Guard) -> T,
+    ): T = scoped(name, { lock(name, timeout, ttl) }, block)
+
+    /**
+     * Runs [block] as the leader of an election, resigns, and returns its result. If the leadership is lost, cancels the
+     * block, and runs it again when this process is next elected.
+     */
+    public suspend fun <T> lead(
+        name: String, value: String = "", ttl: Duration? = null, block: suspend (Leadership) -> T,
+    ): T {
+        val options = AcquireOptions().value(value).ttl(ttl?.toJavaDuration())
+        return untilDone({ Leadership(java.campaignAsync(name, options).await { it.resignAsync() }) }, block)
+    }
 
     /** Returns the leader of an election. */
     public suspend fun leader(name: String): Leader? = java.leaderAsync(name).await().getOrNull()

@@ -13,14 +13,26 @@ import kotlinx.coroutines.flow.filterIsInstance
 import kotlinx.coroutines.flow.flow
 import kotlinx.serialization.DeserializationStrategy
 import kotlinx.serialization.SerializationException
+import kotlinx.serialization.descriptors.SerialDescriptor
+import kotlinx.serialization.descriptors.StructureKind
+import kotlinx.serialization.descriptors.elementNames
 import kotlinx.serialization.json.Json
+import kotlinx.serialization.json.jsonObject
 import kotlinx.serialization.serializer
 
 // Unknown items are no error: a publisher may add one before every reader has a field for it.
 private val json = Json { ignoreUnknownKeys = true }
 
+private fun warnOfUnused(model: SerialDescriptor, text: String) {
+    val unused = json.parseToJsonElement(text).jsonObject.keys - model.elementNames.toSet()
+    if (model.kind == StructureKind.CLASS && unused.isNotEmpty()) {
+        val fact = "the model has no field for these items; to put a file at the root, name it _ as in _.yaml"
+        System.getLogger("io.folkmoot").log(System.Logger.Level.WARNING, "$fact unused=${unused.joinToString(",")}")
+    }
+}
+
 private fun <T> decode(deserializer: DeserializationStrategy<T>, text: String): T = try {
-    json.decodeFromString(deserializer, text)
+    json.decodeFromString(deserializer, text).also { warnOfUnused(deserializer.descriptor, text) }
 } catch (error: SerializationException) {
     // The further lines quote the input. The native client expects the path in its own form.
     val fault = error.message.orEmpty().lineSequence().first()

@@ -1,5 +1,6 @@
 package io.folkmoot.kotlin
 
+import io.folkmoot.Filter
 import io.folkmoot.Health
 import io.folkmoot.Instance
 import io.folkmoot.NewInstance
@@ -27,6 +28,7 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         version: String = "",
         ports: Map<String, Int> = emptyMap(),
         attrs: Map<String, String> = emptyMap(),
+        tags: List<String> = emptyList(),
         status: Health = Health.UP,
         ttl: Duration? = null,
         onConflict: OnConflict = OnConflict.FAIL,
@@ -38,10 +40,24 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         weight?.let(instance::weight)
         ports.forEach(instance::portNamed)
         attrs.forEach(instance::attr)
+        tags.forEach(instance::tag)
         drain?.let { instance.drain(it.toJavaDuration()) }
         // Blocking is safe here, because each check runs on its own thread.
         health?.let { check -> instance.health { runBlocking { check() } } }
         return Registration(java.registerAsync(instance).await { it.deregisterAsync() })
+    }
+
+    /** Returns a registry whose [resolve], [subscribe] and [balancer] find only such instances. */
+    public fun matching(
+        version: String? = null,
+        zone: String? = null,
+        tags: List<String> = emptyList(),
+        attrs: Map<String, String> = emptyMap(),
+    ): Registry {
+        val filter = Filter().version(version).zone(zone)
+        tags.forEach(filter::tag)
+        attrs.forEach(filter::attr)
+        return Registry(java.matching(filter))
     }
 
     /** Returns the current instances of a service. */

@@ -7,12 +7,18 @@ import io.folkmoot.FolkmootException
 import io.folkmoot.Leader
 import io.folkmoot.LeaderEvent
 import io.folkmoot.SessionState
+import java.util.concurrent.atomic.AtomicLong
+import kotlin.coroutines.AbstractCoroutineContextElement
+import kotlin.coroutines.CoroutineContext
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.Duration
 import kotlin.time.toJavaDuration
 import kotlin.time.toKotlinDuration
 import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.ensureActive
 import kotlinx.coroutines.launch
+import kotlinx.coroutines.withContext
 
 /**
  * A lease that native threads keep alive, even while all dispatchers are busy.
@@ -46,7 +52,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
      * @param lockDelay extra wait after the previous holder has lost its session
      */
     public fun mutex(name: String, owner: String = "", lockDelay: Duration = Duration.ZERO): Mutex =
-        Mutex(java.mutex(name, owner, lockDelay.toJavaDuration()))
+        Mutex(java.mutex(name, owner, lockDelay.toJavaDuration()), name)
 
     public fun election(name: String): Election = Election(java.election(name))
 
@@ -73,10 +79,12 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
     public val key: Bytes get() = java.key()
 
     /**
-     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it does
-     * not detect that the holder's key was deleted.
+     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it
+     * detects a deleted key only within scoped work, or while the loss is awaited.
      */
     public fun check(): Unit = java.check()
+
+    internal fun shouldRetry() = java.shouldRetry()
 
     /** Returns a transaction that the store rejects once the lock or leadership is lost. */
     public fun txn(): Txn = Txn(java.txn())
@@ -90,6 +98,33 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
      */
     override suspend fun close() {
         java.closeAsync().await()
+    }
+}
+
+/** Identifies the enclosing `withLock` calls, by the name of their lock. Ids are negative, unlike those of threads. */
+private class Callers(val ids: Map<String, Long>) : AbstractCoroutineContextElement(Callers) {
+    companion object : CoroutineContext.Key<Callers> {
+        val last = AtomicLong()
+    }
+}
+
+internal suspend fun callerOf(name: String): Long = currentCoroutineContext()[Callers]?.ids?.get(name) ?: 0
+
+internal suspend fun <T> scoped(name: String, lock: suspend () -> Guard, block: suspend (Guard) -> T): T {
+    val ids = mapOf(name to Callers.last.decrementAndGet()) + currentCoroutineContext()[Callers]?.ids.orEmpty()
+    return withContext(Callers(ids)) { lock().runUntilLost(block) }
+}
+
+/** Runs [block] under a resource, and again under a new one after each loss. */
+internal suspend fun <H : Held, T> untilDone(acquire: suspend () -> H, block: suspend (H) -> T): T {
+    while (true) {
+        val held = acquire()
+        try {
+            return held.runUntilLost(block)
+        } catch (error: Exception) {
+            currentCoroutineContext().ensureActive()
+            if (!held.shouldRetry()) throw error
+        }
     }
 }
 
@@ -121,10 +156,10 @@ public class Leadership internal constructor(private val java: io.folkmoot.Leade
 }
 
 /** A distributed lock. It is granted in request order, and is not reentrant. */
-public class Mutex internal constructor(private val java: io.folkmoot.Mutex) {
+public class Mutex internal constructor(private val java: io.folkmoot.Mutex, private val name: String) {
     /** Runs [block] under the lock. If the lock is lost, cancels the block and throws the reason. */
     public suspend fun <T> withLock(timeout: Duration? = null, block: suspend (Guard) -> T): T =
-        lock(timeout).runUntilLost(block)
+        scoped(name, { lock(timeout) }, block)
 
     /**
      * Waits for the lock. After [timeout], leaves the queue and fails with `DeadlineExceeded`.
@@ -132,7 +167,7 @@ public class Mutex internal constructor(private val java: io.folkmoot.Mutex) {
      * Prefer [timeout] to `withTimeout`, which can time out just after the lock was acquired and discard the guard.
      */
     public suspend fun lock(timeout: Duration? = null): Guard =
-        Guard(java.lockAsync(timeout?.toJavaDuration()).await { it.unlockAsync() })
+        Guard(java.lockAsync(timeout?.toJavaDuration(), callerOf(name)).await { it.unlockAsync() })
 
     /** Acquires the lock if it has no holder and no waiter, and otherwise fails with `WouldBlock`. */
     public suspend fun tryLock(): Guard = Guard(java.tryLockAsync().await { it.unlockAsync() })

@@ -54,6 +54,16 @@ public record Args(JsonObject json) {
         return list(name).stream().map(JsonElement::getAsString).toList();
     }
 
+    public Duration timeout() {
+        return has("timeout") ? seconds("timeout", 0) : null;
+    }
+
+    public Map<String, String> attrs() {
+        var attrs = new HashMap<String, String>();
+        object("attrs").json.asMap().forEach((name, value) -> attrs.put(name, value.getAsString()));
+        return attrs;
+    }
+
     public long lease() {
         return Long.parseUnsignedLong("0" + text("lease"), 16);
     }

@@ -48,6 +48,9 @@ public final class JavaActor {
             case "session.lost" -> session.lost();
             case "session.lease" -> Map.of("id", Long.toHexString(session.lease()));
             case "mutex.lock" -> keep(save, mutex(a).lock()).token();
+            case "client.lock" -> keep(save, client.lock(name, new AcquireOptions().timeout(a.timeout()))).token();
+            case "client.with_lock" -> client.withLock(name, held -> a.flag("nested") ? client.lock(name) : work(a, held));
+            case "client.lead" -> client.lead(name, new AcquireOptions().value(a.text("value")), held -> work(a, held));
             case "mutex.try_lock" -> keep(save, mutex(a).tryLock()).token();
             case "mutex.unlock" -> Map.of("held", ((Guard) handle).unlock());
             case "mutex.contenders" -> mutex(a).contenders();
@@ -111,7 +114,11 @@ public final class JavaActor {
     }
 
     private Registry registry(Args a) {
-        return client.registry(a.text("namespace"), a.text("zone"));
+        Args wanted = a.object("filter");
+        var filter = new Filter().version(wanted.textOrNull("version")).zone(wanted.textOrNull("zone"));
+        wanted.texts("tags").forEach(filter::tag);
+        wanted.attrs().forEach(filter::attr);
+        return client.registry(a.text("namespace"), a.text("zone")).matching(filter);
     }
 
     private Config config(Args a) {
@@ -143,6 +150,7 @@ public final class JavaActor {
     private Object register(Args a, String save) {
         var instance = NewInstance.of(a.text("service"), a.text("addr")).id(a.text("id")).zone(a.text("zone"))
                 .ttl(a.seconds("ttl", 15)).onConflict(a.choice("on_conflict", OnConflict.FAIL));
+        a.texts("tags").forEach(instance::tag);
         var registration = registry(a).register(a.has("weight") ? instance.weight((int) a.number("weight")) : instance);
         streams.put(save, keep(save, registration).events());
         return Map.of("id", registration.id());

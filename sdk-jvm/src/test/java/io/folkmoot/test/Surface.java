@@ -12,7 +12,8 @@ public final class Surface {
     private static final Set<String> IMPLIED = Set.of("equals", "hashCode", "toString", "values", "valueOf");
     /** Classes that Kotlin replaces with named arguments, lambdas and flows. */
     private static final Set<String> JAVA_ONLY =
-            Set.of("ClientBuilder", "ConfigBuilder", "NewInstance", "EventStream", "Decoder", "Work");
+            Set.of("ClientBuilder", "ConfigBuilder", "NewInstance", "EventStream", "Decoder", "Work", "Filter",
+                    "AcquireOptions");
 
     private final Map<String, Set<String>> names = new TreeMap<>();
 
@@ -62,7 +63,7 @@ public final class Surface {
                 Set<String> parameters = add(name + "." + sourceName(method));
                 Arrays.stream(method.getParameters()).forEach(parameter -> parameters.add(parameter.getName()));
                 // Options are methods of the types that a method takes or returns.
-                Pattern.compile("io\\.folkmoot\\.(Get|Put|Delete|Watch|NewInstance|\\w+Builder)\\b")
+                Pattern.compile("io\\.folkmoot\\.(Get|Put|Delete|Watch|NewInstance|Filter|AcquireOptions|\\w+Builder)\\b")
                         .matcher(method.toGenericString()).results().forEach(found -> parameters.add(found.group(1)));
             }
         }

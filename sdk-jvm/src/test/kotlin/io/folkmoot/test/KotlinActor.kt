@@ -38,7 +38,10 @@ object KotlinActor {
         suspend fun follow(events: Events<*>) = streams.set(save, events.open())
         fun mutex() = session.mutex(a.text("name"), a.text("owner"), a.time("lock_delay"))
         fun election() = session.election(a.text("name"))
-        fun registry() = client.registry(a.text("namespace"), a.text("zone"))
+        fun registry() = with(a.`object`("filter")) {
+            client.registry(a.text("namespace"), a.text("zone"))
+                .matching(textOrNull("version"), textOrNull("zone"), texts("tags"), attrs())
+        }
         fun config() = client.config(a.text("namespace"))
         return when (op) {
             "hello" -> hello(a)
@@ -59,6 +62,10 @@ object KotlinActor {
             "session.lease" -> mapOf("id" to session.lease.toULong().toString(16))
             "session.states" -> follow(session.states())
             "mutex.lock" -> keep(mutex().lock()).token
+            "client.lock" -> keep(client.lock(a.text("name"), a.timeout()?.toKotlinDuration())).token
+            "client.with_lock" ->
+                client.withLock(a.text("name")) { if (a.flag("nested")) client.lock(a.text("name")) else work(a, it) }
+            "client.lead" -> client.lead(a.text("name"), a.text("value")) { work(a, it) }
             "mutex.try_lock" -> keep(mutex().tryLock()).token
             "mutex.unlock" -> mapOf("held" to a.handle<Guard>().unlock())
             "mutex.contenders" -> mutex().contenders()
@@ -77,7 +84,7 @@ object KotlinActor {
             "registry.register" -> {
                 val registration = registry().register(
                     a.text("service"), a.text("addr"), a.text("id"), a.numberOrNull("weight")?.toInt(), a.text("zone"),
-                    ttl = a.time("ttl", 15.0), onConflict = a.choice("on_conflict", OnConflict.FAIL),
+                    tags = a.texts("tags"), ttl = a.time("ttl", 15.0), onConflict = a.choice("on_conflict", OnConflict.FAIL),
                 )
                 follow(keep(registration).events())
                 mapOf("id" to registration.id)
