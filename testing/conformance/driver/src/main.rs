@@ -30,7 +30,7 @@ const REASON_MAX: usize = 4000;
 #[derive(Parser)]
 #[command(version, about = "Run the conformance scenarios with the SDKs as actors")]
 struct Flags {
-    /// Directory with schema.json, scenarios/ and must-fail/.
+    /// Directory with schema.yaml, scenarios/ and must-fail/.
     #[arg(long, default_value = "testing/conformance")]
     folder: PathBuf,
     /// Language and command of its actors, e.g. python="python3 conformance/actor.py"; may be repeated,
@@ -104,10 +104,7 @@ fn invert_if_expected_to_fail(scenario: &Scenario, result: Verdict) -> Verdict {
 }
 
 async fn run(flags: &Flags) -> Result<bool, String> {
-    let schema = std::fs::read_to_string(flags.folder.join("schema.json"));
-    let schema =
-        schema.map_err(|error| format!("{error} file=schema.json folder={}", flags.folder.display()))?;
-    let schema: Value = serde_json::from_str(&schema).map_err(|error| error.to_string())?;
+    let schema = scenario::schema(&flags.folder.join("schema.yaml"))?;
     let mut scenarios = scenario::load(&flags.folder.join("scenarios"), &schema)?;
     scenarios.extend(scenario::load(&flags.folder.join("must-fail"), &schema)?);
     let wanted = |scenario: &Scenario| {

@@ -75,7 +75,9 @@ fn special(how: &str, with: &Value, value: &Value) -> Option<bool> {
         "$gt" => numbers().is_some_and(|(value, with)| value > with),
         "$lt" => numbers().is_some_and(|(value, with)| value < with),
         "$len" => items.map(Vec::len) == with.as_u64().map(|len| len as usize),
-        "$has" => has(with),
+        "$has" => {
+            has(with) || value.as_str().zip(with.as_str()).is_some_and(|(text, part)| text.contains(part))
+        }
         "$has_all" => with.as_array().is_some_and(|all| all.iter().all(has)),
         "$in" => with.as_array().is_some_and(|any| any.iter().any(|one| mismatch(one, value).is_none())),
         "$prefix" => value.as_str().zip(with.as_str()).is_some_and(|(value, with)| value.starts_with(with)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// A conformance scenario.
 #[derive(Clone, Debug, Deserialize)]
@@ -161,6 +161,32 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Reads the schema, and adds a rule for each operation in its table `arguments`.
+pub fn schema(path: &Path) -> Result<Value, String> {
+    let place = |error: &dyn std::fmt::Display| format!("{error} file={}", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| place(&error))?;
+    let mut schema: Value = read_yaml(&text).map_err(|error| place(&error))?;
+    let steps: BTreeMap<String, BTreeMap<String, BTreeMap<String, String>>> =
+        serde_json::from_value(schema["arguments"].take()).map_err(|error| place(&error))?;
+    for (step, operations) in steps {
+        let rules = operations.iter().map(|(operation, arguments)| {
+            let reference = |kind: &str| json!({"$ref": format!("#/$defs/{}", kind.trim_end_matches('!'))});
+            let types: Value = arguments.iter().map(|(name, kind)| (name, reference(kind))).collect();
+            let required: Vec<_> = arguments.keys().filter(|name| arguments[*name].ends_with('!')).collect();
+            json!({
+                "if": {"properties": {&step: {"const": operation}}},
+                "then": {
+                    "properties": {"args": {"properties": types, "required": required, "additionalProperties": false}},
+                    "required": if required.is_empty() { json!([]) } else { json!(["args"]) },
+                },
+            })
+        });
+        schema["$defs"][&step]["allOf"] = rules.collect();
+        schema["$defs"][&step]["properties"][&step] = json!({"enum": operations.keys().collect::<Vec<_>>()});
+    }
+    Ok(schema)
 }
 
 /// Reads all scenarios below a folder, in the order of their paths. Each scenario's id must match its file path.

@@ -32,7 +32,7 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Print the public names of an SDK: rust, python, python-sync, node, kotlin, java or ruby.
+    /// Print the public names of an SDK: rust, python, python-sync, node, kotlin, java, ruby or swift.
     Surface { language: String },
     /// Compare the public APIs and the reports, and fail on any difference.
     Check {
@@ -85,6 +85,12 @@ fn surfaces(flags: &Flags, language: Language) -> Result<Vec<(&'static str, Surf
             let script = root.join("sdk-ruby/conformance/surface.rb");
             vec![("ruby", Surface::printed_by(Command::new("ruby").arg(script))?)]
         }
+        Language::Swift if root.join("sdk-swift").exists() => {
+            vec![(
+                "swift",
+                Surface::printed_by(Command::new("python3").arg(root.join("sdk-swift/surface.py")))?,
+            )]
+        }
         _ => Vec::new(),
     })
 }
@@ -132,7 +138,8 @@ fn check(
         wrong.push(format!("unknown language: --absent {name}"));
     }
     let reports = reports.iter().map(|path| Report::load(path)).collect::<Result<Vec<_>, _>>()?;
-    let must_report = if sampled { BTreeMap::new() } else { there.clone() };
+    let mut must_report = there.clone();
+    must_report.retain(|name, _| !sampled || unplayed.iter().any(|one| one == name));
     wrong.extend(report::compare(&reports, &must_report, unplayed));
     let scenarios = page::load_scenarios(&root.join("testing/conformance/scenarios"))?;
     wrong.extend(report::complete(&reports, &scenarios));

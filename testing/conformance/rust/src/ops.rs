@@ -7,8 +7,8 @@ use std::time::Duration;
 use folkmoot_client::recipes::config::ConfigWatch;
 use folkmoot_client::recipes::registry as reg;
 use folkmoot_client::{
-    Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, Keys, Leadership, Observer, Op, Put,
-    Session, Tls, Txn, Watcher,
+    AcquireOptions, Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, Keys, Leadership, Observer,
+    Op, Put, Session, Tls, Txn, Watcher,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -88,6 +88,18 @@ impl<'a> Args<'a> {
     fn list(self, name: &str) -> &'a [Value] {
         self.0[name].as_array().map_or(&[], Vec::as_slice)
     }
+    fn or_default<T: serde::de::DeserializeOwned + Default>(self, name: &str) -> T {
+        T::deserialize(&self.0[name]).unwrap_or_default()
+    }
+    fn acquire(self) -> AcquireOptions {
+        let timeout = self.0["timeout"].as_f64().map(Duration::from_secs_f64);
+        AcquireOptions { value: self.text("value").to_owned().into(), ttl: None, timeout }
+    }
+    fn filter(self) -> reg::Filter {
+        let a = Args(&self.0["filter"]);
+        let (version, zone) = (a.or_default("version"), a.or_default("zone"));
+        reg::Filter { version, zone, tags: a.or_default("tags"), attrs: a.or_default("attrs") }
+    }
     fn keys(self) -> Keys {
         self.0["prefix"].as_str().map_or_else(|| Keys::one(self.text("key")), Keys::prefix)
     }
@@ -135,7 +147,8 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         return Ok(result);
     }
     let client = actor.client()?;
-    let (registry, config) = (client.registry(a.text("namespace")), client.config(a.text("namespace")));
+    let (registry, config) =
+        (client.registry(a.text("namespace")).matching(a.filter()), client.config(a.text("namespace")));
     Ok(match op {
         "kv.put" => {
             let put = match a.text("lease") {
@@ -188,6 +201,13 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         "mutex.run" => {
             let mutex = actor.session()?.mutex(a.text("name"));
             mutex.run(|token| work(&client, a, token)).await??
+        }
+        "client.with_lock" if a.flag("nested") => {
+            show::token(&client.with_lock(a.text("name"), |_| client.lock(a.text("name"))).await??.token())
+        }
+        "client.with_lock" => client.with_lock(a.text("name"), |token| work(&client, a, token)).await??,
+        "client.lead" => {
+            client.lead_with(a.text("name"), a.acquire(), |tenure| work(&client, a, tenure.token())).await??
         }
         "mutex.unlock" => json!({ "held": as_a!(Lock, actor.take(a)?).unlock().await? }),
         "election.run" => {
@@ -296,9 +316,14 @@ async fn hello(actor: &Actor, a: Args<'_>) -> OpResult {
 /// Executes an operation that opens a resource; returns `None` for any other operation.
 async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>> {
     let mutex = || Ok::<_, Failure>(actor.session()?.mutex(a.text("name")).owner(a.text("owner")));
-    let registry = || Ok::<_, Failure>(actor.client()?.registry(a.text("namespace")).zone(a.text("zone")));
+    let registry = || {
+        Ok::<_, Failure>(
+            actor.client()?.registry(a.text("namespace")).matching(a.filter()).zone(a.text("zone")),
+        )
+    };
     Ok(Some(match op {
         "mutex.lock" => Resource::Lock(mutex()?.lock_delay(a.seconds("lock_delay", 0.0)).lock().await?),
+        "client.lock" => Resource::Lock(actor.client()?.lock_with(a.text("name"), a.acquire()).await?),
         "mutex.try_lock" => Resource::Lock(mutex()?.try_lock().await?),
         "election.campaign" => {
             Resource::Lead(actor.session()?.election(a.text("name")).campaign(a.text("value")).await?)
@@ -313,7 +338,8 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
             Resource::Watch(if a.flag("prev") { watch.prev() } else { watch }.open().await?.into())
         }
         "registry.register" => {
-            let instance = reg::Instance::new(a.text("service"), a.text("addr")).id(a.text("id"));
+            let mut instance = reg::Instance::new(a.text("service"), a.text("addr")).id(a.text("id"));
+            instance.tags = a.or_default("tags");
             let weight = a.number("weight").map_or(100, |weight| weight as u32);
             let register = registry()?.register(instance.zone(a.text("zone")).weight(weight));
             let on_conflict = match a.text("on_conflict") {
