@@ -18,6 +18,7 @@ spring-dev: jvm-dev $(if $(CLIENTS_READY),,$(SPRING)/backend.jar)
 examples-dev: setup-ruby tools python-dev node-dev spring-dev
 	mkdir -p examples/node_modules
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
+	ln -sfn ../../sdk-node/node_modules/fastify examples/node_modules/fastify
 
 examples: examples-lint examples-test ## test the three example systems, against Folkmoot and etcd
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 
-from stage import HERE, Program, Stage, java, node, python, rust
+from stage import HERE, Program, Stage, java, node, python, ruby, rust
 
 _spec = importlib.util.spec_from_file_location("load", HERE / "gateway/load.py")
 assert _spec is not None
@@ -15,9 +16,13 @@ _spec.loader.exec_module(_load)
 COMMANDS = {
     "python": python("gateway/backend.py"),
     "rust": rust("example-backend"),
+    "fastify": node("gateway/backend.mjs"),
+    "puma": ruby("gateway/backend.rb"),
     "spring": java("spring/backend.jar"),
 }
-BACKENDS = ("python-1", "python-2", "rust-1", "rust-2", "spring-1")
+BACKENDS = ("python-1", "rust-1", "fastify-1", "puma-1", "spring-1")
+RESTARTS = int(os.environ.get("RESTARTS", "1"))
+"""How often each backend is restarted."""
 
 
 def play(stage: Stage) -> None:
@@ -40,7 +45,7 @@ def play(stage: Stage) -> None:
     try:
         for name in BACKENDS:
             load.serves(name)
-        for name in BACKENDS:
+        for name in BACKENDS * RESTARTS:
             backends[name].terminate()
             backends[name] = start(name)
             load.serves(name)
@@ -61,11 +66,11 @@ def play(stage: Stage) -> None:
         load.wait("a retry", lambda: load.retried > 0)
         for name in BACKENDS[1:]:
             load.serves(name)
-        backends["rust-2"].kill()
-        load.serves("python-2")
-        load.serves("rust-1")
+        backends["rust-1"].kill()
+        load.serves("fastify-1")
+        load.serves("puma-1")
         stage.say("start them again; they replace the dead instances of the same id")
-        for name in ("python-1", "rust-2"):
+        for name in ("python-1", "rust-1"):
             backends[name] = start(name)
             load.serves(name)
     finally:
