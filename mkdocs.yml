@@ -30,6 +30,7 @@ nav:
           - Reload configuration: ../examples/config-watch/README.md
           - Write configuration items: config-items.md
           - Elect a leader: ../examples/leader-election/README.md
+          - Credentials and rights: rights.md
       - Run Folkmoot:
           - Start a cluster: cluster.md
           - Monitor, back up and repair: operations.md
