@@ -4,7 +4,7 @@ import { types } from 'node:util'
 import type * as native from '../native.cjs'
 import { atOnce, type CallOptions, call, giveBack, onAbort, warn } from './call.js'
 import * as check from './check.js'
-import { errorOf, FolkmootError, SessionLostError } from './errors.js'
+import { errorOf, SessionLostError } from './errors.js'
 import { fencedTxn, type Txn } from './kv.js'
 
 /** A fencing token: a number that grows with every holder. Tokens of the same cluster can be compared. */
@@ -78,6 +78,8 @@ export abstract class Held implements AsyncDisposable {
   readonly #held: native.Held
   readonly #token: FencingToken
   #lost: AbortController | undefined
+  /** @internal Whether the caller has aborted `lostSignal`, rather than a loss. */
+  isStopped = false
 
   /** @internal */
   constructor(held: native.Held) {
@@ -123,7 +125,8 @@ export abstract class Held implements AsyncDisposable {
   }
   /** @internal Aborts `lostSignal`, but releases nothing. */
   stop(reason: unknown): void {
-    if (!this.lostSignal.aborted) this.#lost?.abort(reason)
+    this.isStopped = !this.lostSignal.aborted
+    this.#lost?.abort(reason)
   }
   /** @internal */
   shouldRetry(): boolean {
@@ -134,7 +137,7 @@ export abstract class Held implements AsyncDisposable {
 /** @internal Runs `work` and then releases `held`, even if `work` throws. Rejects at once on a loss. */
 export async function during<H extends Held, T>(held: H, work: (held: H) => Promise<T> | T): Promise<T> {
   // After a stop by the caller, the resource is still held, and stays so until the work has ended.
-  const isLost = () => held.lostSignal.reason instanceof FolkmootError
+  const isLost = () => held.lostSignal.aborted && !held.isStopped
   let done: T
   try {
     const signal = held.lostSignal

@@ -409,18 +409,20 @@ test('an out-of-range TTL is rejected, and the error names the option', async ()
 
 test('a signal stops the work of a leader, which resigns after the work has ended', async () => {
   await using client = store.client()
+  // The signal may be the `lostSignal` of another guard, whose reason is an error of this package.
+  const reason = await client.lock('invalid/').catch((error) => error)
   const shutdown = new AbortController()
   const leading = client.lead(
     'stopped',
     async (leadership) => {
-      shutdown.abort()
+      shutdown.abort(reason)
       await client.get('stopped')
       await leadership.txn().put('last-words', '').commit()
       leadership.lostSignal.throwIfAborted()
     },
     { signal: shutdown.signal },
   )
-  await assert.rejects(leading, { name: 'AbortError' })
+  await assert.rejects(leading, { code: 'INVALID_ARGUMENT' })
   assert.equal((await client.get('last-words')).count, 1n)
   assert.equal(await client.leader('stopped'), undefined)
   await assert.rejects(
