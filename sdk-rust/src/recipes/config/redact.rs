@@ -94,7 +94,9 @@ mod tests {
         fn c_11_a_quoted_value_is_hidden(secret in r#"[H-ZÄ]([H-ZÄ]|["\\\n @-]){0,30}"#, keep in 6..20usize) {
             let shortened: String = secret.chars().take(keep).collect();
             let redacted = redact(&format!("got ({secret}), {secret:?}, ({shortened}...)"), [&json!({"a": [secret]})]);
-            prop_assert!(redacted.starts_with("got ") && !redacted.contains(char::is_uppercase), "{}", redacted);
+            let has_escape = secret.split(' ').next().is_some_and(|run| run.contains(r"\U") || run.contains(r"\X"));
+            let start = if has_escape { "got ***" } else { "got (***" };
+            prop_assert!(redacted.starts_with(start) && !redacted.contains(char::is_uppercase), "{}", redacted);
         }
     }
 }
