@@ -22,6 +22,7 @@ mod filter;
 mod health;
 mod instance;
 mod registration;
+mod registration_task;
 mod subscribe;
 
 pub use balance::{Outcome, Policy};

@@ -1,0 +1,334 @@
+//! The background task behind a [`Registration`](super::Registration).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::health::{DesiredHealth, HealthSetter};
+use super::instance::{Health, Instance, unique};
+use super::registration::{OnConflict, RegistrationEvent};
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
+use crate::lease::keeper;
+use crate::recipes::retry::{is_outage, or_lost};
+use crate::session::Session;
+
+/// The background task that keeps an instance registered.
+pub(super) struct RegistrationTask {
+    pub client: Client,
+    pub instance: Instance,
+    pub ttl: Duration,
+    pub on_conflict: OnConflict,
+    /// The health status to write to the instance's record. Also updated when an operator edits the record directly.
+    pub health: Arc<watch::Sender<DesiredHealth>>,
+    pub wanted: watch::Receiver<DesiredHealth>,
+    /// The last known health status in the stored record.
+    pub written: watch::Sender<Option<Health>>,
+    pub events: mpsc::Sender<RegistrationEvent>,
+    /// The sessions whose lease the record may have, oldest first. Revoking one before the record has moved
+    /// would remove a live instance.
+    pub sessions: Vec<Session>,
+}
+
+enum End {
+    /// The session was lost: register again.
+    Lost,
+    /// The instance is to be deregistered.
+    Stopped(Option<oneshot::Sender<Result<()>>>),
+    /// Another instance has the id.
+    Taken,
+}
+
+pub(super) type Stop = oneshot::Sender<Result<()>>;
+
+impl RegistrationTask {
+    fn key(&self) -> Bytes {
+        format!("services/{}/{}/{}", self.instance.namespace, self.instance.service, self.instance.id).into()
+    }
+
+    /// Puts the record with a live session. Returns that session and the revision.
+    async fn begin(&mut self, first: bool) -> Result<(Session, i64)> {
+        if self.sessions.last().is_none_or(|session| session.check().is_err()) {
+            let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
+            self.sessions.push(open.open().await?);
+        }
+        let session = self.sessions.last().expect("was just checked").clone();
+        let revision = self.register(&session, first).await?;
+        // The record has this lease now, so it must stay even if its session was lost meanwhile.
+        self.sessions.pop();
+        self.end_sessions();
+        Ok((session, revision))
+    }
+
+    /// Revokes the leases of the lost sessions. A live session ends with its last clone.
+    pub fn end_sessions(&mut self) {
+        for session in self.sessions.drain(..).filter(|session| session.check().is_err()) {
+            keeper::give_up(session.connections(), session.deadline());
+        }
+    }
+
+    pub async fn run(&mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
+        let mut begun = Some(begun);
+        // After an outage of the store, the record must move before its old lease expires.
+        let mut backoff = Backoff::within_ttl(self.ttl);
+        let mut epoch = 0;
+        let mut reported = None;
+        loop {
+            let (session, revision) = match self.begin(begun.is_some()).await {
+                Ok(registered) => registered,
+                Err(error) => {
+                    if let Some(begun) = begun.take() {
+                        // The caller receives the id now, so it must not change later.
+                        if self.on_conflict == OnConflict::Suffix {
+                            // The failed attempt may have put a record under the old id.
+                            self.end_sessions();
+                            self.add_suffix();
+                        }
+                        let is_deferred = is_outage(&error);
+                        let result =
+                            is_deferred.then(|| self.instance.id.clone()).ok_or_else(|| error.clone());
+                        if begun.send(result).is_err() || !is_deferred {
+                            return;
+                        }
+                    }
+                    // After a start without the store, the id may belong to an earlier process until its lease expires.
+                    if error.kind() == ErrorKind::AlreadyRegistered && epoch > 0 {
+                        let _ = self.events.try_send(RegistrationEvent::Conflict);
+                        return;
+                    }
+                    if error.kind() == ErrorKind::Closed {
+                        return;
+                    }
+                    if reported.replace(error.kind()) != Some(error.kind()) {
+                        tracing::warn!(%error, service = self.instance.service, "registration failed, will retry");
+                    }
+                    tokio::select! {
+                        () = backoff.wait() => continue,
+                        response = stop.recv() => {
+                            if let Some(response) = response {
+                                let _ = response.send(Ok(()));
+                            }
+                            return;
+                        }
+                    }
+                }
+            };
+            backoff.reset();
+            reported = None;
+            epoch += 1;
+            match begun.take() {
+                Some(begun) => {
+                    if begun.send(Ok(self.instance.id.clone())).is_err() {
+                        let closed = session.close().await;
+                        tracing::debug!(?closed, "deregistered an instance, because the caller is gone");
+                        return;
+                    }
+                }
+                // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
+                None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
+            }
+            self.sessions.push(session.clone());
+            match self.keep(&session, revision, &mut stop).await {
+                End::Lost => {}
+                End::Taken => {
+                    let _ = self.events.try_send(RegistrationEvent::Conflict);
+                    return;
+                }
+                End::Stopped(response) => {
+                    let outcome = self.deregister(session).await;
+                    if let Some(response) = response {
+                        let _ = response.send(outcome);
+                    }
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Writes the instance's record and returns the revision. If another instance has the same id, the first
+    /// registration follows `on_conflict`, and a re-registration fails.
+    async fn register(&mut self, session: &Session, first: bool) -> Result<i64> {
+        for _ in 0..16 {
+            self.instance.health = self.wanted.borrow_and_update().health;
+            let key = self.key();
+            let put = Put::new(&key, self.instance.encode()).lease(session.lease());
+            let txn = Txn::new()
+                .when(Compare::absent(key.clone()))
+                .and_then(put.clone())
+                .or_else(Get::new(key.clone()));
+            let response = self.client.commit_idempotent(txn).await?;
+            if response.succeeded {
+                self.written.send_replace(Some(self.instance.health));
+                return Ok(response.header.revision);
+            }
+            let Some(kv) = response.get(0).and_then(|get| get.first()) else { continue };
+            let own = self.owns(kv, session, first);
+            if own && (self.adopt_operator_fields(&kv.value) | self.adopt_operator_health(&kv.value)) {
+                continue;
+            }
+            let is_orphaned = self.decode(&kv.value).is_some_and(|record| record.is_orphaned(kv.lease));
+            if own || is_orphaned || (first && self.on_conflict == OnConflict::Takeover) {
+                let same = Compare::mod_revision(key, Is::Equal, kv.mod_revision);
+                let response = self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?;
+                if response.succeeded {
+                    self.written.send_replace(Some(self.instance.health));
+                    return Ok(response.header.revision);
+                }
+                continue;
+            }
+            if first && self.on_conflict == OnConflict::Suffix {
+                self.add_suffix();
+                continue;
+            }
+            let text = format!("another instance is registered under this id key={:?}", kv.key_text());
+            return Err(Error::new(ErrorKind::AlreadyRegistered, text));
+        }
+        Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
+    }
+
+    fn add_suffix(&mut self) {
+        self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[20..]);
+    }
+
+    fn decode(&self, record: &[u8]) -> Option<Instance> {
+        Instance::decode(&self.instance.namespace, &self.instance.service, &self.instance.id, record)
+    }
+
+    /// Returns whether the stored record belongs to this instance. It may have the lease of an earlier session, or
+    /// none after an operator's `put`.
+    fn owns(&self, kv: &KeyValue, session: &Session, first: bool) -> bool {
+        let is_edited = kv.lease == 0 && !first;
+        kv.lease == session.lease()
+            || self.decode(&kv.value).map_or(is_edited, |record| {
+                record.incarnation == self.instance.incarnation
+                    || (is_edited && record.addr() == self.instance.addr())
+            })
+    }
+
+    /// Adopts an operator's changes of the weight and the labels. Returns whether there were any.
+    fn adopt_operator_fields(&mut self, record: &[u8]) -> bool {
+        let edited = self.decode(record).filter(|record| record.incarnation == self.instance.incarnation);
+        let Some(Instance { weight, version, zone, attrs, tags, .. }) = edited else { return false };
+        let mut instance = self.instance.clone().weight(weight).version(version).zone(zone);
+        (instance.attrs, instance.tags) = (attrs, tags);
+        std::mem::replace(&mut self.instance, instance) != self.instance
+    }
+
+    /// Adopts the stored record's health if an operator has changed it. Returns whether it was adopted.
+    fn adopt_operator_health(&self, record: &[u8]) -> bool {
+        let Some(said) = Instance::stated_health(record) else { return false };
+        let written = *self.written.borrow();
+        let mut foreign = false;
+        // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the record
+        // already has this health.
+        self.health.send_if_modified(|wanted| {
+            // If this process has set a health status that is not written yet, that status takes precedence.
+            let pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
+            foreign = written.is_some_and(|written| written != said) && !pending;
+            if foreign {
+                *wanted = DesiredHealth { health: said, by: HealthSetter::Operator };
+            }
+            false
+        });
+        if foreign {
+            self.written.send_replace(Some(said));
+        }
+        foreign
+    }
+
+    async fn keep(&mut self, session: &Session, mut revision: i64, stop: &mut mpsc::Receiver<Stop>) -> End {
+        let mut was_deleted = false;
+        let mut watcher = self.client.watch(crate::kv::Keys::from(self.key())).open_at(revision + 1).ok();
+        let mut retry = Backoff::default();
+        let mut dirty = false;
+        // Whether the record must be re-read, because the watch ended and may have missed changes.
+        let mut unseen = false;
+        loop {
+            // The record after a change by another client; `Some(None)` if it was deleted.
+            let mut change = None;
+            let event = async {
+                match &mut watcher {
+                    Some(watcher) => watcher.next().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                response = stop.recv() => return End::Stopped(response),
+                _ = session.lost() => return End::Lost,
+                Ok(()) = self.wanted.changed() => dirty = true,
+                () = retry.wait(), if dirty || unseen => {}
+                event = event => match event {
+                    Some(Ok(batch)) => {
+                        let later = batch.events.into_iter().rfind(|event| event.kv.mod_revision > revision);
+                        change = later.map(|event| (event.kind == EventKind::Put).then_some(event.kv));
+                    }
+                    Some(Err(error)) if error.kind() != ErrorKind::Closed => {
+                        tracing::debug!(%error, "record watch ended");
+                        watcher = None;
+                        unseen = true;
+                        continue;
+                    }
+                    Some(Err(_)) | None => return End::Lost,
+                },
+            }
+            if unseen {
+                match self.client.get(Get::new(self.key())).await {
+                    Ok(response) => {
+                        change = Some(response.first().cloned());
+                        let keys = crate::kv::Keys::from(self.key());
+                        watcher = self.client.watch(keys).open_at(response.header.revision + 1).ok();
+                        unseen = false;
+                        if watcher.is_none() {
+                            return End::Lost;
+                        }
+                    }
+                    Err(error) => tracing::debug!(%error, "record could not be read, will retry"),
+                }
+            }
+            match change {
+                Some(Some(kv)) if !self.owns(&kv, session, false) => return End::Taken,
+                Some(Some(kv)) => {
+                    self.adopt_operator_fields(&kv.value);
+                    self.adopt_operator_health(&kv.value);
+                    self.instance.health = self.wanted.borrow().health;
+                    dirty |= kv.lease != session.lease()
+                        || self.decode(&kv.value).as_ref() != Some(&self.instance);
+                }
+                // The end of the lease deletes the record too, and is no conflict.
+                Some(None)
+                    if was_deleted
+                        && matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_))) =>
+                {
+                    return End::Taken;
+                }
+                Some(None) => (was_deleted, dirty) = (true, true),
+                None => {}
+            }
+            if dirty {
+                match self.register(session, false).await.map_err(|error| or_lost(session, error)) {
+                    Ok(now) => {
+                        revision = now;
+                        dirty = false;
+                        retry.reset();
+                    }
+                    Err(error) if error.kind() == ErrorKind::AlreadyRegistered => return End::Taken,
+                    Err(error) => tracing::debug!(%error, "record could not be put, will retry"),
+                }
+            }
+        }
+    }
+
+    async fn deregister(&self, session: Session) -> Result<()> {
+        let key = self.key();
+        let own = Compare::lease(key.clone(), Is::Equal, session.lease());
+        let deleted = self.client.commit_idempotent(Txn::new().when(own).and_then(Delete::new(key))).await;
+        let closed = session.close().await;
+        deleted.map(drop).and(closed)
+    }
+}
