@@ -45,9 +45,24 @@ fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (d
     })
 }
 
+/// An accepted connection ended before the request was sent.
+#[derive(Debug)]
+pub(super) struct ClosedEarly;
+
+impl std::fmt::Display for ClosedEarly {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("connection closed before the request was sent")
+    }
+}
+
+impl StdError for ClosedEarly {}
+
 /// Returns whether the call failed on a connection that the member had accepted.
 pub(super) fn was_connected(status: &Status) -> bool {
-    status.source().is_some() && !chain(status).any(|cause| cause.is::<tonic::ConnectError>())
+    // A `ConnectError` also covers the start of HTTP/2, which races with the member's close.
+    chain(status)
+        .any(|cause| cause.is::<ClosedEarly>() || cause.is::<h2::Error>() || cause.is::<hyper::Error>())
+        || (status.source().is_some() && !chain(status).any(|cause| cause.is::<tonic::ConnectError>()))
 }
 
 fn was_not_sent(status: &Status) -> bool {

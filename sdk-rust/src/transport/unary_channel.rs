@@ -31,6 +31,7 @@ use tower_service::Service;
 
 use super::batching::Batching;
 use super::endpoint::{PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
+use super::status::ClosedEarly;
 use super::token::UsedToken;
 
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
@@ -133,7 +134,7 @@ impl Http2Connection {
     /// Waits until the member accepts one more call. Fails if the connection ends first.
     async fn permit(&self) -> Result<SemaphorePermit<'_>, BoxError> {
         self.adjust_permits();
-        let permit = self.permits.acquire().await?;
+        let permit = self.permits.acquire().await.map_err(|_| ClosedEarly)?;
         // The member may have raised its limit in the meantime: release the new permits to the other waiters.
         self.adjust_permits();
         Ok(permit)

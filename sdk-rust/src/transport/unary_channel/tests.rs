@@ -458,3 +458,12 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
     let was_sent = open.await.into_iter().chain([third]).map(|response| response.unwrap_err().was_sent);
     assert_eq!(was_sent.collect::<Vec<_>>(), [true, true, false]);
 }
+
+#[tokio::test]
+async fn a_connection_that_ends_before_its_first_call_counts_as_accepted() {
+    let (socket, _member) = tokio::io::duplex(4096);
+    let wire = Http2Connection::new(h2::client::handshake(socket).await.unwrap().0);
+    wire.end();
+    let status = failed(Arc::new(ConnectError(wire.permit().await.unwrap_err())));
+    assert!(crate::transport::status::was_connected(&status));
+}
