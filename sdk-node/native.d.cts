@@ -169,6 +169,8 @@ export declare class Registry {
   matching(version: string | undefined | null, zone: string | undefined | null, tags: Array<string>, attrs: Record<string, string>): Registry
   resolve(service: string, cancel?: number | undefined | null): Promise<Array<Instance>>
   subscribe(service: string, cancel?: number | undefined | null): Promise<ServiceStream>
+  services(cancel?: number | undefined | null): Promise<Array<string>>
+  subscribeAll(cancel?: number | undefined | null): Promise<ServiceStream>
   balancer(service: string, policy: string, cancel?: number | undefined | null): Promise<Balancer>
 }
 

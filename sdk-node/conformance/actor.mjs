@@ -143,6 +143,7 @@ const opens = {
     stream(await registry(args).subscribe(text(args.service)), show.serviceEvent),
     {},
   ],
+  'registry.subscribe_all': async (args) => [stream(await registry(args).subscribeAll(), show.serviceEvent), {}],
   'registry.balancer': async (args) => {
     const policy = (args.policy || 'round_robin').replace('_', '-')
     return [{ kind: 'balancer', balancer: await registry(args).balancer(text(args.service), { policy }) }, {}]
@@ -253,6 +254,7 @@ const operations = {
     void guard[Symbol.asyncDispose]()
     return {}
   },
+  'registry.services': async (args, signal) => ({ names: await registry(args).services({ signal }) }),
   'registry.resolve': async (args, signal) =>
     show.instances(await registry(args).resolve(text(args.service), { signal })),
   'registration.health': async (args) =>

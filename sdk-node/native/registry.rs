@@ -278,6 +278,22 @@ impl Registry {
     }
 
     #[napi]
+    pub fn services<'e>(&self, env: &'e Env, cancel: Option<u32>) -> Result<PromiseRaw<'e, Vec<String>>> {
+        let registry = self.0.clone();
+        call(env, cancel, async move { registry.services().await }, |names| names)
+    }
+
+    #[napi]
+    pub fn subscribe_all<'e>(
+        &self,
+        env: &'e Env,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, ServiceStream>> {
+        let registry = self.0.clone();
+        call(env, cancel, async move { registry.subscribe_all().await }, ServiceStream)
+    }
+
+    #[napi]
     pub fn balancer<'e>(
         &self,
         env: &'e Env,

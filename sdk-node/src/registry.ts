@@ -207,6 +207,16 @@ export class Registry {
     const name = check.text('service', service)
     return opened(options, (cancel) => this.#native.subscribe(name, cancel), serviceEvent)
   }
+  /** Returns the sorted names of the services that have an instance. */
+  async services(options?: CallOptions): Promise<string[]> {
+    check.known('options of services', options, ['signal'])
+    return await call(options, (cancel) => this.#native.services(cancel))
+  }
+  /** Watches all services of the namespace: all instances first, then each change. */
+  subscribeAll(options?: StreamOptions): Promise<Stream<ServiceEvent>> {
+    check.known('options of subscribeAll', options, ['ref', 'signal'])
+    return opened(options, (cancel) => this.#native.subscribeAll(cancel), serviceEvent)
+  }
   /** Returns a balancer for a service. */
   async balancer(
     service: string,

@@ -137,6 +137,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
             batch,
         ),
         "registry.subscribe": lambda: (registry().subscribe(a.get("service", "")), service_event),
+        "registry.subscribe_all": lambda: (registry().subscribe_all(), service_event),
     }
     if op in streams:
         stream, show = streams[op]()
@@ -288,8 +289,10 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
 
 async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     """Execute an operation on the registry, the configuration or streams."""
-    if op == "registry.resolve":
+    if op in ("registry.resolve", "registry.services"):
         registry = client.registry(a.get("namespace", "")).matching(**a.get("filter", {}))
+        if op == "registry.services":
+            return {"names": await registry.services()}
         return instances(await registry.resolve(a.get("service", "")))
     if op == "registration.health":
         return actor.opened(a, "registration").it.set_health(a["health"]) or {}

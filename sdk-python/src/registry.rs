@@ -50,6 +50,8 @@ const POLICIES: [(&str, bridge::Policy); 4] = [
 calls! { Registry {
     resolve(service: String);
     subscribe(service: String);
+    services();
+    subscribe_all();
 } and {
     fn register(
         &self,

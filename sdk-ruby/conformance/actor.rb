@@ -85,6 +85,7 @@ class Actor
     when "guard.lost" then handle.lost
     when "registry.register" then register(a, save)
     when "registry.resolve" then registry(a).resolve(a[:service])
+    when "registry.services" then { names: registry(a).services }
     when "balancer.instances" then handle.instances
     when "balancer.pick" then handle.pick(a[:key]).tap { _1.done(_1.instance.id != a[:failing]) }.instance
     when "config.get" then config(a).get(a[:path])
@@ -111,6 +112,7 @@ class Actor
     when "guard.check" then handle.check
     when "guard.drop" then Thread.new { handle.close }.report_on_exception = false
     when "registry.subscribe" then @streams[save] = registry(a).subscribe(a[:service])
+    when "registry.subscribe_all" then @streams[save] = registry(a).subscribe_all
     when "registry.balancer" then @objects[save] = registry(a).balancer(a[:service], **a.slice(:policy))
     when "registration.health" then handle.health = a[:health]
     when "registration.drain" then handle.drain(a.fetch(:grace, 5))

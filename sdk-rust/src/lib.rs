@@ -82,7 +82,7 @@ pub use session::{LostReason, Session, SessionBuilder, SessionState};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
-pub use {recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial};
+pub use {recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView, view::ViewEvent};
 
 #[cfg(feature = "uniffi")]
 uniffi::setup_scaffolding!("folkmoot_records");

@@ -18,7 +18,8 @@ use crate::watch::{Delivery, Watcher};
 
 /// Changed keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Change {
+#[doc(hidden)]
+pub struct Change {
     /// Revision that the view has reached.
     pub revision: i64,
     /// Keys that were put, with their new values.
@@ -37,7 +38,8 @@ impl Change {
 
 /// Event of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ViewEvent {
+#[doc(hidden)]
+pub enum ViewEvent {
     Change(Change),
     /// The connection to the store was lost: the view may be outdated.
     Stale,
@@ -59,8 +61,12 @@ impl Table {
         for event in events {
             match event.kind {
                 EventKind::Put => {
-                    self.map.insert(event.kv.key.clone(), event.kv.clone());
-                    change.put.push(event.kv);
+                    // A slice would keep the whole receive buffer alive for as long as the key exists.
+                    let [key, value] =
+                        [&event.kv.key, &event.kv.value].map(|part| Bytes::copy_from_slice(part));
+                    let kv = KeyValue { key, value, ..event.kv };
+                    self.map.insert(kv.key.clone(), kv.clone());
+                    change.put.push(kv);
                 }
                 EventKind::Delete => change.gone.extend(self.map.remove(&event.kv.key)),
             }
@@ -80,7 +86,8 @@ impl Table {
 
 /// A view of all keys with a prefix.
 #[derive(Debug)]
-pub(crate) struct PrefixView {
+#[doc(hidden)]
+pub struct PrefixView {
     client: Client,
     prefix: String,
     table: Table,
@@ -177,7 +184,7 @@ impl PrefixView {
         }
     }
 
-    /// Reads a new snapshot, and retries until the store answers.
+    /// Reads a new snapshot, and retries until the store answers or there is an event to deliver.
     async fn resync(&mut self) -> Result<()> {
         let mut backoff = Backoff::default();
         loop {
@@ -188,6 +195,9 @@ impl PrefixView {
                 }
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::ClusterReset => {
                     self.report_connection(false);
+                    if !self.ready.is_empty() {
+                        return Ok(());
+                    }
                     let connections = self.client.connections()?;
                     runtime::within(&connections.handle, backoff.wait()).await;
                 }

@@ -46,6 +46,8 @@ arguments:
       tags: texts
     registry.resolve: {namespace: text!, service: text!, filter: filter}
     registry.subscribe: {namespace: text!, service: text!, filter: filter}
+    registry.services: {namespace: text!, filter: filter}
+    registry.subscribe_all: {namespace: text!, filter: filter}
     registry.balancer: {namespace: text!, service: text!, zone: text, policy: policy, filter: filter}
     registration.health: {handle: name!, health: health!}
     registration.drain: {handle: name!, grace: seconds}

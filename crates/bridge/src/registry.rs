@@ -149,6 +149,24 @@ impl Registry {
             .await
     }
 
+    /// Returns the sorted names of the services that have an instance.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn services(&self) -> Result<Vec<String>, BridgeError> {
+        let registry = self.sdk()?;
+        ffi_future(async { Ok(registry.services().await?) }).await
+    }
+
+    /// Follows the instances of all services of the namespace.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn subscribe_all(&self) -> Result<ServiceStream, BridgeError> {
+        let registry = self.sdk()?;
+        ffi_future(async { Ok(ServiceStream(Cell::new(Services(registry.subscribe_all().await?)))) }).await
+    }
+
     /// Returns a balancer, which picks instances of a service for calls.
     ///
     /// # Cancel safety

@@ -68,6 +68,14 @@ impl NativeRegistry {
         start_call!(call, self.0 => subscribe(service));
     }
 
+    pub fn services(&self, call: i64) {
+        start_call!(call, self.0 => services());
+    }
+
+    pub fn subscribe_all(&self, call: i64) {
+        start_call!(call, self.0 => subscribe_all());
+    }
+
     pub fn balancer(&self, call: i64, service: String, policy: bridge::Policy) {
         start_call!(call, self.0 => balancer(service, policy));
     }

@@ -223,6 +223,14 @@ class Registry:
         name = enc.text(service, "service")
         return ServiceWatch(lambda: self._native.subscribe(name), conv.service_event)
 
+    async def services(self) -> tuple[str, ...]:
+        """Return the sorted names of the services that have an instance."""
+        return await run(Call(self._native.services(), same))
+
+    def subscribe_all(self) -> ServiceWatch:
+        """Watch the instances of all services of the namespace."""
+        return ServiceWatch(self._native.subscribe_all, conv.service_event)
+
     async def balancer(self, service: str, policy: Policy = "round_robin") -> Balancer:
         """Return a balancer for a service."""
         pending = self._native.balancer(enc.text(service, "service"), _policy(policy))

@@ -46,6 +46,14 @@ module Folkmoot
       Stream.open(block) { Calls.await { @handle.subscribe(_1, Arg.text(service, :service)) } }
     end
 
+    # Returns the sorted names of the services that have an instance.
+    def services = Calls.await { @handle.services(_1) }
+
+    # Watches all services of the namespace: all instances first, then each change.
+    def subscribe_all(&block)
+      Stream.open(block) { Calls.await { @handle.subscribe_all(_1) } }
+    end
+
     # @param policy +:round_robin+, +:weighted_random+, +:p2c+ or +:ring_hash+
     def balancer(service, policy: :round_robin, &block)
       arguments = [Arg.text(service, :service), Arg.choice(policy, Raw::Policy, :policy)]

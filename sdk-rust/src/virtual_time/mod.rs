@@ -104,6 +104,22 @@ fn r_2_no_outage_of_the_store_removes_a_live_instance() {
 }
 
 #[test]
+fn r_13_a_group_applies_the_changes_of_an_outage_and_removes_no_other_instance() {
+    for_each_case(&[Fault::Crash, Fault::Stall], async |client, case| {
+        let group = client.registry("n").group(case.ttl).unwrap();
+        let put = |id| group.put(Instance::new("s", "h:1").id(id));
+        futures_util::future::try_join_all(["a", "b", "c"].map(put)).await.unwrap();
+        let outage = case.outage();
+        drop((put("d"), group.remove("s", "a")));
+        outage.await;
+        sleep(3 * case.ttl).await;
+        let found = client.registry("n").resolve("s").await.unwrap();
+        assert_eq!(found.iter().map(|instance| instance.id.as_str()).collect::<String>(), "bcd");
+        assert_eq!(store::with(|store| (store.deleted.len(), store.leases.len())), (1, 1));
+    });
+}
+
+#[test]
 fn r_11_an_instance_that_starts_without_the_store_succeeds_its_dead_predecessor() {
     run(5 * SECOND, async |client| {
         let register =

@@ -53,6 +53,35 @@ on_each! {
         .await;
     }
 
+    async fn r_13_a_group_repairs_its_records_and_its_successor_keeps_a_drain(server) {
+        let client = server.client().await;
+        let registry = client.registry("prod");
+        let instance = |id| Instance::new("gw", "h:1").id(id);
+        let stored = async || client.get(Get::prefix("services/")).await.unwrap().kvs;
+        let health = async || registry.resolve("gw").await.unwrap()[0].health;
+        let [first, second] = [(); 2].map(|()| registry.group(Duration::from_secs(3600)).unwrap());
+        for id in ["a", "b", "a"] {
+            first.put(instance(id)).await.unwrap();
+        }
+        let before = stored().await;
+        assert_eq!((before[0].lease, before[0].version), (before[1].lease, 1));
+        client.delete("services/prod/gw/b").await.unwrap();
+        eventually("the deleted record", async || (stored().await.len() == 2).then_some(())).await;
+
+        registry.set_health("gw", "a", Health::Draining).await.unwrap();
+        second.put(instance("a").health(Health::Down)).await.unwrap();
+        assert_eq!(health().await, Health::Draining);
+        let displaced = first.put(instance("a").weight(1)).await.unwrap_err();
+        assert_eq!(displaced.kind(), ErrorKind::AlreadyRegistered);
+        for id in ["a", "b"] {
+            first.remove("gw", id).await.unwrap();
+        }
+        let after = stored().await;
+        assert_eq!((after.len(), after[0].create_revision), (1, before[0].create_revision));
+        registry.set_health("gw", "a", Health::Up).await.unwrap();
+        assert_eq!(health().await, Health::Down);
+    }
+
     async fn r_2_s_10_a_registration_recovers_from_a_lost_session_and_a_deleted_key(server) {
         let client = server.client().await;
         let registry = client.registry("prod");

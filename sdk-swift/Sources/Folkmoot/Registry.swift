@@ -51,6 +51,16 @@ public struct Registry: Sendable {
         Events(handle: try await call { handle.subscribe(call: $0, service: service) })
     }
 
+    /// Returns the sorted names of the services that have an instance.
+    public func services() async throws -> [String] {
+        try await call { handle.services(call: $0) }
+    }
+
+    /// Watches all services of the namespace: all instances first, then each change.
+    public func subscribeAll() async throws -> Events<ServiceEvent> {
+        Events(handle: try await call { handle.subscribeAll(call: $0) })
+    }
+
     public func balancer(_ service: String, policy: Policy = .roundRobin) async throws -> Balancer {
         Balancer(handle: try await call { handle.balancer(call: $0, service: service, policy: policy) })
     }

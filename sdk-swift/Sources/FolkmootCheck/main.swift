@@ -87,6 +87,7 @@ try await test("filters, and a number in a field for text") { client in
     let registration = try await client.registry("r").register(instance)
     expect(try await client.registry("r").matching(tags: ["a"]).resolve("s").count == 1)
     expect(try await client.registry("r").matching(tags: ["b"]).resolve("s").isEmpty)
+    expect(try await client.registry("r").services() == ["s"])
     try await registration.deregister()
     try await client.config("c").publish(["password": "123456"])
     expect(try await client.config("c").typed([String: String].self).current == ["password": "123456"])

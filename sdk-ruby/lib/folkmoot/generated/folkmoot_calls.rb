@@ -3958,8 +3958,16 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeregistry_services,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe,
     [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all,
+    [:uint64, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_probe,
@@ -4718,7 +4726,15 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeregistry_services,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all,
     [],
     :uint16
 
@@ -13651,12 +13667,24 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_resolve,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(service))
   end
 
+  def services(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_services,uniffi_clone_handle(),call)
+  end
+
   def subscribe(call, service)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         service = ::FolkmootCalls::uniffi_utf8(service)
 
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(service))
+  end
+
+  def subscribe_all(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all,uniffi_clone_handle(),call)
   end
 
 end

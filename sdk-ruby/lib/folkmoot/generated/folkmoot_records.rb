@@ -225,6 +225,26 @@ end
     end
   end
 
+  # The Record type CheckStatus.
+
+  def self.check_lower_TypeCheckStatus(v)
+
+    RustBuffer.check_lower_TypeHealth(v.status)
+  end
+
+  def self.alloc_from_TypeCheckStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeCheckStatus(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeCheckStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeCheckStatus(stream)
+    end
+  end
+
   # The Record type Compare.
 
   def self.check_lower_TypeCompare(v)
@@ -502,6 +522,7 @@ end
     RustBuffer.check_lower_MapStringString(v.attrs)
     RustBuffer.check_lower_Sequencestring(v.tags)
 
+    RustBuffer.check_lower_SequenceTypeCheckStatus(v.checks)
   end
 
   def self.alloc_from_TypeInstance(v)
@@ -1475,6 +1496,27 @@ end
     end
   end
 
+  # The Sequence<T> type for TypeCheckStatus.
+
+  def self.check_lower_SequenceTypeCheckStatus(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeCheckStatus(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeCheckStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeCheckStatus(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeCheckStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeCheckStatus(stream)
+    end
+  end
+
   # The Sequence<T> type for TypeCompare.
 
   def self.check_lower_SequenceTypeCompare(v)
@@ -1764,6 +1806,16 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type CheckStatus.
+
+  def self.read_TypeCheckStatus(stream)
+    CheckStatus.new(
+      id: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      name: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      status: ::FolkmootRecords::RustBufferStreamMixin.read_TypeHealth(stream)
+    )
+  end
+
   # The Record type Compare.
 
   def self.read_TypeCompare(stream)
@@ -1923,7 +1975,9 @@ module RustBufferStreamMixin
       attrs: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
       tags: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
       incarnation: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
-      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_u64(stream)
+      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_u64(stream),
+      node: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      checks: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeCheckStatus(stream)
     )
   end
 
@@ -2620,6 +2674,22 @@ module RustBufferStreamMixin
     items
   end
 
+  # The Sequence<T> type for TypeCheckStatus.
+
+  def self.read_SequenceTypeCheckStatus(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeCheckStatus(stream)
+    end
+
+    items
+  end
+
   # The Sequence<T> type for TypeCompare.
 
   def self.read_SequenceTypeCompare(stream)
@@ -2900,6 +2970,14 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAlarmKind(builder, v.kind)
   end
 
+  # The Record type CheckStatus.
+
+  def self.write_TypeCheckStatus(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.id)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.name)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeHealth(builder, v.status)
+  end
+
   # The Record type Compare.
 
   def self.write_TypeCompare(builder, v)
@@ -3033,6 +3111,8 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.tags)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.incarnation)
     ::FolkmootRecords::RustBufferBuilderMixin.write_u64(builder, v.ttl)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.node)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeCheckStatus(builder, v.checks)
   end
 
   # The Record type KeyValue.
@@ -3573,6 +3653,16 @@ module RustBufferBuilderMixin
 
     items.each do |item|
       ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeCheckStatus.
+
+  def self.write_SequenceTypeCheckStatus(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeCheckStatus(builder, item)
     end
   end
 
@@ -6389,11 +6479,37 @@ class Filter
 
 end
 
+  # Record type CheckStatus
+class CheckStatus
+  attr_reader :id, :name, :status
+
+  def initialize(id:, name:, status:)
+    @id = id
+    @name = name
+    @status = status
+  end
+
+  def ==(other)
+    if @id != other.id
+      return false
+    end
+    if @name != other.name
+      return false
+    end
+    if @status != other.status
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type Instance
 class Instance
-  attr_reader :v, :id, :service, :namespace, :host, :port, :ports, :weight, :health, :version, :zone, :attrs, :tags, :incarnation, :ttl
+  attr_reader :v, :id, :service, :namespace, :host, :port, :ports, :weight, :health, :version, :zone, :attrs, :tags, :incarnation, :ttl, :node, :checks
 
-  def initialize(v: 1, id:, service:, namespace:, host:, port:, ports:, weight:, health:, version:, zone:, attrs:, tags:, incarnation:, ttl:)
+  def initialize(v: 1, id:, service:, namespace:, host:, port:, ports:, weight:, health:, version:, zone:, attrs:, tags:, incarnation:, ttl:, node: "", checks: [])
     @v = v
     @id = id
     @service = service
@@ -6409,6 +6525,8 @@ class Instance
     @tags = tags
     @incarnation = incarnation
     @ttl = ttl
+    @node = node
+    @checks = checks
   end
 
   def ==(other)
@@ -6455,6 +6573,12 @@ class Instance
       return false
     end
     if @ttl != other.ttl
+      return false
+    end
+    if @node != other.node
+      return false
+    end
+    if @checks != other.checks
       return false
     end
 

@@ -19,6 +19,8 @@ const SUCCESSES_MIN: u32 = 2;
 pub(super) struct DesiredHealth {
     pub health: Health,
     pub by: HealthSetter,
+    /// The last verdict of the health check. It applies again when an operator ends a drain.
+    pub checked: Option<Health>,
 }
 
 /// The party that set a health status.
@@ -62,6 +64,19 @@ pub(super) async fn result_of(check: impl Future<Output = Health>) -> Health {
     tokio::time::timeout(HEALTH_MAX, check).await.unwrap_or(Health::Down)
 }
 
+/// Applies the verdict of a health check. Draining and maintenance were set on purpose, so they stay.
+pub(super) fn report(desired: &watch::Sender<DesiredHealth>, health: Health) {
+    desired.send_if_modified(|shown| {
+        let changes =
+            !matches!(shown.health, Health::Draining | Health::Maintenance) && shown.health != health;
+        if changes {
+            (shown.health, shown.by) = (health, HealthSetter::Check);
+        }
+        shown.checked = Some(health);
+        changes
+    });
+}
+
 /// Runs the health check at intervals until the registration ends.
 pub(super) async fn run_checks<F, H>(check: F, health: Arc<watch::Sender<DesiredHealth>>)
 where
@@ -77,15 +92,7 @@ where
             hysteresis = Hysteresis { shown, bad: 0, good: 0 };
         }
         if let Some(change) = hysteresis.on(result) {
-            health.send_if_modified(|shown| {
-                // Draining and maintenance were set on purpose; a health check must not override them.
-                let change_it =
-                    !matches!(shown.health, Health::Draining | Health::Maintenance) && shown.health != change;
-                if change_it {
-                    *shown = DesiredHealth { health: change, by: HealthSetter::Check };
-                }
-                change_it
-            });
+            report(&health, change);
         }
         tokio::select! {
             () = tokio::time::sleep(HEALTH_EVERY) => {}

@@ -34,6 +34,18 @@ pub enum Health {
     Maintenance,
 }
 
+/// The status of one health check that an agent runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct CheckStatus {
+    /// Id within the agent.
+    pub id: String,
+    /// Name for people.
+    pub name: String,
+    /// The health according to this check alone.
+    pub status: Health,
+}
+
 /// An instance of a service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -71,6 +83,14 @@ pub struct Instance {
     pub incarnation: String,
     /// TTL of the registration, in seconds; set on registration.
     pub ttl: u64,
+    /// Name of the agent that registered the instance; empty without one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "uniffi", uniffi(default = ""))]
+    pub node: String,
+    /// The checks of that agent. Only `health` decides on calls.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "uniffi", uniffi(default = []))]
+    pub checks: Vec<CheckStatus>,
 }
 
 impl Default for Instance {
@@ -91,6 +111,8 @@ impl Default for Instance {
             tags: Vec::new(),
             incarnation: String::new(),
             ttl: 0,
+            node: String::new(),
+            checks: Vec::new(),
         }
     }
 }
@@ -181,6 +203,13 @@ impl Instance {
         }
     }
 
+    /// Checks the names and the address for a [`RegistrationGroup`](super::RegistrationGroup), where the port is
+    /// optional.
+    #[doc(hidden)]
+    pub fn check_for_group(&self) -> Result<()> {
+        Self { port: self.port.max(1), ..self.clone() }.check()
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         format!(r#"{{"Op":0,"Addr":{},"Metadata":{}}}"#, json!(self.addr()), json!(self)).into_bytes()
     }
@@ -218,6 +247,8 @@ impl Instance {
             tags: fields["tags"].as_array().into_iter().flatten().map(text).collect(),
             incarnation: text(&fields["incarnation"]),
             ttl: or_default(&fields["ttl"]),
+            node: text(&fields["node"]),
+            checks: or_default(&fields["checks"]),
         })
     }
 

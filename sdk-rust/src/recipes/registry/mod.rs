@@ -19,6 +19,7 @@
 mod address;
 mod balance;
 mod filter;
+mod group;
 mod health;
 mod instance;
 mod registration;
@@ -27,13 +28,17 @@ mod subscribe;
 
 pub use balance::{Outcome, Policy};
 pub use filter::Filter;
+pub use group::RegistrationGroup;
 #[cfg(feature = "config")]
 pub(crate) use instance::unique;
-pub use instance::{Health, Instance};
+pub use instance::{CheckStatus, Health, Instance};
 #[doc(hidden)]
 pub use registration::RegisterOptions;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -61,6 +66,20 @@ impl Client {
     }
 }
 
+fn segment<'a>(what: &str, text: &'a str) -> Result<&'a str> {
+    if text.is_empty() || text.contains('/') {
+        return Err(Error::invalid(format!("{what} must not be empty or contain a slash {what}={text:?}")));
+    }
+    Ok(text)
+}
+
+/// Decodes the record under the key `services/<namespace>/<service>/<id>`.
+#[doc(hidden)]
+pub fn read(kv: &KeyValue) -> Option<Instance> {
+    let mut names = std::str::from_utf8(&kv.key).ok()?.splitn(4, '/').skip(1);
+    Instance::read(names.next()?, names.next().filter(|service| !service.is_empty())?, names.next()?, kv)
+}
+
 impl Registry {
     /// Sets the zone of this process. Balancers prefer instances of the same zone.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
@@ -78,20 +97,32 @@ impl Registry {
         self.filters.iter().all(|filter| filter.accepts(instance))
     }
 
+    fn namespace_prefix(&self) -> Result<String> {
+        Ok(format!("services/{}/", segment("namespace", &self.namespace)?))
+    }
+
     fn prefix(&self, service: &str) -> Result<String> {
-        for (what, text) in [("namespace", self.namespace.as_str()), ("service", service)] {
-            if text.is_empty() || text.contains('/') {
-                return Err(Error::invalid(format!(
-                    "{what} must not be empty or contain a slash {what}={text:?}"
-                )));
-            }
-        }
-        Ok(format!("services/{}/{service}/", self.namespace))
+        Ok(format!("{}{}/", self.namespace_prefix()?, segment("service", service)?))
     }
 
     /// Prepares the registration of an instance. Nothing is sent before [`RegisterBuilder::open`].
     pub fn register(&self, instance: Instance) -> RegisterBuilder {
         RegisterBuilder::new(self.clone(), instance)
+    }
+
+    /// Returns an empty group of registrations, which share one lease with this TTL. Sends no request.
+    pub fn group(&self, ttl: Duration) -> Result<RegistrationGroup> {
+        RegistrationGroup::start(self, ttl)
+    }
+
+    /// Returns the sorted names of the services that have an instance.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn services(&self) -> Result<Vec<String>> {
+        let response = self.client.get(Get::prefix(self.namespace_prefix()?)).await?;
+        let instances = response.kvs.iter().filter_map(read).filter(|instance| self.accepts(instance));
+        Ok(instances.map(|instance| instance.service).collect::<BTreeSet<_>>().into_iter().collect())
     }
 
     /// Returns the registered instances of a service.
@@ -101,10 +132,6 @@ impl Registry {
     pub async fn resolve(&self, service: &str) -> Result<Vec<Instance>> {
         let prefix = self.prefix(service)?;
         let response = self.client.get(Get::prefix(&prefix)).await?;
-        let read = |kv: &KeyValue| {
-            let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix)?;
-            Instance::read(&self.namespace, service, id, kv)
-        };
         Ok(response.kvs.iter().filter_map(read).filter(|instance| self.accepts(instance)).collect())
     }
 
@@ -113,7 +140,7 @@ impl Registry {
     /// An operator takes an instance out of load balancing with [`Health::Draining`] or [`Health::Maintenance`], and
     /// puts it back with [`Health::Up`]. The process that registered the instance preserves this status, even across a
     /// lost session, until that process sets a new status. The instance's health check does not override draining or
-    /// maintenance.
+    /// maintenance. After [`Health::Up`], its verdict applies again.
     ///
     /// # Errors
     /// - [`NotFound`](crate::ErrorKind::NotFound): the instance is not registered.
@@ -124,16 +151,14 @@ impl Registry {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn set_health(&self, service: &str, id: &str, health: Health) -> Result<()> {
-        if id.is_empty() || id.contains('/') {
-            return Err(Error::invalid(format!("id must not be empty or contain a slash id={id:?}")));
-        }
-        let key = format!("{}{id}", self.prefix(service)?);
+        let key = format!("{}{}", self.prefix(service)?, segment("id", id)?);
         for _ in 0..16 {
             let response = self.client.get(Get::new(&key)).await?;
             let Some(kv) = response.first() else {
                 let text = format!("instance not found service={service:?} id={id:?}");
                 return Err(Error::new(ErrorKind::NotFound, text));
             };
+            let health = group::reported_health(&kv.value).filter(|_| health == Health::Up).unwrap_or(health);
             let has_health = |kv: &KeyValue| {
                 Instance::read(&self.namespace, service, id, kv).is_some_and(|read| read.health == health)
             };
@@ -163,6 +188,16 @@ impl Registry {
         self.subscribe_where(service, |_| true).await
     }
 
+    /// Follows the instances of all services of the namespace.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn subscribe_all(&self) -> Result<Subscription> {
+        let view = PrefixView::open(&self.client, self.namespace_prefix()?).await?;
+        let registry = self.clone();
+        Ok(Subscription::new(view, move |instance| registry.accepts(instance)))
+    }
+
     /// Watches a service, reporting only the instances that match `filter`.
     ///
     /// An instance that stops matching the filter is reported as removed; one that starts to match is reported as
@@ -175,11 +210,10 @@ impl Registry {
         service: &str,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Subscription> {
-        let prefix = self.prefix(service)?;
-        let view = PrefixView::open(&self.client, prefix.clone()).await?;
+        let view = PrefixView::open(&self.client, self.prefix(service)?).await?;
         let registry = self.clone();
         let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
-        Ok(Subscription::new(view, &self.namespace, service, prefix, filter))
+        Ok(Subscription::new(view, filter))
     }
 
     /// Returns a balancer, which picks instances of a service for calls.
@@ -189,6 +223,6 @@ impl Registry {
     pub async fn balancer(&self, service: &str, policy: Policy) -> Result<Balancer> {
         let subscription = self.subscribe(service).await?;
         let connections = self.client.connections()?;
-        Ok(Balancer::start(subscription, policy, self.zone.clone(), &connections.handle))
+        Ok(Balancer::start(subscription, service, policy, self.zone.clone(), &connections.handle))
     }
 }

@@ -8,7 +8,7 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
-use super::health::{DesiredHealth, HealthSetter, result_of, run_checks};
+use super::health::{DesiredHealth, HealthSetter, report, result_of, run_checks};
 use super::instance::{Health, Instance, unique};
 use super::registration_task::{RegistrationTask, Stop};
 use crate::error::{Error, Result};
@@ -147,8 +147,11 @@ impl RegisterBuilder {
         instance.check()?;
         registry.prefix(&instance.service)?;
         let connections = registry.client.connections()?;
-        let (health, wanted) =
-            watch::channel(DesiredHealth { health: instance.health, by: HealthSetter::Process });
+        let (health, wanted) = watch::channel(DesiredHealth {
+            health: instance.health,
+            by: HealthSetter::Process,
+            checked: None,
+        });
         let (stop, stopped) = mpsc::channel(1);
         let (events, receiver) = mpsc::channel(64);
         let (begun, begins) = oneshot::channel();
@@ -210,7 +213,13 @@ impl Registration {
 
     /// Sets the health of the instance.
     pub fn set_health(&self, health: Health) {
-        self.health.send_replace(DesiredHealth { health, by: HealthSetter::Process });
+        self.health.send_replace(DesiredHealth { health, by: HealthSetter::Process, checked: None });
+    }
+
+    /// Sets the health from the caller's own check, unless the instance is draining or in maintenance.
+    #[doc(hidden)]
+    pub fn report_check(&self, health: Health) {
+        report(&self.health, health);
     }
 
     /// Waits for the next event. Returns `None` after the registration has ended.

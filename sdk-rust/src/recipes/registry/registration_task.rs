@@ -224,14 +224,15 @@ impl RegistrationTask {
         let Some(said) = Instance::stated_health(record) else { return false };
         let written = *self.written.borrow();
         let mut foreign = false;
-        // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the record
-        // already has this health.
+        // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the caller
+        // compares the record next.
         self.health.send_if_modified(|wanted| {
             // If this process has set a health status that is not written yet, that status takes precedence.
             let pending = Some(wanted.health) != written && wanted.by == HealthSetter::Process;
             foreign = written.is_some_and(|written| written != said) && !pending;
             if foreign {
-                *wanted = DesiredHealth { health: said, by: HealthSetter::Operator };
+                wanted.health = wanted.checked.filter(|_| said == Health::Up).unwrap_or(said);
+                wanted.by = HealthSetter::Operator;
             }
             false
         });

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::Stream;
 use parking_lot::Mutex;
 
@@ -56,33 +57,21 @@ impl std::fmt::Debug for Predicate {
     }
 }
 
-/// Follows the instances of a service.
+/// Follows the instances of a service, or of a whole namespace.
 #[derive(Debug)]
 pub struct Subscription {
     view: PrefixView,
-    namespace: String,
-    service: String,
-    prefix: String,
     filter: Predicate,
-    known: BTreeMap<String, Instance>,
+    known: BTreeMap<Bytes, Box<Instance>>,
     /// Number of values that could not be decoded as instances.
     skipped: u64,
     ready: VecDeque<ServiceEvent>,
 }
 
 impl Subscription {
-    pub(crate) fn new(
-        view: PrefixView,
-        namespace: &str,
-        service: &str,
-        prefix: String,
-        filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(view: PrefixView, filter: impl Fn(&Instance) -> bool + Send + Sync + 'static) -> Self {
         let mut subscription = Self {
             view,
-            namespace: namespace.to_owned(),
-            service: service.to_owned(),
-            prefix,
             filter: Predicate(Box::new(filter)),
             known: BTreeMap::new(),
             skipped: 0,
@@ -91,7 +80,7 @@ impl Subscription {
         let all: Vec<KeyValue> = subscription.view.values().cloned().collect();
         for kv in &all {
             if let Some(instance) = subscription.read(kv) {
-                subscription.known.insert(instance.id.clone(), instance);
+                subscription.known.insert(kv.key.clone(), Box::new(instance));
             }
         }
         let (instances, revision) = (subscription.instances(), subscription.view.revision());
@@ -99,21 +88,16 @@ impl Subscription {
         subscription
     }
 
-    fn id<'a>(&self, kv: &'a KeyValue) -> Option<&'a str> {
-        std::str::from_utf8(&kv.key).ok()?.strip_prefix(&self.prefix)
-    }
-
     /// Decodes the instance stored under a key. Returns `None` if it is invalid or the filter rejects it.
     fn read(&mut self, kv: &KeyValue) -> Option<Instance> {
-        let id = self.id(kv)?;
-        let instance = Instance::read(&self.namespace, &self.service, id, kv);
+        let instance = super::read(kv);
         self.skipped += u64::from(instance.is_none());
         instance.filter(|instance| (self.filter.0)(instance))
     }
 
     /// Returns the last known instances.
     pub fn instances(&self) -> Vec<Instance> {
-        self.known.values().cloned().collect()
+        self.known.values().map(|instance| Instance::clone(instance)).collect()
     }
 
     /// Returns how many values were skipped because they could not be decoded as instances.
@@ -145,17 +129,17 @@ impl Subscription {
             for kv in &change.put {
                 let Some(instance) = self.read(kv) else {
                     // The instance has become invalid, or the filter no longer accepts it.
-                    removed.extend(self.id(kv).and_then(|id| self.known.remove(id)));
+                    removed.extend(self.known.remove(&kv.key).map(|old| *old));
                     continue;
                 };
-                match self.known.insert(instance.id.clone(), instance.clone()) {
+                match self.known.insert(kv.key.clone(), Box::new(instance.clone())) {
                     None => added.push(instance),
-                    Some(old) if old != instance => updated.push(instance),
+                    Some(old) if *old != instance => updated.push(instance),
                     Some(_) => {}
                 }
             }
             for kv in &change.gone {
-                removed.extend(self.id(kv).and_then(|id| self.known.remove(id)));
+                removed.extend(self.known.remove(&kv.key).map(|old| *old));
             }
             if added.is_empty() && updated.is_empty() && removed.is_empty() {
                 continue;
@@ -215,13 +199,14 @@ impl Drop for SubscriptionTask {
 impl Balancer {
     pub(crate) fn start(
         mut subscription: Subscription,
+        service: &str,
         policy: Policy,
         zone: String,
         handle: &tokio::runtime::Handle,
     ) -> Self {
         let shared = Arc::new(Shared {
             pid: runtime::pid(),
-            service: subscription.service.clone(),
+            service: service.to_owned(),
             engine: Mutex::new(Picker::new(policy, zone)),
             revision: subscription.revision().into(),
         });

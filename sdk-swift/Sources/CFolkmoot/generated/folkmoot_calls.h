@@ -738,9 +738,19 @@ void uniffi_folkmoot_ffi_fn_method_nativeregistry_register(uint64_t ptr, int64_t
 void uniffi_folkmoot_ffi_fn_method_nativeregistry_resolve(uint64_t ptr, int64_t call, RustBuffer service, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SERVICES
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SERVICES
+void uniffi_folkmoot_ffi_fn_method_nativeregistry_services(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SUBSCRIBE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SUBSCRIBE
 void uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe(uint64_t ptr, int64_t call, RustBuffer service, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SUBSCRIBE_ALL
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVEREGISTRY_SUBSCRIBE_ALL
+void uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_PROBE
@@ -1777,9 +1787,21 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_resolve(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SERVICES
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SERVICES
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_services(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SUBSCRIBE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SUBSCRIBE
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SUBSCRIBE_ALL
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVEREGISTRY_SUBSCRIBE_ALL
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all(void
 
 );
 #endif

@@ -2825,7 +2825,11 @@ public protocol NativeRegistryProtocol: AnyObject, Sendable {
 
     func resolve(call: Int64, service: String)
 
+    func services(call: Int64)
+
     func subscribe(call: Int64, service: String)
+
+    func subscribeAll(call: Int64)
 
 }
 open class NativeRegistry: NativeRegistryProtocol, @unchecked Sendable {
@@ -2924,12 +2928,30 @@ open func resolve(call: Int64, service: String)  {try! rustCall() {
 }
 }
 
+open func services(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeregistry_services(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
 open func subscribe(call: Int64, service: String)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterString.lower(service),uniffiCallStatus
+    )
+}
+}
+
+open func subscribeAll(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
     )
 }
 }
@@ -5193,7 +5215,13 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_resolve() != 42022) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_services() != 17061) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe() != 12416) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all() != 54750) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_probe_answer() != 15891) {

@@ -801,6 +801,80 @@ public func FfiConverterTypeAlarm_lift(_ buf: RustBuffer) throws -> Alarm {
 }
 
 /**
+ * The status of one health check that an agent runs.
+ */
+public struct CheckStatus: Equatable, Hashable {
+    /**
+     * Id within the agent.
+     */
+    public var id: String
+    /**
+     * Name for people.
+     */
+    public var name: String
+    /**
+     * The health according to this check alone.
+     */
+    public var status: Health
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Id within the agent.
+         */id: String,
+        /**
+         * Name for people.
+         */name: String,
+        /**
+         * The health according to this check alone.
+         */status: Health) {
+        self.id = id
+        self.name = name
+        self.status = status
+    }
+
+}
+
+#if compiler(>=6)
+extension CheckStatus: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeCheckStatus: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> CheckStatus {
+        return
+            try CheckStatus(
+                id: FfiConverterString.read(from: &buf),
+                name: FfiConverterString.read(from: &buf),
+                status: FfiConverterTypeHealth.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: CheckStatus, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.id, into: &buf)
+        FfiConverterString.write(value.name, into: &buf)
+        FfiConverterTypeHealth.write(value.status, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeCheckStatus_lift(_ buf: RustBuffer) throws -> CheckStatus {
+    return try FfiConverterTypeCheckStatus.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeCheckStatus_lower(_ value: CheckStatus) -> RustBuffer {
+    return FfiConverterTypeCheckStatus.lower(value)
+}
+
+/**
  * A condition of a transaction.
  *
  * If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
@@ -1901,6 +1975,14 @@ public struct Instance: Equatable, Hashable {
      * TTL of the registration, in seconds; set on registration.
      */
     public var ttl: UInt64
+    /**
+     * Name of the agent that registered the instance; empty without one.
+     */
+    public var node: String
+    /**
+     * The checks of that agent. Only `health` decides on calls.
+     */
+    public var checks: [CheckStatus]
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -1949,7 +2031,13 @@ public struct Instance: Equatable, Hashable {
          */incarnation: String,
         /**
          * TTL of the registration, in seconds; set on registration.
-         */ttl: UInt64) {
+         */ttl: UInt64,
+        /**
+         * Name of the agent that registered the instance; empty without one.
+         */node: String = "",
+        /**
+         * The checks of that agent. Only `health` decides on calls.
+         */checks: [CheckStatus] = []) {
         self.v = v
         self.id = id
         self.service = service
@@ -1965,6 +2053,8 @@ public struct Instance: Equatable, Hashable {
         self.tags = tags
         self.incarnation = incarnation
         self.ttl = ttl
+        self.node = node
+        self.checks = checks
     }
 
 }
@@ -1994,7 +2084,9 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
                 attrs: FfiConverterTypeAttributes.read(from: &buf),
                 tags: FfiConverterSequenceString.read(from: &buf),
                 incarnation: FfiConverterString.read(from: &buf),
-                ttl: FfiConverterUInt64.read(from: &buf)
+                ttl: FfiConverterUInt64.read(from: &buf),
+                node: FfiConverterString.read(from: &buf),
+                checks: FfiConverterSequenceTypeCheckStatus.read(from: &buf)
         )
     }
 
@@ -2014,6 +2106,8 @@ public struct FfiConverterTypeInstance: FfiConverterRustBuffer {
         FfiConverterSequenceString.write(value.tags, into: &buf)
         FfiConverterString.write(value.incarnation, into: &buf)
         FfiConverterUInt64.write(value.ttl, into: &buf)
+        FfiConverterString.write(value.node, into: &buf)
+        FfiConverterSequenceTypeCheckStatus.write(value.checks, into: &buf)
     }
 }
 
@@ -5139,6 +5233,31 @@ fileprivate struct FfiConverterSequenceString: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterString.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeCheckStatus: FfiConverterRustBuffer {
+    typealias SwiftType = [CheckStatus]
+
+    public static func write(_ value: [CheckStatus], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeCheckStatus.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [CheckStatus] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [CheckStatus]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeCheckStatus.read(from: &buf))
         }
         return seq
     }

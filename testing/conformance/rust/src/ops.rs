@@ -236,6 +236,7 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         },
         "guard.drop" | "stream.close" => actor.take(a).map(|_| json!({}))?,
         "registry.resolve" => show::instances(&registry.resolve(a.text("service")).await?),
+        "registry.services" => json!({ "names": registry.services().await? }),
         "registration.health" => {
             let health = serde_json::from_value(a.0["health"].clone());
             let health = health.or_else(|error| fault(error.to_string()))?;
@@ -353,6 +354,7 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
         "registry.subscribe" => {
             Resource::Subscription(registry()?.subscribe(a.text("service")).await?.into())
         }
+        "registry.subscribe_all" => Resource::Subscription(registry()?.subscribe_all().await?.into()),
         "registry.balancer" => {
             let policy = match a.text("policy") {
                 "weighted_random" => reg::Policy::WeightedRandom,

@@ -65,6 +65,24 @@ public final class Registry {
         return Calls.stream(call -> handle.subscribe(call, service));
     }
 
+    /** Returns the sorted names of the services that have an instance. */
+    public List<String> services() {
+        return Calls.await(servicesAsync());
+    }
+
+    public CompletableFuture<List<String>> servicesAsync() {
+        return Calls.start(handle::services);
+    }
+
+    /** Watches all services of the namespace: all instances first, then each change. */
+    public EventStream<ServiceEvent> subscribeAll() {
+        return Calls.await(subscribeAllAsync());
+    }
+
+    public CompletableFuture<EventStream<ServiceEvent>> subscribeAllAsync() {
+        return Calls.stream(handle::subscribeAll);
+    }
+
     public Balancer balancer(String service, Policy policy) {
         return Calls.await(balancerAsync(service, policy));
     }

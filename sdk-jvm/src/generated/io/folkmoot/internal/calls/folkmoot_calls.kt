@@ -1021,7 +1021,11 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_resolve(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_services(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_probe_answer(
     ): Int
@@ -1305,7 +1309,11 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_resolve(`ptr`: Long,`call`: Long,`service`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_services(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe(`ptr`: Long,`call`: Long,`service`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_probe(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
@@ -1786,7 +1794,13 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_resolve() and 0xFFFF) != 42022) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_services() and 0xFFFF) != 17061) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe() and 0xFFFF) != 12416) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeregistry_subscribe_all() and 0xFFFF) != 54750) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_probe_answer() and 0xFFFF) != 15891) {
@@ -6265,7 +6279,11 @@ public interface NativeRegistryInterface {
 
     fun `resolve`(`call`: kotlin.Long, `service`: kotlin.String)
 
+    fun `services`(`call`: kotlin.Long)
+
     fun `subscribe`(`call`: kotlin.Long, `service`: kotlin.String)
+
+    fun `subscribeAll`(`call`: kotlin.Long)
 
     companion object
 }
@@ -6430,6 +6448,17 @@ open class NativeRegistry: Disposable, AutoCloseable, NativeRegistryInterface
 }
     }
 
+    override fun `services`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeregistry_services(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
     override fun `subscribe`(`call`: kotlin.Long, `service`: kotlin.String)
         =
     callWithHandle {
@@ -6439,6 +6468,17 @@ open class NativeRegistry: Disposable, AutoCloseable, NativeRegistryInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterString.lower(`service`),_status)
+}
+    }
+
+    override fun `subscribeAll`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeregistry_subscribe_all(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
 }
     }
 

@@ -1282,6 +1282,55 @@ public object FfiConverterTypeAlarm: FfiConverterRustBuffer<Alarm> {
 }
 
 /**
+ * The status of one health check that an agent runs.
+ */
+data class CheckStatus (
+    /**
+     * Id within the agent.
+     */
+    val `id`: kotlin.String
+    ,
+    /**
+     * Name for people.
+     */
+    val `name`: kotlin.String
+    ,
+    /**
+     * The health according to this check alone.
+     */
+    val `status`: Health
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeCheckStatus: FfiConverterRustBuffer<CheckStatus> {
+    override fun read(buf: ByteBuffer): CheckStatus {
+        return CheckStatus(
+            FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterTypeHealth.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: CheckStatus) = (
+            FfiConverterString.allocationSize(value.`id`) +
+            FfiConverterString.allocationSize(value.`name`) +
+            FfiConverterTypeHealth.allocationSize(value.`status`)
+    )
+
+    override fun write(value: CheckStatus, buf: ByteBuffer) {
+            FfiConverterString.write(value.`id`, buf)
+            FfiConverterString.write(value.`name`, buf)
+            FfiConverterTypeHealth.write(value.`status`, buf)
+    }
+}
+
+/**
  * A condition of a transaction.
  *
  * If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
@@ -2069,6 +2118,16 @@ data class Instance (
      * TTL of the registration, in seconds; set on registration.
      */
     val `ttl`: kotlin.ULong
+    ,
+    /**
+     * Name of the agent that registered the instance; empty without one.
+     */
+    val `node`: kotlin.String = ""
+    ,
+    /**
+     * The checks of that agent. Only `health` decides on calls.
+     */
+    val `checks`: List<CheckStatus> = listOf()
 
 ){
 
@@ -2096,6 +2155,8 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterSequenceString.read(buf),
             FfiConverterString.read(buf),
             FfiConverterULong.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterSequenceTypeCheckStatus.read(buf),
         )
     }
 
@@ -2114,7 +2175,9 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterTypeAttributes.allocationSize(value.`attrs`) +
             FfiConverterSequenceString.allocationSize(value.`tags`) +
             FfiConverterString.allocationSize(value.`incarnation`) +
-            FfiConverterULong.allocationSize(value.`ttl`)
+            FfiConverterULong.allocationSize(value.`ttl`) +
+            FfiConverterString.allocationSize(value.`node`) +
+            FfiConverterSequenceTypeCheckStatus.allocationSize(value.`checks`)
     )
 
     override fun write(value: Instance, buf: ByteBuffer) {
@@ -2133,6 +2196,8 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
             FfiConverterSequenceString.write(value.`tags`, buf)
             FfiConverterString.write(value.`incarnation`, buf)
             FfiConverterULong.write(value.`ttl`, buf)
+            FfiConverterString.write(value.`node`, buf)
+            FfiConverterSequenceTypeCheckStatus.write(value.`checks`, buf)
     }
 }
 
@@ -4634,6 +4699,31 @@ public object FfiConverterSequenceString: FfiConverterRustBuffer<List<kotlin.Str
         buf.putInt(value.size)
         value.iterator().forEach {
             FfiConverterString.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeCheckStatus: FfiConverterRustBuffer<List<CheckStatus>> {
+    override fun read(buf: ByteBuffer): List<CheckStatus> {
+        val len = buf.getInt()
+        return List<CheckStatus>(len) {
+            FfiConverterTypeCheckStatus.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<CheckStatus>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeCheckStatus.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<CheckStatus>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeCheckStatus.write(it, buf)
         }
     }
 }

@@ -66,6 +66,12 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
     /** Watches a service: all instances first, then each change. */
     public fun subscribe(service: String): Events<ServiceEvent> = events { java.subscribeAsync(service) }
 
+    /** Returns the sorted names of the services that have an instance. */
+    public suspend fun services(): List<String> = java.servicesAsync().await()
+
+    /** Watches all services of the namespace: all instances first, then each change. */
+    public fun subscribeAll(): Events<ServiceEvent> = events { java.subscribeAllAsync() }
+
     public suspend fun balancer(service: String, policy: Policy = Policy.ROUND_ROBIN): io.folkmoot.Balancer =
         java.balancerAsync(service, policy).await { it.close() }
 }

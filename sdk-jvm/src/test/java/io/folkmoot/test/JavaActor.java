@@ -63,6 +63,7 @@ public final class JavaActor {
             case "guard.lost" -> ((Held) handle).lost();
             case "registry.register" -> register(a, save);
             case "registry.resolve" -> registry(a).resolve(a.text("service"));
+            case "registry.services" -> Map.of("names", registry(a).services());
             case "balancer.instances" -> ((Balancer) handle).instances();
             case "balancer.pick" -> Protocol.pick((Balancer) handle, a);
             case "config.get" -> config(a).get(a.text("path"));
@@ -88,6 +89,7 @@ public final class JavaActor {
             case "guard.check" -> ((Held) handle).check();
             case "guard.drop" -> ((Held) handle).closeAsync();
             case "registry.subscribe" -> streams.put(save, registry(a).subscribe(a.text("service")));
+            case "registry.subscribe_all" -> streams.put(save, registry(a).subscribeAll());
             case "registry.balancer" ->
                 keep(save, registry(a).balancer(a.text("service"), a.choice("policy", Policy.ROUND_ROBIN)));
             case "registration.health" -> ((Registration) handle).setHealth(a.choice("health", Health.UP));

@@ -91,6 +91,8 @@ object KotlinActor {
             }
             "registry.resolve" -> registry().resolve(a.text("service"))
             "registry.subscribe" -> follow(registry().subscribe(a.text("service")))
+            "registry.services" -> mapOf("names" to registry().services())
+            "registry.subscribe_all" -> follow(registry().subscribeAll())
             "registry.balancer" ->
                 objects.set(save, registry().balancer(a.text("service"), a.choice("policy", Policy.ROUND_ROBIN)))
             "registration.health" -> a.handle<Registration>().setHealth(a.choice("health", Health.UP))

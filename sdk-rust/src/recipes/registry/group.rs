@@ -1,0 +1,338 @@
+//! Many registrations on one lease, for a process that registers other programs.
+//!
+//! The caller states which instances should exist. One task makes the store match, with one session and one watch.
+
+use std::collections::{BTreeSet, HashMap};
+use std::future::pending;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use super::instance::{Health, Instance, unique};
+use super::{Registry, segment};
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
+use crate::recipes::retry::or_lost;
+use crate::runtime;
+use crate::session::Session;
+use crate::watch::{WatchBatch, Watcher};
+
+/// Number of records that are written at a time.
+const WRITES_MAX: usize = 128;
+
+/// Instances that stay registered on one lease. It needs the right to read the whole namespace.
+///
+/// A new instance replaces an existing record of its id without a gap, and keeps an operator's drain. Dropping the group
+/// leaves the records until the TTL ends, so a process that restarts within that time is not noticed.
+#[derive(Debug)]
+pub struct RegistrationGroup {
+    registry: Registry,
+    ttl: Duration,
+    incarnation: String,
+    /// Has no bound: the task empties it after each round of requests, and keeps one entry for each key.
+    changes: mpsc::UnboundedSender<Change>,
+    pid: u32,
+}
+
+struct Change {
+    key: Bytes,
+    /// The encoded instance, or `None` to remove it.
+    record: Option<Bytes>,
+    outcome: oneshot::Sender<Result<()>>,
+}
+
+impl RegistrationGroup {
+    pub(super) fn start(registry: &Registry, ttl: Duration) -> Result<Self> {
+        let (changes, receiver) = mpsc::unbounded_channel();
+        let task = GroupTask {
+            client: registry.client.clone(),
+            prefix: registry.namespace_prefix()?,
+            ttl,
+            session: None,
+            watcher: None,
+            leases: Vec::new(),
+            entries: HashMap::new(),
+            dirty: BTreeSet::new(),
+            failed: BTreeSet::new(),
+        };
+        registry.client.connections()?.handle.spawn(task.run(receiver));
+        Ok(Self { registry: registry.clone(), ttl, incarnation: unique(), changes, pid: runtime::pid() })
+    }
+
+    /// Adds an instance, or replaces the one with the same service and id. An unchanged instance causes no write.
+    ///
+    /// The change is queued by this call. The future reports the first attempt to store it, and may be dropped. Failed
+    /// attempts are repeated.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if a name or the host is invalid; nothing is queued then.
+    /// [`AlreadyRegistered`](ErrorKind::AlreadyRegistered) while a later process has taken the id over.
+    pub fn put(&self, mut instance: Instance) -> impl Future<Output = Result<()>> + Send + use<> {
+        instance.namespace.clone_from(&self.registry.namespace);
+        instance.incarnation.clone_from(&self.incarnation);
+        instance.ttl = self.ttl.as_secs();
+        let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
+        record["Metadata"]["reported"] = json!(instance.health);
+        let key = instance.check_for_group().and_then(|()| self.key(&instance.service, &instance.id));
+        self.queue(key, Some(record.to_string().into_bytes().into_boxed_slice().into()))
+    }
+
+    /// Removes an instance of this group. The future is like that of [`put`](Self::put).
+    pub fn remove(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.queue(self.key(service, id), None)
+    }
+
+    fn key(&self, service: &str, id: &str) -> Result<Bytes> {
+        if self.pid != runtime::pid() {
+            return Err(Error::forked());
+        }
+        Ok(format!("{}{}", self.registry.prefix(service)?, segment("id", id)?).into())
+    }
+
+    fn queue(&self, key: Result<Bytes>, record: Option<Bytes>) -> impl Future<Output = Result<()>> + use<> {
+        let (outcome, receiver) = oneshot::channel();
+        let queued = key.map(|key| drop(self.changes.send(Change { key, record, outcome })));
+        async move {
+            queued?;
+            receiver.await.unwrap_or_else(|_| Err(Error::closed("the group")))
+        }
+    }
+}
+
+/// The wanted and the last known state of one key.
+#[derive(Default)]
+struct Entry {
+    record: Option<Bytes>,
+    /// Revision of the stored record that the next write may replace; 0 for none.
+    revision: i64,
+    /// Whether the group still has to take the key over from an earlier process.
+    is_new: bool,
+    /// `Draining` or `Maintenance`, if an operator has set it.
+    operator_health: Option<Health>,
+    waiters: Vec<oneshot::Sender<Result<()>>>,
+}
+
+impl Entry {
+    fn value(&self) -> Option<Bytes> {
+        let record = self.record.as_ref()?;
+        let edited = self.operator_health.and_then(|health| Instance::with_health(record, health));
+        Some(edited.map_or_else(|| record.clone(), Bytes::from))
+    }
+
+    /// Makes the stored record match. `leases` are those that records of this group may have.
+    async fn store(&mut self, key: &Bytes, session: &Session, leases: &[i64]) -> Result<()> {
+        for _ in 0..16 {
+            let write: Op = match self.value() {
+                Some(value) => Put::new(key, value).lease(session.lease()).into(),
+                None => Delete::new(key.clone()).into(),
+            };
+            let same = Compare::mod_revision(key.clone(), Is::Equal, self.revision);
+            let txn = Txn::new().when(same).and_then(write).or_else(Get::new(key.clone()));
+            let response = session.client().commit_idempotent(txn).await?;
+            if response.succeeded {
+                self.revision = response.header.revision;
+                return Ok(());
+            }
+            let Some(kv) = response.get(0).and_then(|get| get.first()) else {
+                self.revision = 0;
+                continue;
+            };
+            let has_lost_lease = kv.lease == 0 && (self.revision != 0 || self.record.is_some());
+            if !(self.is_new || has_lost_lease || leases.contains(&kv.lease)) {
+                let text = format!("another process has taken over this id key={:?}", kv.key_text());
+                return self
+                    .record
+                    .as_ref()
+                    .map_or(Ok(()), |_| Err(Error::new(ErrorKind::AlreadyRegistered, text)));
+            }
+            self.revision = kv.mod_revision;
+            self.operator_health = operator_health(&kv.value);
+            if kv.lease == session.lease() && self.value().as_ref() == Some(&kv.value) {
+                return Ok(());
+            }
+        }
+        Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
+    }
+}
+
+/// Returns the health that a group has given a record.
+pub(super) fn reported_health(record: &[u8]) -> Option<Health> {
+    let record: Value = serde_json::from_slice(record).ok()?;
+    serde::Deserialize::deserialize(&record["Metadata"]["reported"]).ok()
+}
+
+/// An operator changes `health` but not `reported`, so a later process can still tell which of them drained a record.
+fn operator_health(record: &[u8]) -> Option<Health> {
+    let stated = Instance::stated_health(record)?;
+    let is_edited = reported_health(record) != Some(stated);
+    (is_edited && matches!(stated, Health::Draining | Health::Maintenance)).then_some(stated)
+}
+
+struct GroupTask {
+    client: Client,
+    prefix: String,
+    ttl: Duration,
+    session: Option<Session>,
+    watcher: Option<Watcher>,
+    /// The leases that records may have, newest last. Old ones expire, because revoking them could remove a record.
+    leases: Vec<i64>,
+    entries: HashMap<Bytes, Entry>,
+    /// Keys to write now.
+    dirty: BTreeSet<Bytes>,
+    /// Keys to write after a pause.
+    failed: BTreeSet<Bytes>,
+}
+
+impl GroupTask {
+    async fn run(mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
+        let (mut backoff, mut retry_at, mut reported) = (Backoff::within_ttl(self.ttl), None, None);
+        let mut received = Vec::new();
+        loop {
+            let lost = async {
+                let Some(session) = &self.session else { return pending().await };
+                session.lost().await
+            };
+            let batch = async {
+                let Some(watcher) = &mut self.watcher else { return pending().await };
+                watcher.next().await
+            };
+            let mut is_due = false;
+            tokio::select! {
+                count = changes.recv_many(&mut received, usize::MAX) => match count {
+                    0 => break,
+                    _ => received.drain(..).for_each(|change| self.accept(change)),
+                },
+                _ = lost => {
+                    self.session = None;
+                    // A restored store has records with the leases of any earlier time.
+                    self.entries.values_mut().for_each(|entry| entry.is_new |= entry.record.is_some());
+                    self.dirty.extend(self.entries.keys().cloned());
+                }
+                batch = batch => self.observe(batch.and_then(Result::ok)),
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
+                    self.dirty.append(&mut self.failed);
+                    retry_at = None;
+                }
+                () = async {}, if !self.dirty.is_empty() => is_due = true,
+            }
+            if is_due && let Err(error) = self.write().await {
+                if error.kind() == ErrorKind::Closed {
+                    break;
+                }
+                if reported.replace(error.kind()) != Some(error.kind()) {
+                    tracing::warn!(%error, "registration failed, will retry");
+                }
+            }
+            if !self.failed.is_empty() {
+                retry_at.get_or_insert_with(|| Instant::now() + backoff.next());
+            } else if self.dirty.is_empty() {
+                self.leases.drain(..self.leases.len().saturating_sub(1));
+                backoff.reset();
+                reported = None;
+            }
+        }
+    }
+
+    fn accept(&mut self, Change { key, record, outcome }: Change) {
+        let is_pending = self.dirty.contains(&key) || self.failed.contains(&key);
+        if !is_pending && self.entries.get(&key).and_then(|entry| entry.record.as_ref()) == record.as_ref() {
+            let _ = outcome.send(Ok(()));
+            return;
+        }
+        let entry = self.entries.entry(key.clone()).or_default();
+        entry.is_new |= entry.record.is_none() && record.is_some();
+        entry.record = record;
+        entry.waiters.push(outcome);
+        self.failed.remove(&key);
+        self.dirty.insert(key);
+    }
+
+    /// Marks the records that another client has changed. `None` is the end of the watch.
+    fn observe(&mut self, batch: Option<WatchBatch>) {
+        let Some(batch) = batch else {
+            self.watcher = None;
+            return self.failed.extend(self.entries.keys().cloned());
+        };
+        for event in batch.events {
+            match self.entries.get_key_value(&event.kv.key) {
+                Some((key, entry)) if event.kv.mod_revision > entry.revision => {
+                    self.dirty.insert(key.clone())
+                }
+                // A put that timed out can take effect after the removal, and would last as long as the lease.
+                None if self.leases.contains(&event.kv.lease) => self.dirty.insert(event.kv.key),
+                _ => continue,
+            };
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Session> {
+        if self.watcher.is_none() {
+            let revision = self.client.get(Get::new(&self.prefix)).await?.header.revision;
+            self.watcher = Some(self.client.watch(Keys::prefix(&self.prefix)).open_at(revision + 1)?);
+        }
+        if let Some(session) = &self.session {
+            return Ok(session.clone());
+        }
+        let session =
+            self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss().open().await?;
+        self.leases.push(session.lease());
+        Ok(self.session.insert(session).clone())
+    }
+
+    /// Writes some of the dirty records. Returns the first error.
+    async fn write(&mut self) -> Result<()> {
+        let session = self.connect().await;
+        let count = if session.is_ok() { WRITES_MAX } else { usize::MAX };
+        let (session, leases) = (&session, &self.leases);
+        let writes = std::iter::from_fn(|| self.dirty.pop_first()).take(count).map(|key| {
+            let mut entry = self.entries.remove(&key).unwrap_or_default();
+            async move {
+                let outcome = match session {
+                    Ok(session) => {
+                        entry.store(&key, session, leases).await.map_err(|error| or_lost(session, error))
+                    }
+                    Err(error) => Err(error.clone()),
+                };
+                (key, entry, outcome)
+            }
+        });
+        let writes: Vec<_> = writes.collect();
+        let mut first = Ok(());
+        for (key, mut entry, outcome) in join_all(writes).await {
+            for waiter in std::mem::take(&mut entry.waiters) {
+                let _ = waiter.send(outcome.clone());
+            }
+            entry.is_new &= outcome.is_err();
+            // The record was never written, so there is nothing to remove.
+            let is_refused = entry.is_new
+                && entry.record.is_none()
+                && outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+            let retries = outcome.is_err() && !is_refused;
+            if retries {
+                self.failed.insert(key.clone());
+            } else {
+                self.failed.remove(&key);
+            }
+            if retries || entry.record.is_some() {
+                self.entries.insert(key, entry);
+            }
+            first = first.and(outcome);
+        }
+        first
+    }
+}
+
+impl Drop for GroupTask {
+    fn drop(&mut self) {
+        if let Some(session) = self.session.take() {
+            session.detach();
+        }
+    }
+}
