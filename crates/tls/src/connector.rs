@@ -56,6 +56,20 @@ impl Connector {
         Self::start(options, protocol, true)
     }
 
+    /// Returns a connector for servers of other programs, which offers the protocol `alpn` and presents no certificate.
+    /// It verifies them against the system's CAs, or not at all with `skip_verify`.
+    ///
+    /// # Errors
+    /// The system refused a resource.
+    pub fn for_third_parties(skip_verify: bool, alpn: &'static [u8]) -> Result<Self, TlsError> {
+        let options = TlsOptions { auto_tls: skip_verify, ..TlsOptions::default() };
+        let revocations = Revocations::start(None)?;
+        let mut config = load(&options, &TlsProtocol::default().parse()?, None, &revocations, true)?;
+        config.alpn_protocols = vec![alpn.to_vec()];
+        let config = Reloaded::start(Vec::new(), move || Ok(config.clone()), |_| ())?;
+        Ok(Self { tls: Some(Arc::new(Handshakes { options, config, revocations })) })
+    }
+
     fn start(options: &TlsOptions, protocol: &TlsProtocol, is_anonymous: bool) -> Result<Self, TlsError> {
         options.check()?;
         let protocol = protocol.parse()?;
