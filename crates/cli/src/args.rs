@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum as _};
 use folkmoot_server::config::{parse_bool, parse_duration};
 
+use crate::agent::{AgentArgs, DevArgs};
 use crate::client::{ConnectOptions, TlsOptions, split_endpoints};
 use crate::commands::local::{CompletionArgs, VersionArgs};
 use crate::commands::{ClientCommand, Context};
@@ -59,6 +60,8 @@ pub struct Cli {
 #[derive(Subcommand)]
 pub enum Command {
     Serve(ServeArgs),
+    Agent(Box<AgentArgs>),
+    Dev(DevArgs),
     #[command(flatten)]
     Client(Box<ClientCommand>),
     Completion(CompletionArgs),

@@ -1,5 +1,5 @@
-//! The `folkmoot` binary: `serve` runs a member, all other commands are clients. When invoked as `etcd`, `etcdctl` or
-//! `etcdutl`, it acts as a drop-in replacement for that program.
+//! The `folkmoot` binary: `serve` and `dev` run a member, all other commands are clients. When invoked as `etcd`,
+//! `etcdctl` or `etcdutl`, it acts as a drop-in replacement for that program.
 //!
 //! Results go to standard output, as text or with `-w json` as JSON; everything else goes to standard error. Exit
 //! codes: 0 success, 1 failure, 2 wrong usage; under the names of etcd's tools, their codes.
@@ -14,6 +14,7 @@ use crate::args::{Cli, Command};
 use crate::failure::{Failure, Result};
 use crate::program::Program;
 
+mod agent;
 mod allocator;
 mod args;
 mod child;
@@ -50,7 +51,8 @@ fn main() -> ExitCode {
 
 fn run(words: Vec<OsString>) -> Result<()> {
     match program::select(words) {
-        Program::Server(words) => serve::run(words),
+        Program::Server(words) => serve::run(words, None),
+        Program::Dev(words) => agent::dev(words),
         Program::Watchdog => Ok(child::watchdog::run()?),
         Program::Proxy(words) => proxy::run(words),
         Program::Command(words) => match command_line::parse(words) {
@@ -66,6 +68,8 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Serve(_) => Err(Failure::usage(
             "options of client commands have no effect on a server: serve must be the first word",
         )),
+        Command::Dev(_) => Err(Failure::usage("dev must be the first word")),
+        Command::Agent(args) => args.run(&cli.globals),
         Command::Completion(args) => args.run::<Cli>(cli.globals.printer()?),
         Command::Version(args) => args.run(cli.globals.printer()?),
         Command::Client(command) => {

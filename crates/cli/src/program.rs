@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use crate::child::watchdog;
+use crate::command_line::is_help;
 use crate::serve;
 
 /// Program that a command line runs.
@@ -12,6 +13,8 @@ use crate::serve;
 pub enum Program {
     /// Runs a member. Holds the arguments after the program name or after `serve`.
     Server(Vec<OsString>),
+    /// Runs a member and an agent. Holds the arguments after `dev`.
+    Dev(Vec<OsString>),
     /// Runs `gateway` or `grpc-proxy`. The arguments include the program name.
     Proxy(Vec<OsString>),
     /// Guards the child process of a command.
@@ -37,6 +40,7 @@ pub fn select(words: Vec<OsString>) -> Program {
         "etcd" => Program::Server(after(1)),
         "etcdctl" | "etcdutl" => Program::Command(words),
         _ if first == "serve" => Program::Server(after(2)),
+        _ if first == "dev" && !words.iter().any(|word| is_help(word)) => Program::Dev(after(2)),
         _ if serve::is_flag(first) => Program::Server(after(1)),
         _ => Program::Command(words),
     }

@@ -7,6 +7,7 @@
 // The files included from `cli` have unit tests that compile only there.
 #![cfg(not(test))]
 
+mod agent;
 mod archive;
 mod cli;
 mod gateway;
@@ -37,6 +38,8 @@ macro_rules! targets {
 }
 
 targets! {
+    agent::agent_registration,
+    agent::dns_query,
     archive::snapshot_archive,
     gateway::gateway_json,
     hpack::hpack_shim,

@@ -14,6 +14,7 @@ pub mod check;
 pub mod config;
 pub mod elect;
 pub mod endpoint;
+mod health_check;
 pub mod inspect;
 pub mod kv;
 pub mod lease;

@@ -11,6 +11,7 @@ use folkmoot_client::recipes::registry::{
 use serde_json::{Value, json as value};
 
 use super::Context;
+use super::health_check::HealthCheckArgs;
 use super::lock::release_in_time;
 use crate::args::duration;
 use crate::child::{ChildArgs, Running, outcome};
@@ -31,18 +32,19 @@ pub struct RegistryArgs {
 #[derive(Subcommand)]
 enum RegistryCommand {
     Register(Box<RegisterArgs>),
-    /// List the instances of a service
+    /// List the instances of a service, or the names of all services
     ///
     /// Columns: ID, address, health, weight, zone, version, attributes and tags. Invalid records are skipped and
     /// counted on standard error.
     #[command(after_help = "\
 Examples:
+  folkmoot registry list
   folkmoot registry list api
   folkmoot registry list api --namespace payments
   folkmoot registry list api -w json | jq -r '.[].addr'")]
     List {
         /// Service
-        service: String,
+        service: Option<String>,
     },
     /// Print the instances of a service, and each change, until Ctrl-C
     ///
@@ -89,6 +91,8 @@ Examples:
   folkmoot registry register api 10.0.0.7:8080     until Ctrl-C
   folkmoot registry register api 10.0.0.7:8080 -- ./api --port 8080
                                                    while the command runs
+  folkmoot registry register api 10.0.0.7:8080 --check-http /health
+                                                   up while the check passes
   folkmoot registry register api 10.0.0.7:8080 --zone a --weight 50 \\
     --attr colour=green --port metrics=9090        with attributes")]
 struct RegisterArgs {
@@ -133,6 +137,8 @@ struct RegisterArgs {
     drain: Duration,
     #[command(flatten)]
     child: ChildArgs,
+    #[command(flatten)]
+    check: HealthCheckArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -174,7 +180,13 @@ impl RegistryArgs {
                 };
                 args.keep(context, registration, &mut stop_requests).await
             }
-            RegistryCommand::List { service } => list(context, &registry.await?, &service).await,
+            RegistryCommand::List { service: None } => {
+                let names = registry.await?.services().await?;
+                context.printer.print(|| plain::lines(&names), || value!(names))
+            }
+            RegistryCommand::List { service: Some(service) } => {
+                list(context, &registry.await?, &service).await
+            }
             RegistryCommand::Drain { service, ids, undo } => {
                 let registry = registry.await?;
                 let health = if undo { Health::Up } else { Health::Draining };
@@ -204,6 +216,9 @@ impl RegisterArgs {
             .weight(self.weight)
             .zone(&self.zone)
             .version(&self.version);
+        if self.check.probe(&self.address)?.is_some() {
+            instance.health = Health::Starting;
+        }
         instance.tags.clone_from(&self.tags);
         for (name, value) in &self.attributes {
             instance = instance.attr(name, value);
@@ -269,7 +284,10 @@ impl RegisterArgs {
                 }
             }
         };
-        let outcome = kept.await;
+        let outcome = tokio::select! {
+            outcome = kept => outcome,
+            never = self.check.run(self.check.probe(&self.address)?, &registration) => match never {},
+        };
         let gone = async { registration.deregister().await.map(|()| true) };
         outcome.and(release_in_time(context, "the registration", gone).await)
     }
@@ -283,7 +301,7 @@ impl RegisterArgs {
 }
 
 /// Prints a notice to standard error.
-fn note(text: &str) {
+pub(super) fn note(text: &str) {
     // Ignore write errors: if stderr is closed, there is nowhere to report them.
     let _ = writeln!(io::stderr(), "{text}");
 }

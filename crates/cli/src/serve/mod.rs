@@ -14,6 +14,7 @@ use folkmoot_server::config::{Config, LogFormat};
 use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
 
+use crate::agent::DevAgent;
 use crate::failure::{Failure, Result};
 use crate::{os, program};
 
@@ -85,7 +86,7 @@ impl FromArgMatches for ServeArgs {
 /// # Errors
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
-pub fn run(words: Vec<OsString>) -> Result<()> {
+pub fn run(words: Vec<OsString>, agent: Option<DevAgent>) -> Result<()> {
     crate::allocator::keep_freed_memory();
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
@@ -104,7 +105,7 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
     let chosen = ready.map_err(|reason| refused(&reason))?;
     log_origins(&chosen);
     let format = chosen.config.log_format;
-    serve(chosen.config).map_err(|failure| logged(format, "server stopped", failure.message()))
+    serve(chosen.config, agent).map_err(|failure| logged(format, "server stopped", failure.message()))
 }
 
 fn choose_from_flags(flags: &[SettingValue]) -> Result<()> {
@@ -146,7 +147,7 @@ fn log_origins(chosen: &ResolvedConfig) {
     }
 }
 
-fn serve(mut config: Config) -> Result<()> {
+fn serve(mut config: Config, agent: Option<DevAgent>) -> Result<()> {
     os::disable_huge_pages();
     if config.memory_mlock {
         lock_memory()?;
@@ -161,13 +162,17 @@ fn serve(mut config: Config) -> Result<()> {
     discovery::resolve(&mut config)?;
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
+    let data_dir = config.data_dir.clone();
     let greet = |server: &Server| {
+        let url = &server.client_urls()[0];
+        let of_agent = agent.map(|agent| agent.start(url, &data_dir)).unwrap_or_default();
         if let Some(config) = shown {
             let program = match program::name().as_str() {
                 "etcd" => "etcdctl".into(),
                 _ => env::args_os().next().map_or_else(|| "folkmoot".into(), PathBuf::from),
             };
-            let text = greeting(&server.client_urls()[0], &config, &program);
+            let text =
+                greeting(url, &config, &program) + &of_agent + "Ctrl-C stops the server; its data stays.\n\n";
             // The server keeps running if standard error is closed.
             let _ = io::stderr().write_all(text.as_bytes());
         }
@@ -218,8 +223,7 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
     format!(
         "\nFolkmoot is ready for clients at {address}. Its data is in {data_dir}.\n\
-         Try it in another shell:\n\n    {program} {options}put hello world\n    {program} {options}get hello\n\n\
-         Ctrl-C stops the server; its data stays.\n\n"
+         Try it in another shell:\n\n    {program} {options}put hello world\n    {program} {options}get hello\n\n"
     )
 }
 

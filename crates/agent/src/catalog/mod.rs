@@ -1,0 +1,331 @@
+//! The agent's copy of the registry. This file performs no I/O; `follow` keeps the copy current.
+
+mod follow;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use folkmoot_client::recipes::registry::{Health, Instance};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// How long a service without instances stays known. Envoy answers differently once a cluster is gone.
+const EMPTY_SERVICE_TIME: Duration = Duration::from_secs(600);
+
+/// The exported namespaces. Clones share them.
+#[derive(Clone)]
+pub struct Catalog(Arc<[Arc<Namespace>]>);
+
+/// An exported namespace.
+pub struct Namespace {
+    pub(crate) name: String,
+    /// The current state. Each change notifies the receivers.
+    pub view: watch::Sender<View>,
+}
+
+impl Catalog {
+    /// Returns a catalog without views. There must be a name, and the first is the default.
+    pub fn new(names: &[String]) -> Self {
+        let view = || View {
+            index: 1,
+            names_index: 1,
+            absent_index: 1,
+            stale_since: Some(SystemTime::now()),
+            ..View::default()
+        };
+        Self(
+            names
+                .iter()
+                .map(|name| Arc::new(Namespace { name: name.clone(), view: watch::Sender::new(view()) }))
+                .collect(),
+        )
+    }
+
+    /// Returns the namespace of requests that name none.
+    pub fn default_namespace(&self) -> &Arc<Namespace> {
+        &self.0[0]
+    }
+
+    pub(crate) fn namespaces(&self) -> &[Arc<Namespace>] {
+        &self.0
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&Arc<Namespace>> {
+        self.0.iter().find(|namespace| namespace.name.eq_ignore_ascii_case(name))
+    }
+}
+
+/// An instance in the view.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub instance: Instance,
+    /// The view's index when the record last changed.
+    pub index: u64,
+    /// The host, or the last address that its name resolved to.
+    pub ip: Option<IpAddr>,
+}
+
+impl Entry {
+    /// Returns whether Consul's API shows the instance. Some gateways also call `critical` ones, so a drain hides it.
+    pub fn is_listed(&self) -> bool {
+        self.instance.health != Health::Draining && self.instance.weight != 0
+    }
+
+    pub fn has_tag(&self, tag: &str) -> bool {
+        self.instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
+    }
+
+    pub fn has_host_name(&self) -> bool {
+        self.instance.host.parse::<IpAddr>().is_err()
+    }
+}
+
+/// The instances of a service. As in DNS and in Consul, names that differ only in case are one service.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Service {
+    /// The name as the first instance spells it.
+    pub name: String,
+    /// Sorted by service and id.
+    pub entries: Vec<Arc<Entry>>,
+    /// The view's index when a record last changed.
+    pub index: u64,
+    /// The view's generation when a record or an address last changed.
+    pub generation: u64,
+    /// The encoded endpoints, once a stream has needed them.
+    pub xds_endpoints: OnceLock<Bytes>,
+    emptied: Option<Instant>,
+}
+
+impl Service {
+    fn position(&self, service: &str, id: &str) -> Result<usize, usize> {
+        self.entries
+            .binary_search_by(|entry| (&*entry.instance.service, &*entry.instance.id).cmp(&(service, id)))
+    }
+
+    /// Returns the name and the tags for the list of services, if an instance is listed.
+    pub fn summary(&self) -> Option<(&str, BTreeSet<&String>)> {
+        let mut listed = self.entries.iter().filter(|entry| entry.is_listed()).peekable();
+        listed.peek()?;
+        Some((&self.name, listed.flat_map(|entry| &entry.instance.tags).collect()))
+    }
+}
+
+/// The services of a namespace.
+#[derive(Debug, Default)]
+pub struct View {
+    /// Whether the content came from the store or from the cache. Until then, it must not be served.
+    pub is_ready: bool,
+    /// By name in lower case.
+    pub(crate) services: BTreeMap<String, Arc<Service>>,
+    /// Revision of the store at the last event.
+    pub(crate) revision: i64,
+    /// The revision of the last change, and at least the previous index plus 1, since a restored store goes back.
+    pub(crate) index: u64,
+    /// The index when a [`Service::summary`] last changed.
+    pub(crate) names_index: u64,
+    /// The index of all unknown services.
+    pub(crate) absent_index: u64,
+    /// Number of changes of `services` in this process.
+    generation: u64,
+    pub(crate) stale_since: Option<SystemTime>,
+}
+
+impl View {
+    pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
+        self.services.get(&name.to_ascii_lowercase())
+    }
+
+    pub(crate) fn instance(&self, service: &str, id: &str) -> Option<&Instance> {
+        let found = self.service(service)?;
+        Some(&found.entries[found.position(service, id).ok()?].instance)
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.services.values().flat_map(|service| &service.entries)
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.stale_since.and_then(|since| since.elapsed().ok()).unwrap_or_default()
+    }
+
+    /// Replaces all instances. Services that are unchanged keep their index.
+    pub fn replace(&mut self, revision: i64, instances: Vec<Instance>) {
+        let (put, removed) = self.difference(instances.into_iter());
+        self.apply(revision, put, &removed);
+    }
+
+    /// Returns the instances of a snapshot that are new or changed, and the service and id of those that it lacks.
+    fn difference(&self, snapshot: impl Iterator<Item = Instance>) -> (Vec<Instance>, Vec<(String, String)>) {
+        let mut missing: BTreeSet<_> =
+            self.entries().map(|entry| (&entry.instance.service, &entry.instance.id)).collect();
+        let mut put = Vec::new();
+        for new in snapshot {
+            let old = self.instance(&new.service, &new.id);
+            if let Some(old) = old {
+                missing.remove(&(&old.service, &old.id));
+            }
+            put.extend((old != Some(&new)).then_some(new));
+        }
+        (put, missing.into_iter().map(|(service, id)| (service.clone(), id.clone())).collect())
+    }
+
+    pub(crate) fn apply(
+        &mut self,
+        revision: i64,
+        put: impl IntoIterator<Item = Instance>,
+        removed: &[(String, String)],
+    ) {
+        self.revision = revision;
+        let index = revision.unsigned_abs().max(self.index + 1);
+        let mut drafts = BTreeMap::new();
+        for (name, id) in removed.iter().filter(|(name, id)| self.instance(name, id).is_some()) {
+            let service = self.draft(&mut drafts, name);
+            if let Ok(at) = service.position(name, id) {
+                service.entries.remove(at);
+            }
+        }
+        for instance in put.into_iter().filter(|new| self.instance(&new.service, &new.id) != Some(new)) {
+            let service = self.draft(&mut drafts, &instance.service);
+            let known_ip = || {
+                self.service(&instance.service)?
+                    .entries
+                    .iter()
+                    .find(|entry| entry.instance.host == instance.host)?
+                    .ip
+            };
+            let ip = instance.host.parse().ok().as_ref().map(IpAddr::to_canonical).or_else(known_ip);
+            let at = service.position(&instance.service, &instance.id);
+            let entry = Arc::new(Entry { instance, index, ip });
+            match at {
+                Ok(at) => service.entries[at] = entry,
+                Err(at) => service.entries.insert(at, entry),
+            }
+        }
+        for (key, service) in &mut drafts {
+            match service.entries.first() {
+                Some(first) => (service.name, service.emptied) = (first.instance.service.clone(), None),
+                None => service.emptied = Some(Instant::now()),
+            }
+            (service.index, self.index) = (index, index);
+            if self.services.get(key).and_then(|old| old.summary()) != service.summary() {
+                self.names_index = index;
+            }
+        }
+        self.publish(drafts);
+    }
+
+    fn draft<'a>(&self, drafts: &'a mut BTreeMap<String, Service>, name: &str) -> &'a mut Service {
+        drafts.entry(name.to_ascii_lowercase()).or_insert_with_key(|key| {
+            self.services.get(key).map(|service| Service::clone(service)).unwrap_or_else(|| {
+                if !crate::dns::is_label(name) {
+                    tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
+                }
+                Service::default()
+            })
+        })
+    }
+
+    /// Returns whether there was a change.
+    fn publish(&mut self, drafts: BTreeMap<String, Service>) -> bool {
+        if drafts.is_empty() {
+            return false;
+        }
+        self.generation += 1;
+        for (key, service) in drafts {
+            self.services.insert(
+                key,
+                Arc::new(Service { generation: self.generation, xds_endpoints: OnceLock::new(), ..service }),
+            );
+        }
+        true
+    }
+
+    /// Sets the address of a host in one service. Returns whether there was a change.
+    fn set_ip(&mut self, service: &str, host: &str, ip: IpAddr) -> bool {
+        let differs = |entry: &Arc<Entry>| entry.instance.host == host && entry.ip != Some(ip);
+        let mut drafts = BTreeMap::new();
+        if self.service(service).is_some_and(|service| service.entries.iter().any(differs)) {
+            for entry in self.draft(&mut drafts, service).entries.iter_mut().filter(|entry| differs(entry)) {
+                Arc::make_mut(entry).ip = Some(ip);
+            }
+        }
+        self.publish(drafts)
+    }
+
+    /// Forgets services that have been empty for long. Returns whether there were any.
+    fn purge(&mut self, now: Instant) -> bool {
+        let before = self.services.len();
+        self.services.retain(|_, service| {
+            let stays = service.emptied.is_none_or(|since| now < since + EMPTY_SERVICE_TIME);
+            if !stays {
+                self.absent_index = self.absent_index.max(service.index);
+            }
+            stays
+        });
+        self.services.len() < before
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Generates instances with equal addresses, host names, missing ports and extreme weights.
+    pub fn instances(names: &'static str, most: usize) -> impl Strategy<Value = Vec<Instance>> {
+        use Health::*;
+        let health = prop::sample::select(vec![Up, Up, Up, Degraded, Down, Starting, Draining, Maintenance]);
+        let weight = prop::sample::select(vec![0, 1, 10, 100, 300, u32::MAX]);
+        let address = r"(10\.0\.0\.[1-9][0-9]?|\[fd00::[1-9]\]|host[12]):8[01]|10\.0\.0\.1";
+        prop::collection::vec((names, address, health, weight, "[xy]"), 0..most).prop_map(|all| {
+            let numbered = all.into_iter().enumerate();
+            let instances = numbered.map(|(id, (name, address, health, weight, label))| {
+                Instance::new(name, address)
+                    .id(id.to_string())
+                    .health(health)
+                    .weight(weight)
+                    .zone(&label)
+                    .tag(label)
+            });
+            instances.collect()
+        })
+    }
+
+    pub fn catalog(instances: Vec<Instance>) -> Catalog {
+        let catalog = Catalog::new(&["default".into(), "other".into()]);
+        catalog.default_namespace().view.send_modify(|view| {
+            view.replace(1, instances);
+            view.is_ready = true;
+        });
+        catalog
+    }
+
+    proptest! {
+        #[test]
+        fn the_index_of_a_service_grows_exactly_when_it_changes_even_if_the_store_goes_back(
+            pool in instances("[aAb]", 6),
+            steps in prop::collection::vec((1..20i64, any::<u8>()), 1..20),
+        ) {
+            let state = |view: &View| view.service("a").map_or((view.absent_index, Vec::new()), |service| {
+                (service.index, service.entries.iter().map(|entry| entry.instance.clone()).collect())
+            });
+            let mut view = View::default();
+            for (revision, mask) in steps {
+                let chosen: Vec<_> = (0..pool.len()).filter(|at| mask >> at & 1 == 1).map(|at| pool[at].clone()).collect();
+                let before = state(&view);
+                view.replace(revision, chosen.clone());
+                let after = state(&view);
+                prop_assert_eq!(view.entries().count(), chosen.len());
+                prop_assert!(chosen.iter().all(|one| view.instance(&one.service, &one.id) == Some(one)));
+                prop_assert_eq!(after.0.cmp(&before.0) as i8, i8::from(before.1 != after.1));
+                prop_assert!(!view.purge(Instant::now()));
+                view.purge(Instant::now() + EMPTY_SERVICE_TIME);
+                prop_assert!(state(&view).0 >= after.0 && view.services.values().all(|one| !one.entries.is_empty()));
+            }
+        }
+    }
+}

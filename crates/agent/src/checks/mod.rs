@@ -1,0 +1,194 @@
+//! Health checks: their definition, their schedule, and the status that follows from their results.
+
+mod probe;
+mod targets;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::Health;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until, timeout};
+
+pub use self::targets::Targets;
+use crate::metrics::PROBES;
+
+/// A fall within this time of the last one doubles the successes needed.
+const FLAP_WINDOW: Duration = Duration::from_secs(300);
+const FLAP_SUCCESSES_MAX: u32 = 16;
+/// The shortest interval. It also applies until the first success, so that a new instance is used soon.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// One way to test an instance.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Probe {
+    /// Up on status 2xx, degraded on 429. Follows no redirect, uses no proxy, and reads at most 4 KiB of the body.
+    Http(HttpProbe),
+    /// Up if this `host:port` accepts a connection.
+    Tcp(String),
+    /// Up if the health service at `host:port[/service]` reports `SERVING`. Uses TLS if there are options.
+    Grpc(String, Option<TlsProbe>),
+    /// A program and its arguments: up on exit status 0, degraded on 1.
+    Command(Vec<String>),
+}
+
+/// The request of an HTTP check.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct HttpProbe {
+    pub(crate) url: String,
+    /// `GET` by default.
+    pub(crate) method: Option<String>,
+    pub(crate) headers: BTreeMap<String, Vec<String>>,
+    pub(crate) body: String,
+    pub(crate) tls: TlsProbe,
+}
+
+/// How a check verifies the certificate of its instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TlsProbe {
+    pub(crate) server_name: Option<String>,
+    pub(crate) skip_verify: bool,
+}
+
+/// When a probe runs, and how many results in a row change the status. The defaults are those of R-3.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// Time between the starts of two probes; raised to 1 s.
+    pub interval: Duration,
+    /// Time after which a probe has failed.
+    pub timeout: Duration,
+    /// Results that make the status worse.
+    pub failures: u32,
+    /// Results that make it better. A new instance needs one.
+    pub successes: u32,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self { interval: Duration::from_secs(5), timeout: Duration::from_secs(3), failures: 3, successes: 2 }
+    }
+}
+
+/// Orders the health from best to worst.
+pub(crate) fn severity(health: Health) -> u8 {
+    match health {
+        Health::Up => 0,
+        Health::Degraded => 1,
+        Health::Starting => 2,
+        Health::Down => 3,
+        Health::Draining | Health::Maintenance => 4,
+    }
+}
+
+/// The state of a check after one result.
+pub struct Report<'a> {
+    /// The status after thresholds and damping.
+    pub status: Health,
+    /// Whether this result was a failure.
+    pub has_failed: bool,
+    /// A description of the result, if the status has changed or a new instance still fails.
+    pub output: Option<&'a str>,
+}
+
+/// Runs a probe for ever, from the status `initial`.
+pub async fn run(
+    probe: &Probe,
+    schedule: Schedule,
+    targets: &Targets,
+    initial: Health,
+    mut report: impl FnMut(Report),
+) -> Infallible {
+    let mut damper = Damper::new(schedule, initial);
+    let (interval, mut is_spread, mut runs) = (schedule.interval.max(INTERVAL_MIN), false, 0u64);
+    loop {
+        let (start, before) = (Instant::now(), damper.status);
+        let result = timeout(schedule.timeout, Box::pin(probe.run(targets)))
+            .await
+            .unwrap_or_else(|_| Err("timed out".into()));
+        let (health, output) = result.unwrap_or_else(|error| (Health::Down, error.to_string()));
+        PROBES.add(1);
+        runs += 1;
+        damper.on_result(health, start);
+        let is_starting = damper.status == Health::Starting;
+        let is_news = damper.status != before || (is_starting && runs == u64::from(schedule.failures.max(1)));
+        report(Report {
+            status: damper.status,
+            has_failed: health == Health::Down,
+            output: is_news.then_some(&output),
+        });
+        let pause = match () {
+            () if is_starting && runs < 60 => INTERVAL_MIN,
+            // Checks that start together must not run together for ever.
+            () if !std::mem::replace(&mut is_spread, true) => interval.mul_f64(rand::random()),
+            () => interval,
+        };
+        sleep_until(start + pause).await;
+    }
+}
+
+/// Turns results into a status that changes rarely.
+struct Damper {
+    schedule: Schedule,
+    status: Health,
+    /// Results in a row that were worse than the status, and better.
+    worse: u32,
+    better: u32,
+    successes_needed: u32,
+    last_fall: Option<Instant>,
+}
+
+impl Damper {
+    fn new(schedule: Schedule, status: Health) -> Self {
+        Self { schedule, status, worse: 0, better: 0, successes_needed: schedule.successes, last_fall: None }
+    }
+
+    fn on_result(&mut self, result: Health, now: Instant) {
+        if self.status == Health::Starting {
+            self.status = if result == Health::Down { Health::Starting } else { result };
+            return;
+        }
+        let order = severity(result).cmp(&severity(self.status));
+        self.worse = if order.is_gt() { self.worse + 1 } else { 0 };
+        self.better = if order.is_lt() { self.better + 1 } else { 0 };
+        let falls = order.is_gt() && self.worse >= self.schedule.failures;
+        if falls {
+            let flaps = self.last_fall.replace(now).is_some_and(|last| now < last + FLAP_WINDOW);
+            let doubled =
+                if flaps { self.successes_needed.saturating_mul(2).min(FLAP_SUCCESSES_MAX) } else { 0 };
+            self.successes_needed = self.schedule.successes.max(doubled);
+        }
+        if falls || (order.is_lt() && self.better >= self.successes_needed) {
+            (self.status, self.worse, self.better) = (result, 0, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flapping_instance_needs_ever_more_successes_until_it_has_been_stable() {
+        let (mut damper, start) = (Damper::new(Schedule::default(), Health::Starting), Instant::now());
+        let mut results_until = |health, now| {
+            (1..100).find(|_| {
+                damper.on_result(health, now);
+                damper.status == health
+            })
+        };
+        assert_eq!((results_until(Health::Down, start), results_until(Health::Up, start)), (None, Some(1)));
+        for (now, successes) in
+            [(start, 2), (start, 4), (start, 8), (start, 16), (start, 16), (start + FLAP_WINDOW, 2)]
+        {
+            assert_eq!(
+                (results_until(Health::Down, now), results_until(Health::Up, now)),
+                (Some(3), Some(successes))
+            );
+        }
+        for result in [Health::Down, Health::Degraded, Health::Up].repeat(5) {
+            damper.on_result(result, start);
+            assert_eq!(damper.status, Health::Up);
+        }
+    }
+}

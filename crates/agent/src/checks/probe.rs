@@ -1,0 +1,217 @@
+//! One run of a check. Its description never contains a URL, a header or a response, which can hold secrets.
+
+use std::process::Stdio;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use folkmoot_client::recipes::registry::Health;
+use folkmoot_proto::health::health_check_response::ServingStatus;
+use folkmoot_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use folkmoot_tls::{Connector, Stream};
+use http::header::{CONNECTION, CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::{HeaderValue, Request, Uri};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use super::{HttpProbe, Probe, Targets, TlsProbe};
+use crate::{Error, Result};
+
+const BODY_BYTES_MAX: usize = 4096;
+const BODY_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+
+type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The parsed address of a probe.
+pub(crate) struct Target {
+    pub host: String,
+    pub port: u16,
+    uri: Uri,
+}
+
+impl Target {
+    fn parse(url: &str, needs_port: bool) -> Option<Self> {
+        let uri: Uri = url.parse().ok()?;
+        let default_port =
+            [("http", 80), ("https", 443)].into_iter().find(|(name, _)| uri.scheme_str() == Some(name))?.1;
+        let port = match uri.authority()?.as_str().strip_prefix(uri.host()?)? {
+            "" if !needs_port => default_port,
+            rest => rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?,
+        };
+        let host = uri.host()?.trim_matches(['[', ']']).to_owned();
+        (!host.is_empty()).then_some(Self { host, port, uri })
+    }
+
+    async fn connect(
+        &self,
+        targets: &Targets,
+        tls: Option<&TlsProbe>,
+        is_http2: bool,
+    ) -> Attempt<TokioIo<Stream>> {
+        static CONNECTORS: [[OnceLock<Connector>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
+        let socket = targets.connect(&self.host, self.port).await?;
+        let Some(tls) = tls else { return Ok(TokioIo::new(Stream::plain(socket)?)) };
+        let slot = &CONNECTORS[usize::from(tls.skip_verify)][usize::from(is_http2)];
+        let connector = match slot.get() {
+            Some(connector) => connector,
+            None => {
+                let new = Connector::for_third_parties(
+                    tls.skip_verify,
+                    if is_http2 { b"h2" } else { b"http/1.1" },
+                )?;
+                slot.get_or_init(|| new)
+            }
+        };
+        Ok(TokioIo::new(connector.connect(socket, tls.server_name.as_ref().unwrap_or(&self.host)).await?))
+    }
+}
+
+impl Probe {
+    /// Returns a `GET` of a URL.
+    pub fn http(url: &str) -> Self {
+        Self::Http(HttpProbe { url: url.into(), ..HttpProbe::default() })
+    }
+
+    /// Returns this probe if it can run.
+    ///
+    /// # Errors
+    /// The address, the method or a header is malformed, or the command is empty.
+    pub fn validated(self) -> Result<Self> {
+        match (&self, self.target()) {
+            (Self::Command(words), _) if words.first().is_some_and(|program| !program.is_empty()) => Ok(self),
+            (Self::Command(_), _) => Err(Error::invalid("the command of a check must name a program")),
+            (Self::Http(_), None) => Err(Error::invalid("an HTTP check needs an http(s) URL without a user")),
+            (_, None) => Err(Error::invalid("a TCP or GRPC check needs host:port")),
+            (Self::Http(probe), Some(target)) if probe.request(&target).is_err() => {
+                Err(Error::invalid("invalid Method or Header in an HTTP check"))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    pub(crate) fn target(&self) -> Option<Target> {
+        match self {
+            Self::Http(probe) => Target::parse(&probe.url, false),
+            Self::Tcp(address) | Self::Grpc(address, None) => {
+                Target::parse(&format!("http://{address}"), true)
+            }
+            Self::Grpc(address, Some(_)) => Target::parse(&format!("https://{address}"), true),
+            Self::Command(_) => None,
+        }
+    }
+
+    /// Returns the result and its description. An error counts as down.
+    pub(super) async fn run(&self, targets: &Targets) -> Attempt<(Health, String)> {
+        match (self, self.target()) {
+            (Self::Http(probe), Some(target)) => probe.run(&target, targets).await,
+            (Self::Grpc(_, tls), Some(target)) => grpc(&target, tls.as_ref(), targets).await,
+            (Self::Tcp(_), Some(target)) => {
+                targets.connect(&target.host, target.port).await?;
+                Ok((Health::Up, "connected".into()))
+            }
+            (Self::Command(words), _) if matches!(targets, Targets::Any) => command(words).await,
+            _ => Err("invalid check".into()),
+        }
+    }
+}
+
+/// Drives a connection until `exchange` ends. A spawned connection would outlive a probe that timed out.
+async fn with_connection<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+    let mut exchange = std::pin::pin!(exchange);
+    tokio::select! {
+        result = &mut exchange => return result,
+        () = async { drop(connection.await) } => {}
+    }
+    exchange.await
+}
+
+impl HttpProbe {
+    fn request(&self, target: &Target) -> Attempt<Request<Full<Bytes>>> {
+        let query = target.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let path = format!("{}{query}", target.uri.path());
+        let is_host = |name: &str| name.eq_ignore_ascii_case("host");
+        let given =
+            self.headers.iter().find(|(name, _)| is_host(name)).and_then(|(_, values)| values.first());
+        let host =
+            given.map(String::as_str).or(target.uri.authority().map(AsRef::as_ref)).unwrap_or_default();
+        // `Host` comes first, because Redis stops reading there and would take earlier headers for commands.
+        let mut request =
+            Request::builder().method(self.method.as_deref().unwrap_or("GET")).uri(path).header(HOST, host);
+        for (name, values) in self.headers.iter().filter(|(name, _)| !is_host(name)) {
+            request = values.iter().fold(request, |request, value| request.header(name, value));
+        }
+        let mut request = request.body(Full::from(self.body.clone()))?;
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("Folkmoot Health Check"));
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        Ok(request)
+    }
+
+    async fn run(&self, target: &Target, targets: &Targets) -> Attempt<(Health, String)> {
+        let tls = (target.uri.scheme_str() == Some("https")).then_some(&self.tls);
+        let stream = target.connect(targets, tls, false).await?;
+        let (mut sender, connection) = http1::Builder::new().max_buf_size(16 << 10).handshake(stream).await?;
+        let request = self.request(target)?;
+        let exchange = async {
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            // An unread body would make the instance log a broken connection.
+            let _ = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+            Attempt::Ok(head.status.as_u16())
+        };
+        let status = with_connection(connection, exchange).await?;
+        let health = match status {
+            200..300 => Health::Up,
+            429 => Health::Degraded,
+            _ => Health::Down,
+        };
+        Ok((health, format!("status {status}")))
+    }
+}
+
+async fn grpc(target: &Target, tls: Option<&TlsProbe>, targets: &Targets) -> Attempt<(Health, String)> {
+    let message = HealthCheckRequest { service: target.uri.path()[1..].into() }.encode_to_vec();
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let uri = http::uri::Builder::from(target.uri.clone())
+        .path_and_query("/grpc.health.v1.Health/Check")
+        .build()?;
+    let request = Request::post(uri).header(CONTENT_TYPE, "application/grpc").header(TE, "trailers");
+    let request = request.body(Full::<Bytes>::from(frame))?;
+    let stream = target.connect(targets, tls, true).await?;
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+    let exchange = async {
+        let body = sender.send_request(request).await?.into_body();
+        Limited::new(body, BODY_BYTES_MAX).collect().await
+    };
+    let frame = with_connection(connection, exchange).await?.to_bytes();
+    let status =
+        HealthCheckResponse::decode(frame.get(5..).ok_or("the health service returned an error")?)?.status();
+    Ok((
+        if status == ServingStatus::Serving { Health::Up } else { Health::Down },
+        status.as_str_name().into(),
+    ))
+}
+
+/// Kills a process group when dropped, so that a probe leaves no process behind.
+struct ProcessGroup(Pid);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
+}
+
+async fn command(words: &[String]) -> Attempt<(Health, String)> {
+    let (program, arguments) = words.split_first().ok_or("empty command")?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    let mut child = command.spawn()?;
+    let _group = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).map(ProcessGroup);
+    let status = child.wait().await?;
+    let health = match status.code() {
+        Some(0) => Health::Up,
+        Some(1) => Health::Degraded,
+        _ => Health::Down,
+    };
+    Ok((health, status.to_string()))
+}

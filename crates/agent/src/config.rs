@@ -1,0 +1,172 @@
+//! The settings of an agent, which are also its flags.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::Args;
+use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
+use ipnet::IpNet;
+
+use crate::{Error, Result, dns};
+
+/// The settings of an agent.
+#[derive(Args, Clone, Debug)]
+pub struct Config {
+    /// Directory for the cache of the registry and for the registrations
+    #[arg(long, value_name = "DIR", default_value = "agent.folkmoot")]
+    pub data_dir: PathBuf,
+    /// Namespace to export; may be repeated. The first is the default, and receives the registrations
+    #[arg(long = "namespace", value_name = "NAME", default_value = "default")]
+    pub namespaces: Vec<String>,
+
+    /// Address for DNS over UDP and TCP, or off
+    #[arg(long, help_heading = "DNS", value_name = "IP:PORT", default_value = "127.0.0.1:8600", value_parser = listen)]
+    pub(crate) dns_listen: Listen,
+    /// Domain of the names, such as consul
+    #[arg(long, help_heading = "DNS", value_name = "DOMAIN", default_value = "folkmoot")]
+    pub dns_domain: String,
+    /// Network whose queries are answered, beside loopback; may be repeated
+    #[arg(long, help_heading = "DNS", value_name = "CIDR", value_parser = network)]
+    pub(crate) dns_allow: Vec<IpNet>,
+
+    /// Address for Consul's API, Prometheus' targets, metrics and health, or off
+    #[arg(long, help_heading = "HTTP", value_name = "IP:PORT", default_value = "127.0.0.1:8500", value_parser = listen)]
+    pub(crate) http_listen: Listen,
+    /// Certificate (PEM); enables TLS
+    #[arg(long, help_heading = "HTTP", value_name = "FILE", requires = "http_key_file")]
+    pub(crate) http_cert_file: Option<PathBuf>,
+    /// Private key (PEM) of --http-cert-file
+    #[arg(long, help_heading = "HTTP", value_name = "FILE", requires = "http_cert_file")]
+    http_key_file: Option<PathBuf>,
+    /// File with one token per line, followed by its scopes: read, register:SERVICE_PREFIX
+    #[arg(long, help_heading = "HTTP", value_name = "FILE")]
+    pub(crate) http_token_file: Option<PathBuf>,
+    /// Host name that requests without tokens may use, beside addresses and localhost; may be repeated
+    #[arg(long, help_heading = "HTTP", value_name = "NAME")]
+    pub(crate) http_host: Vec<String>,
+    /// Listen beyond loopback without TLS or without tokens
+    #[arg(long, help_heading = "HTTP")]
+    http_insecure: bool,
+    /// Serve the keys below this prefix at /v1/kv/, for reading only
+    #[arg(long, help_heading = "HTTP", value_name = "PREFIX")]
+    pub(crate) kv_prefix: Option<String>,
+    /// Add each instance's weight as a tag for Traefik, which ignores weights otherwise
+    #[arg(long, help_heading = "HTTP")]
+    pub(crate) traefik_weight_tags: bool,
+
+    /// Address for Envoy and gRPC clients, or off
+    #[arg(long, help_heading = "xDS", value_name = "IP:PORT", default_value = "127.0.0.1:8502", value_parser = listen)]
+    pub(crate) xds_listen: Listen,
+    /// Certificate (PEM); enables TLS
+    #[arg(long, help_heading = "xDS", value_name = "FILE", requires = "xds_key_file")]
+    xds_cert_file: Option<PathBuf>,
+    /// Private key (PEM) of --xds-cert-file
+    #[arg(long, help_heading = "xDS", value_name = "FILE", requires = "xds_cert_file")]
+    xds_key_file: Option<PathBuf>,
+    /// Require client certificates from these authorities (PEM)
+    #[arg(long, help_heading = "xDS", value_name = "FILE", requires = "xds_cert_file")]
+    xds_trusted_ca_file: Option<PathBuf>,
+    /// Listen beyond loopback without client certificates
+    #[arg(long, help_heading = "xDS")]
+    xds_insecure: bool,
+
+    /// Register the services in the *.json files of this directory
+    #[arg(long, help_heading = "Registration", value_name = "DIR")]
+    pub(crate) services_dir: Option<PathBuf>,
+    /// Name of this agent, unique in the namespace [default: the host name]
+    #[arg(long, help_heading = "Registration", value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// Address of instances that state none [default: the address of the default route]
+    #[arg(long, help_heading = "Registration", value_name = "HOST")]
+    pub advertise_address: Option<String>,
+    /// Session TTL: seconds until the instances are removed if this agent stops
+    #[arg(long, help_heading = "Registration", value_name = "SECONDS", default_value_t = 15,
+        value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) ttl: u64,
+    /// Network that checks from the HTTP API may connect to, beside this host; may be repeated
+    #[arg(long, help_heading = "Registration", value_name = "CIDR", value_parser = network)]
+    pub(crate) check_allow: Vec<IpNet>,
+}
+
+/// The address of a listener, unless it is turned off.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listen(pub Option<SocketAddr>);
+
+fn listen(text: &str) -> std::result::Result<Listen, &'static str> {
+    let address = (text != "off").then(|| text.parse()).transpose();
+    address.map(Listen).map_err(|_| "expected an IP address and a port, such as 127.0.0.1:8500, or off")
+}
+
+fn network(text: &str) -> std::result::Result<IpNet, &'static str> {
+    let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    network.map_err(|_| "expected a network, such as 10.0.0.0/8, or an IP address")
+}
+
+impl Config {
+    /// Checks the settings without reading a file.
+    ///
+    /// # Errors
+    /// A name is invalid, or a listener beyond loopback has no protection.
+    pub fn check(&self) -> Result<()> {
+        let is_exposed = |listen: Listen| listen.0.is_some_and(|at| !at.ip().to_canonical().is_loopback());
+        let guards_http = self.http_cert_file.is_some() && self.http_token_file.is_some();
+        let is_bad_namespace = |name: &String| {
+            let count = self.namespaces.iter().filter(|other| other.eq_ignore_ascii_case(name)).count();
+            name.is_empty() || name.contains('/') || count > 1
+        };
+        let domain = self.dns_domain.strip_suffix('.').unwrap_or(&self.dns_domain);
+        let rules = [
+            (
+                is_exposed(self.dns_listen) && self.dns_allow.is_empty(),
+                "--dns-listen beyond loopback requires --dns-allow, the networks of the clients",
+            ),
+            (
+                is_exposed(self.http_listen) && !guards_http && !self.http_insecure,
+                "--http-listen beyond loopback requires --http-cert-file and --http-token-file, or --http-insecure",
+            ),
+            (
+                is_exposed(self.xds_listen) && self.xds_trusted_ca_file.is_none() && !self.xds_insecure,
+                "--xds-listen beyond loopback requires --xds-cert-file and --xds-trusted-ca-file, or --xds-insecure",
+            ),
+            (
+                self.namespaces.is_empty() || self.namespaces.iter().any(is_bad_namespace),
+                "--namespace must not be empty, contain a slash, or repeat a name",
+            ),
+            (
+                domain.len() > 100 || !domain.split('.').all(dns::is_label),
+                "--dns-domain must be a domain of at most 100 characters, such as consul",
+            ),
+            (
+                self.node
+                    .as_ref()
+                    .is_some_and(|node| node.len() > 253 || !node.split('.').all(dns::is_label)),
+                "--node must have the form of a host name",
+            ),
+            (
+                self.kv_prefix.as_deref() == Some(""),
+                "--kv-prefix must not be empty, which would publish all keys",
+            ),
+        ];
+        rules
+            .into_iter()
+            .find(|(is_broken, _)| *is_broken)
+            .map_or(Ok(()), |(_, text)| Err(Error::invalid(text)))
+    }
+
+    /// Returns the acceptors of HTTP and of xDS.
+    pub(crate) fn acceptors(&self) -> Result<(Acceptor, Acceptor)> {
+        let acceptor = |name, files: [&Option<PathBuf>; 3], alpn: &[u8]| {
+            let [cert_file, key_file, trusted_ca_file] = files.map(Clone::clone);
+            let options = TlsOptions { cert_file, key_file, trusted_ca_file, ..TlsOptions::default() };
+            if !options.is_on() {
+                return Ok(Acceptor::plain());
+            }
+            Acceptor::new(&options, &TlsProtocol::default(), &[alpn])
+                .map_err(|error| Error::invalid(format!("invalid TLS settings for {name}: {error}")))
+        };
+        Ok((
+            acceptor("HTTP", [&self.http_cert_file, &self.http_key_file, &None], b"http/1.1")?,
+            acceptor("xDS", [&self.xds_cert_file, &self.xds_key_file, &self.xds_trusted_ca_file], b"h2")?,
+        ))
+    }
+}

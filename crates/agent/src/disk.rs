@@ -1,0 +1,133 @@
+//! The data directory: JSON files that are replaced atomically.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufReader, BufWriter};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Mutex;
+
+use crate::{Error, Result};
+
+#[derive(Clone)]
+pub struct DataDir {
+    /// One file for each namespace.
+    pub views: Arc<Folder>,
+    /// One file for each local service.
+    pub services: Arc<Folder>,
+    /// How long no agent had used the directory before this one.
+    pub downtime: Option<Duration>,
+    lock: Arc<File>,
+}
+
+impl DataDir {
+    pub fn open(path: &Path) -> Result<Self> {
+        let folder = |name| {
+            DirBuilder::new().recursive(true).mode(0o700).create(path.join(name))?;
+            io::Result::Ok(Arc::new(Folder { path: path.join(name), writer: Mutex::new(()) }))
+        };
+        let open = || {
+            // The names carry the version of the format.
+            let (views, services) = (folder("views-1")?, folder("services-1")?);
+            let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
+            lock.try_lock().map_err(|_| io::Error::other("another process uses it"))?;
+            let downtime = lock.metadata()?.modified()?.elapsed().ok();
+            io::Result::Ok(Self { views, services, downtime, lock: Arc::new(lock) })
+        };
+        open().map_err(|error| Error::internal(format!("cannot open --data-dir: {error}; path={path:?}")))
+    }
+
+    /// Records that an agent runs, for the `downtime` of the next one.
+    pub async fn mark_use(&self) {
+        let lock = self.lock.clone();
+        let _ = tokio::task::spawn_blocking(move || lock.set_modified(SystemTime::now())).await;
+    }
+}
+
+pub struct Folder {
+    pub path: PathBuf,
+    writer: Mutex<()>,
+}
+
+impl Folder {
+    /// Returns the file of a name, which may come from a client.
+    pub fn file(&self, name: &str) -> PathBuf {
+        let hash: String = Sha256::digest(name)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        self.path.join(hash + ".json")
+    }
+
+    /// Writes a file durably, or deletes it if `content` returns `None`. Calls `content` only after all earlier writes,
+    /// so the newest state is written last. The write also completes if the future is dropped.
+    pub fn write<T: Serialize, C: FnOnce() -> Option<T> + Send + 'static>(
+        self: &Arc<Self>,
+        name: &str,
+        content: C,
+    ) -> impl Future<Output = Result<()>> + use<T, C> {
+        let (folder, path) = (self.clone(), self.file(name));
+        let task = tokio::spawn(async move {
+            let (_turn, writer) = (folder.writer.lock().await, folder.clone());
+            let written = tokio::task::spawn_blocking(move || writer.replace(&path, content())).await?;
+            written.inspect_err(
+                |error| tracing::warn!(%error, path = ?folder.path, "cannot write to --data-dir"),
+            )
+        });
+        async {
+            let written = task.await.unwrap_or_else(|error| Err(error.into()));
+            written
+                .map_err(|error| Error::internal(format!("cannot write to the agent's --data-dir: {error}")))
+        }
+    }
+
+    fn replace(&self, path: &Path, content: Option<impl Serialize>) -> io::Result<()> {
+        if let Some(content) = content {
+            // After a start, all registrations are saved again. New ones must not wait for thousands of syncs.
+            let is_small = fs::metadata(path).is_ok_and(|file| file.len() < 4096);
+            if is_small && fs::read(path).ok() == Some(serde_json::to_vec(&content)?) {
+                return Ok(());
+            }
+            let draft = self.path.join("draft");
+            // The headers of a check can contain credentials.
+            let file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+            let mut writer = BufWriter::new(file);
+            serde_json::to_writer(&mut writer, &content)?;
+            writer.into_inner()?.sync_data()?;
+            fs::rename(draft, path)?;
+        } else if path.try_exists()? {
+            fs::remove_file(path)?;
+        }
+        File::open(&self.path)?.sync_all()
+    }
+}
+
+/// Reads a file that the agent has written. A damaged one counts as missing, so that the agent still starts.
+pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    match File::open(path).and_then(|file| Ok(serde_json::from_reader(BufReader::new(file))?)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(error = %error.kind(), ?path, "damaged file skipped");
+            None
+        }
+        content => content.ok(),
+    }
+}
+
+/// Returns the `*.json` files of a directory, sorted, without hidden ones.
+pub fn json_files(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries
+        .map_err(|error| Error::internal(format!("cannot list files: {error}; path={directory:?}")))?;
+    let is_json = |name: &str| name.ends_with(".json") && !name.starts_with('.');
+    let mut paths: Vec<_> = entries
+        .iter()
+        .filter(|entry| is_json(&entry.file_name().to_string_lossy()))
+        .map(fs::DirEntry::path)
+        .collect();
+    // Opening a pipe would block. A broken link stays, so that it is reported.
+    paths.retain(|path| path.is_file() || !path.exists());
+    paths.sort();
+    Ok(paths)
+}

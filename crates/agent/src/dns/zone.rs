@@ -1,0 +1,342 @@
+//! The names of the zone, and their records. Performs no I/O.
+
+use std::cmp::Reverse;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use folkmoot_client::recipes::registry::Health;
+use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{DNSClass, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
+
+use super::is_label;
+use super::response::{HEADER_BYTES, PAYLOAD_MAX, QUESTION_NAME, Response, Section, TTL, encode_name};
+use crate::catalog::{Catalog, Entry};
+use crate::metrics::{DNS_QUERIES, DNS_TRUNCATED};
+
+/// The protocol of a query, which limits the size of its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// 512 bytes, or up to 8,192 with EDNS.
+    Udp,
+    /// 65,535 bytes.
+    Tcp,
+}
+
+/// Answers queries for one domain.
+pub struct Zone {
+    /// In lower case, without the final dot.
+    domain: String,
+    catalog: Catalog,
+}
+
+impl Zone {
+    /// `domain` must be a valid name of at most 100 characters.
+    pub fn new(domain: &str, catalog: Catalog) -> Self {
+        Self { domain: domain.trim_end_matches('.').to_ascii_lowercase(), catalog }
+    }
+
+    /// Returns the response to any bytes, or `None` if they are not a query.
+    pub fn respond(&self, request: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
+        DNS_QUERIES.add(1);
+        let Header { metadata, counts } = Header::from_bytes(request).ok()?;
+        if metadata.message_type != MessageType::Query {
+            return None;
+        }
+        let is_query = metadata.op_code == OpCode::Query;
+        // The decoder allocates by the counts in the header.
+        let is_plausible =
+            counts.queries == 1 && counts.answers == 0 && counts.authorities.max(counts.additionals) <= 2;
+        let Some((message, question)) = (is_query && is_plausible).then(|| decode(request)).flatten() else {
+            let mut response = Response::new(&metadata, &[], 512, false);
+            response.metadata.response_code =
+                if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp };
+            return Some(response.finish());
+        };
+        let limit =
+            if transport == Transport::Udp { message.max_payload().min(PAYLOAD_MAX) } else { u16::MAX };
+        let mut response = Response::new(&metadata, question, limit, message.edns.is_some());
+        let code = match message.version() {
+            0 => self.answer(&message.queries[0], client, &mut response),
+            _ => ResponseCode::BADVERS,
+        };
+        response.metadata.response_code = code;
+        response.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
+        if response.metadata.authoritative && !response.has_answer() && !response.metadata.truncation {
+            self.add_soa(Section::Authority, &mut response);
+        }
+        DNS_TRUNCATED.add(response.metadata.truncation.into());
+        // nginx rejects a response with TC over TCP.
+        response.metadata.truncation &= transport == Transport::Udp;
+        Some(response.finish())
+    }
+
+    fn answer(&self, query: &Query, client: IpAddr, response: &mut Response) -> ResponseCode {
+        let (name, kind) = (query.name.to_lowercase(), query.query_type);
+        let mut labels: Vec<&str> =
+            name.iter().map(|label| str::from_utf8(label).unwrap_or_default()).collect();
+        let is_ours = self.domain.rsplit('.').all(|label| labels.pop() == Some(label));
+        if !is_ours
+            || query.query_class != DNSClass::IN
+            || matches!(kind, RecordType::AXFR | RecordType::IXFR)
+        {
+            return ResponseCode::Refused;
+        }
+        // A name that only has names below it must not get NXDOMAIN, which denies all of them (RFC 8020).
+        let exists = |exists| if exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
+        let (namespace, labels) = match labels[..] {
+            [] if kind == RecordType::SOA => return exists(self.add_soa(Section::Answer, response)),
+            [] | ["addr"] => return exists(true),
+            [hex, "addr"] => {
+                add_addresses(response, kind, decode_ip(hex).into_iter());
+                return exists(decode_ip(hex).is_some());
+            }
+            [ref rest @ .., "service"] => (Some(self.catalog.default_namespace()), rest),
+            [ref rest @ .., "service", namespace] => (self.catalog.find(namespace), rest),
+            [namespace] => return exists(self.catalog.find(namespace).is_some()),
+            _ => return exists(false),
+        };
+        let Some(namespace) = namespace else { return exists(false) };
+        let is_marked = |label: &str| label.starts_with('_');
+        let (service, tag, port_name) = match *labels {
+            [] | ["_tcp"] => return exists(true),
+            [service, "_tcp"] if is_marked(service) => (&service[1..], None, None),
+            [service, tag] if is_marked(service) && is_marked(tag) => {
+                (&service[1..], Some(tag[1..].to_owned()), None)
+            }
+            [port, "_tcp", service] if is_marked(port) => (service, None, Some(&port[1..])),
+            [service] => (service, None, None),
+            [ref tag @ .., service] => (service, Some(tag.join(".")), None),
+        };
+        let service = match &*namespace.view.borrow() {
+            view if view.is_ready => view.services.get(service).filter(|_| is_label(service)).cloned(),
+            _ => return ResponseCode::ServFail,
+        };
+        let Some(service) = service else { return exists(matches!(labels, [tag] if is_marked(tag))) };
+        let port = |entry: &Entry| match port_name {
+            Some(name) => entry
+                .instance
+                .ports
+                .iter()
+                .find(|(own, _)| own.eq_ignore_ascii_case(name))
+                .map(|(_, port)| *port),
+            None => Some(entry.instance.port).filter(|port| *port != 0 || kind != RecordType::SRV),
+        };
+        let with_health = |health| {
+            let usable = service.entries.iter().filter(|entry| {
+                entry.instance.health == health
+                    && entry.instance.weight != 0
+                    && tag.as_ref().is_none_or(|tag| entry.has_tag(tag))
+            });
+            usable.filter_map(|entry| Some((&**entry, port(entry)?))).collect::<Vec<_>>()
+        };
+        let has_record = |(entry, _): &(&Entry, u16)| kind == RecordType::SRV || entry.ip.is_some();
+        let mut targets = with_health(Health::Up);
+        if !targets.iter().any(has_record) {
+            targets.extend(with_health(Health::Degraded));
+        }
+        // Resolvers keep their last addresses after this error, but not after an empty answer.
+        if !targets.is_empty() && !targets.iter().any(has_record) {
+            return ResponseCode::ServFail;
+        }
+        match kind {
+            RecordType::SRV => self.add_srv(response, targets, client),
+            _ => add_addresses(response, kind, targets.iter().filter_map(|(entry, _)| entry.ip)),
+        }
+        exists(true)
+    }
+
+    fn add_srv(&self, response: &mut Response, mut targets: Vec<(&Entry, u16)>, client: IpAddr) {
+        // HAProxy uses a truncated answer, and replaces its servers if the next one differs. So each client gets its own
+        // fixed order. Of two records with one address, the newer counts.
+        let rank = |(entry, port): &(&Entry, u16)| {
+            BuildHasherDefault::<DefaultHasher>::new().hash_one((client, &entry.instance.host, port))
+        };
+        targets.sort_by_cached_key(|target| (rank(target), Reverse(target.0.index)));
+        targets.dedup_by_key(|(entry, port)| (entry.instance.host.as_str(), *port));
+        let heaviest = targets.iter().map(|(entry, _)| entry.instance.weight).fold(255, u32::max);
+        let mut additionals = Vec::new();
+        for (entry, port) in targets {
+            // HAProxy divides weights by 256.
+            let weight = 256 * (u64::from(entry.instance.weight) * 255).div_ceil(heaviest.into()) as u16;
+            let ip = entry.ip.filter(|_| !entry.has_host_name());
+            let target = match ip {
+                Some(IpAddr::V4(ip)) => encode_name(&format!("{:08x}.addr.{}", ip.to_bits(), self.domain)),
+                Some(IpAddr::V6(ip)) => encode_name(&format!("{:032x}.addr.{}", ip.to_bits(), self.domain)),
+                None => encode_name(&entry.instance.host),
+            };
+            let numbers = [1, weight, port].map(u16::to_be_bytes);
+            let data = [numbers.as_flattened(), &target];
+            let Some(offset) = response.add(Section::Answer, QUESTION_NAME, RecordType::SRV, &data) else {
+                response.metadata.truncation = true;
+                return;
+            };
+            additionals.extend(ip.map(|ip| (offset + data[0].len(), ip)));
+        }
+        additionals.sort_unstable_by_key(|&(_, ip)| ip);
+        additionals.dedup_by_key(|&mut (_, ip)| ip);
+        response.add_additionals(&additionals);
+    }
+
+    fn add_soa(&self, section: Section, response: &mut Response) -> bool {
+        let name = encode_name(&self.domain);
+        // Serial, refresh, retry, expiry, and the time to cache a negative answer.
+        let numbers = [1, 3600, 600, 86_400, TTL].map(u32::to_be_bytes);
+        response.add(section, &name, RecordType::SOA, &[&name, &[0], numbers.as_flattened()]).is_some()
+    }
+}
+
+/// Returns a query, and its question as it was sent.
+fn decode(request: &[u8]) -> Option<(Message, &[u8])> {
+    let body = &request[HEADER_BYTES..];
+    // Without the header, a pointer in the question has no target and fails. It could not be echoed.
+    let mut decoder = BinDecoder::new(body);
+    Query::read(&mut decoder).ok()?;
+    Some((Message::from_vec(request).ok()?, &body[..decoder.index()]))
+}
+
+fn decode_ip(hex: &str) -> Option<IpAddr> {
+    let bits = u128::from_str_radix(hex, 16).ok().filter(|_| is_label(hex))?;
+    match hex.len() {
+        8 => Some(Ipv4Addr::from_bits(bits as u32).into()),
+        32 => Some(Ipv6Addr::from_bits(bits).into()),
+        _ => None,
+    }
+}
+
+/// Adds the addresses of the requested type. They rotate, because many clients use only the first.
+fn add_addresses(response: &mut Response, kind: RecordType, ips: impl Iterator<Item = IpAddr>) {
+    let own_kind = |ip: &IpAddr| if ip.is_ipv4() { RecordType::A } else { RecordType::AAAA };
+    let mut ips: Vec<_> = ips.filter(|ip| kind == own_kind(ip) || kind == RecordType::ANY).collect();
+    ips.sort_unstable();
+    ips.dedup();
+    let first = rand::random_range(0..ips.len().max(1));
+    ips.rotate_left(first);
+    response.metadata.truncation =
+        !ips.iter().all(|&ip| response.add_address(Section::Answer, QUESTION_NAME, ip).is_some());
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use folkmoot_client::recipes::registry::Instance;
+    use hickory_proto::op::Edns;
+    use hickory_proto::rr::{Name, RData};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::catalog::tests::{catalog, instances};
+
+    const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn query(name: &str, kind: RecordType) -> Message {
+        let mut message = Message::query();
+        message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+        message
+    }
+
+    fn exchange(zone: &Zone, query: &Message, transport: Transport) -> (Message, usize) {
+        let bytes = zone.respond(&query.to_vec().unwrap(), CLIENT, transport).unwrap();
+        (Message::from_vec(&bytes).unwrap(), bytes.len())
+    }
+
+    #[test]
+    fn only_a_name_that_does_not_exist_gets_nxdomain() {
+        use RecordType::*;
+        use ResponseCode::*;
+        let api = Instance::new("api", "10.0.0.1:80").tag("v1.2").tag("x").port_named("admin", 81);
+        let down = Instance::new("down", "10.0.0.1:80").health(Health::Down);
+        let zone = Zone::new("F.", catalog(vec![api, Instance::new("API", "10.0.0.2:80"), down]));
+        for (name, kind, code, answers) in [
+            ("aPi.Service.f.", A, NoError, 2),
+            ("api.service.default.f.", SRV, NoError, 2),
+            ("_api._tcp.service.f.", SRV, NoError, 2),
+            ("_api._x.service.f.", SRV, NoError, 1),
+            ("_admin._tcp.api.service.f.", SRV, NoError, 1),
+            ("v1.2.api.service.f.", A, NoError, 1),
+            ("0a000001.addr.f.", A, NoError, 1),
+            ("f.", SOA, NoError, 1),
+            ("0a000001.addr.f.", AAAA, NoError, 0),
+            ("api.service.f.", AAAA, NoError, 0),
+            ("down.service.f.", A, NoError, 0),
+            ("_tcp.api.service.f.", A, NoError, 0),
+            ("_x.service.f.", A, NoError, 0),
+            ("service.f.", A, NoError, 0),
+            ("default.f.", A, NoError, 0),
+            ("unknown.service.f.", A, NXDomain, 0),
+            ("api.service.unknown.f.", A, NXDomain, 0),
+            ("api.service.other.f.", A, ServFail, 0),
+            ("example.org.", A, Refused, 0),
+            (".", NS, Refused, 0),
+            ("f.", AXFR, Refused, 0),
+        ] {
+            let (response, _) = exchange(&zone, &query(name, kind), Transport::Udp);
+            assert_eq!((response.metadata.response_code, response.answers.len()), (code, answers), "{name}");
+            assert_eq!(response.queries[0].name.to_ascii(), name);
+            assert_eq!(
+                response.authorities.len() == 1,
+                answers == 0 && matches!(code, NoError | NXDomain),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_malformed_query_gets_an_error_or_no_reply() {
+        let zone = Zone::new("f", catalog(Vec::new()));
+        let mut valid = query("f.", RecordType::A);
+        let code = |at: usize, edit: &[u8]| {
+            let mut bytes = valid.to_vec().unwrap();
+            bytes[at..at + edit.len()].copy_from_slice(edit);
+            Some(
+                Message::from_vec(&zone.respond(&bytes, CLIENT, Transport::Udp)?)
+                    .unwrap()
+                    .metadata
+                    .response_code,
+            )
+        };
+        assert_eq!(zone.respond(&[0; 11], CLIENT, Transport::Udp), None);
+        assert_eq!(code(2, &[0x80]), None);
+        assert_eq!(code(2, &[5 << 3]), Some(ResponseCode::NotImp));
+        assert_eq!(code(5, &[2]), Some(ResponseCode::FormErr));
+        assert_eq!(code(12, QUESTION_NAME), Some(ResponseCode::FormErr));
+        assert_eq!(code(12, &[0xc0, 4]), Some(ResponseCode::FormErr));
+        assert_eq!(code(18, &[3]), Some(ResponseCode::Refused));
+        valid.edns.insert(Edns::new()).set_version(1);
+        assert_eq!(u16::from(exchange(&zone, &valid, Transport::Udp).0.metadata.response_code), 16);
+    }
+
+    #[test]
+    fn a_huge_service_fills_a_tcp_response_without_tc() {
+        let all = (1..=5000).map(|port| Instance::new("a", format!("10.0.0.1:{port}")).id(port.to_string()));
+        let zone = Zone::new("f", catalog(all.collect()));
+        let (response, bytes) = exchange(&zone, &query("a.service.f.", RecordType::SRV), Transport::Tcp);
+        assert!(!response.metadata.truncation && (65_490..=65_535).contains(&bytes));
+    }
+
+    proptest! {
+        #[test]
+        fn an_srv_answer_is_complete_or_a_full_and_stable_part_with_tc(all in instances("a", 120), size in 512..3000u16) {
+            let with = |health| -> BTreeSet<_> {
+                all.iter().filter(|one| one.health == health && one.weight > 0 && one.port > 0).map(Instance::addr).collect()
+            };
+            let usable = if with(Health::Up).is_empty() { with(Health::Degraded) } else { with(Health::Up) };
+            let (zone, mut query) = (Zone::new("f", catalog(all)), query("a.service.f.", RecordType::SRV));
+            query.edns.insert(Edns::new()).set_max_payload(size);
+            let (whole, _) = exchange(&zone, &query, Transport::Tcp);
+            let (part, bytes) = exchange(&zone, &query, Transport::Udp);
+            prop_assert_eq!(whole.answers.len(), usable.len());
+            prop_assert!(whole.answers.starts_with(&part.answers) && part.edns.is_some() && bytes <= size.into());
+            prop_assert_eq!(part.metadata.truncation, part.answers.len() < usable.len());
+            prop_assert!(!part.metadata.truncation || bytes + 60 > size.into());
+            for record in &whole.answers {
+                let RData::SRV(srv) = &record.data else { panic!("{record}") };
+                let ip = whole.additionals.iter().find(|one| one.name == srv.target).and_then(|one| one.data.ip_addr());
+                let named = srv.target.to_ascii().replace('.', ":") + &srv.port.to_string();
+                let address = ip.map_or(named, |ip| std::net::SocketAddr::new(ip, srv.port).to_string());
+                prop_assert!(usable.contains(&address) && srv.weight >= 256 && srv.weight % 256 == 0);
+            }
+        }
+    }
+}

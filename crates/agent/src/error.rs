@@ -1,0 +1,59 @@
+//! The error of this crate.
+
+use folkmoot_client::ErrorKind;
+use http::StatusCode;
+
+/// Result of an operation of the agent.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// A message for the user, and the status with which the HTTP API reports it.
+#[derive(Clone, Debug)]
+pub struct Error {
+    pub(crate) status: StatusCode,
+    message: String,
+}
+
+impl Error {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(crate) fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, message)
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
+    }
+
+    pub(crate) fn internal(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    }
+}
+
+impl From<folkmoot_client::Error> for Error {
+    fn from(error: folkmoot_client::Error) -> Self {
+        match error.kind() {
+            ErrorKind::InvalidArgument => Self::invalid(error.message()),
+            ErrorKind::PermissionDenied => Self::forbidden(error.message()),
+            ErrorKind::AlreadyRegistered => Self::new(StatusCode::CONFLICT, error.message()),
+            _ => Self::unavailable(error.message()),
+        }
+    }
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,149 @@
+//! Consul's key-value API, for reading the keys below `--kv-prefix`. They may be secret, so they are not cached on disk.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::Bound;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use folkmoot_client::{Get, KeyValue, PrefixView, ViewEvent};
+use http::StatusCode;
+use serde_json::json;
+
+use super::query::{Blocking, Params};
+use super::{Api, JSON, Response, indexed, render, respond};
+use crate::{Error, Result};
+
+/// The keys without their prefix.
+#[derive(Default)]
+pub struct Keys {
+    is_ready: bool,
+    revision: i64,
+    /// The index of the last change, and of the last deletion. They grow like those of the catalog.
+    index: u64,
+    deletion_index: u64,
+    values: BTreeMap<String, (u64, Bytes)>,
+}
+
+impl Keys {
+    fn apply<'a>(
+        &mut self,
+        prefix: &str,
+        revision: i64,
+        put: impl Iterator<Item = &'a KeyValue>,
+        gone: &[KeyValue],
+    ) {
+        let name = |kv: &KeyValue| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned();
+        (self.is_ready, self.revision, self.index) =
+            (true, revision, revision.unsigned_abs().max(self.index + 1));
+        for kv in gone {
+            self.values.remove(&name(kv));
+            self.deletion_index = self.index;
+        }
+        self.values.extend(put.map(|kv| (name(kv), (self.index, kv.value.clone()))));
+    }
+
+    fn select(&self, key: &str, is_prefix: bool) -> impl Iterator<Item = (&String, &(u64, Bytes))> {
+        let later = self.values.range::<str, _>((Bound::Included(key), Bound::Unbounded));
+        later.take_while(move |(name, _)| if is_prefix { name.starts_with(key) } else { *name == key })
+    }
+
+    fn index_of(&self, key: &str, is_prefix: bool) -> u64 {
+        match self.select(key, is_prefix).map(|(_, (index, _))| *index).max() {
+            Some(index) if !is_prefix => index,
+            index => index.unwrap_or(1).max(self.deletion_index),
+        }
+    }
+}
+
+impl Api {
+    pub(super) async fn follow_keys(&self) {
+        // Fabio needs a missing key to block.
+        let Some(prefix) = &self.config.kv_prefix else {
+            return self.keys.send_modify(|keys| keys.is_ready = true);
+        };
+        let mut reported = None;
+        loop {
+            let Err(error) = self.watch_keys(prefix).await;
+            if reported.replace(error.kind()) != Some(error.kind()) {
+                tracing::warn!(%error, "cannot read --kv-prefix, will retry");
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn watch_keys(&self, prefix: &str) -> folkmoot_client::Result<Infallible> {
+        let mut view = PrefixView::open(&self.client, prefix).await?;
+        self.keys.send_modify(|keys| {
+            keys.values.clear();
+            keys.apply(prefix, view.revision(), view.values(), &[]);
+            keys.deletion_index = keys.index;
+        });
+        loop {
+            if let ViewEvent::Change(change) = view.next().await? {
+                self.keys
+                    .send_modify(|keys| keys.apply(prefix, change.revision, change.put.iter(), &change.gone));
+            }
+        }
+    }
+
+    async fn catch_up_keys(&self, prefix: &str, key: &str, is_prefix: bool) -> Result<()> {
+        let full = format!("{prefix}{key}");
+        let stored = self.client.get(if is_prefix { Get::prefix(full) } else { Get::new(full) }).await?;
+        let is_current = |keys: &Keys| {
+            let own = keys.select(key, is_prefix).map(|(name, (_, value))| (name.as_bytes(), value));
+            keys.revision >= stored.header.revision
+                || own.eq(stored.kvs.iter().map(|kv| (&kv.key[prefix.len()..], &kv.value)))
+        };
+        let _ = self.keys.subscribe().wait_for(is_current).await;
+        Ok(())
+    }
+
+    pub(super) async fn read_keys(&self, key: &str, params: &Params) -> Result<Response> {
+        let (blocking, only_names) = (Blocking::parse(params)?, params.flag("keys")?);
+        let is_prefix = only_names || params.flag("recurse")?;
+        let is_raw = params.flag("raw")? && !is_prefix;
+        if !self.keys.borrow().is_ready {
+            return Err(Error::unavailable("the agent has not read the keys from the store yet"));
+        }
+        if let Some(prefix) = self.config.kv_prefix.as_ref().filter(|_| blocking.is_consistent) {
+            self.consult_store(self.catch_up_keys(prefix, key, is_prefix)).await?;
+        }
+        blocking.wait(&self.keys, |keys| keys.index_of(key, is_prefix)).await;
+        let (index, found): (_, Vec<_>) = {
+            let keys = self.keys.borrow();
+            (
+                keys.index_of(key, is_prefix),
+                keys.select(key, is_prefix).map(|(name, row)| (name.clone(), row.clone())).collect(),
+            )
+        };
+        let (start, separator) = (key.len(), params.get("separator").map(String::from));
+        let response = match &found[..] {
+            [] => respond(StatusCode::NOT_FOUND, JSON, ""),
+            [(_, (_, value))] if is_raw => respond(StatusCode::OK, "text/plain", value.clone()),
+            _ => {
+                let kibibytes = found.iter().map(|(_, (_, value))| 1 + value.len() / 1024).sum();
+                let encode = move || {
+                    match only_names {
+                    true => names(&found, start, separator.as_deref()),
+                    false => render::list(found.iter().map(|(name, (index, value))| {
+                        let value = (!value.is_empty()).then(|| BASE64_STANDARD.encode(value));
+                        json!({"Key": name, "Value": value, "Flags": 0, "LockIndex": 0, "CreateIndex": index, "ModifyIndex": index})
+                    })),
+                }
+                };
+                respond(StatusCode::OK, JSON, self.bodies.encode(kibibytes, encode).await?)
+            }
+        };
+        Ok(indexed(response, index, self.catalog.default_namespace()))
+    }
+}
+
+/// Lists the names, each up to the first separator after `start`.
+fn names<T>(found: &[(String, T)], start: usize, separator: Option<&str>) -> Vec<u8> {
+    let end = |name: &str| Some(start + name[start..].find(separator?)? + separator?.len());
+    let mut names: Vec<_> = found.iter().map(|(name, _)| &name[..end(name).unwrap_or(name.len())]).collect();
+    names.dedup();
+    render::list(names.into_iter())
+}

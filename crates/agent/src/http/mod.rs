@@ -1,0 +1,355 @@
+//! The HTTP API: the discovery subset of Consul's, Prometheus' targets, metrics and health.
+
+mod access;
+mod bodies;
+mod kv;
+mod query;
+mod render;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use folkmoot_client::Client;
+use folkmoot_client::recipes::registry::Health;
+use folkmoot_tls::Acceptor;
+use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::json;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use self::access::{Access, Scopes};
+use self::bodies::Bodies;
+use self::query::{Blocking, Params};
+use self::render::{Format, Read};
+use crate::catalog::{Catalog, Namespace};
+use crate::definition::{Check, Definition, Fields};
+use crate::listener::Listener;
+use crate::local::LocalServices;
+use crate::metrics::{self, HTTP_ERRORS, HTTP_REQUESTS};
+use crate::{Config, Error, Result};
+
+const HEAD_BYTES_MAX: usize = 16 << 10;
+const BODY_BYTES_MAX: usize = 64 << 10;
+/// Longer than the 90 s for which Go's client keeps an idle connection.
+const IDLE_MAX: Duration = Duration::from_secs(120);
+/// Limit for receiving a body, and for a consistent read.
+const STEP_TIME_MAX: Duration = Duration::from_secs(10);
+const CONSISTENT_READS_MAX: usize = 4;
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
+
+type Response = http::Response<Full<Bytes>>;
+
+pub struct Api {
+    pub config: Config,
+    pub catalog: Catalog,
+    pub local: Arc<LocalServices>,
+    pub access: Access,
+    client: Client,
+    keys: watch::Sender<kv::Keys>,
+    bodies: Arc<Bodies>,
+    consistent_reads: Semaphore,
+}
+
+fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Adds the headers of a blocking query.
+fn indexed(mut response: Response, index: u64, namespace: &Namespace) -> Response {
+    let (view, headers) = (namespace.view.borrow(), response.headers_mut());
+    headers.insert("x-consul-index", index.into());
+    headers.insert("x-consul-lastcontact", (view.age().as_millis() as u64).into());
+    headers.insert(
+        "x-consul-knownleader",
+        HeaderValue::from_static(if view.stale_since.is_none() { "true" } else { "false" }),
+    );
+    response
+}
+
+fn require_view(namespace: &Namespace) -> Result<()> {
+    let text =
+        || format!("the agent has not read the registry from the store yet namespace={:?}", namespace.name);
+    namespace.view.borrow().is_ready.then_some(()).ok_or_else(|| Error::unavailable(text()))
+}
+
+fn unknown(path: &[&str]) -> Error {
+    match path {
+        ["v1", ..] => Error::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "not in the discovery subset of Consul's API, see docs/agent.md",
+        ),
+        _ => Error::not_found("unknown path, try /v1/catalog/services, /prometheus/targets or /metrics"),
+    }
+}
+
+async fn read_body(mut body: Incoming) -> Result<Vec<u8>> {
+    let (mut bytes, mut length) = (Vec::new(), 0);
+    // A large body is read to its end, because the client would otherwise get a reset instead of the error.
+    let read = async {
+        while let Some(frame) = body.frame().await {
+            let data = frame.ok()?.into_data().unwrap_or_default();
+            length += data.len();
+            bytes.extend_from_slice(if length <= BODY_BYTES_MAX { &data } else { &[] });
+        }
+        Some(())
+    };
+    match timeout(STEP_TIME_MAX, read).await {
+        _ if length > BODY_BYTES_MAX => Err(Error::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("body too large limit_bytes={BODY_BYTES_MAX}"),
+        )),
+        Ok(Some(())) => Ok(bytes),
+        _ => Err(Error::invalid("body incomplete")),
+    }
+}
+
+impl Api {
+    pub fn new(config: Config, client: Client, catalog: Catalog, local: Arc<LocalServices>) -> Result<Self> {
+        let (access, consistent_reads) = (Access::new(&config)?, Semaphore::new(CONSISTENT_READS_MAX));
+        Ok(Self {
+            config,
+            catalog,
+            local,
+            access,
+            client,
+            keys: watch::Sender::default(),
+            bodies: Bodies::new(),
+            consistent_reads,
+        })
+    }
+
+    pub async fn serve(self: Arc<Self>, listener: Listener, acceptor: Acceptor) {
+        let api = self.clone();
+        let connection = |stream, _| async move {
+            let service = hyper::service::service_fn(|request| api.clone().handle(request));
+            let mut builder = http1::Builder::new();
+            builder
+                .timer(TokioTimer::new())
+                .header_read_timeout(IDLE_MAX)
+                .max_buf_size(HEAD_BYTES_MAX)
+                .title_case_headers(true);
+            let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+        };
+        tokio::join!(self.follow_keys(), listener.serve(4, acceptor, connection));
+    }
+
+    async fn handle(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> std::result::Result<Response, Infallible> {
+        HTTP_REQUESTS.add(1);
+        Ok(self.route(request).await.unwrap_or_else(|error| {
+            HTTP_ERRORS.add(1);
+            respond(error.status, TEXT, format!("{error}\n"))
+        }))
+    }
+
+    async fn route(self: Arc<Self>, request: Request<Incoming>) -> Result<Response> {
+        let (head, body) = request.into_parts();
+        let path =
+            percent_encoding::percent_decode_str(head.uri.path().trim_start_matches('/')).decode_utf8_lossy();
+        // The last part can be an id with slashes.
+        let parts: Vec<_> = path.splitn(5, '/').collect();
+        if let [probe @ ("livez" | "readyz")] = parts[..] {
+            self.catalog
+                .namespaces()
+                .iter()
+                .filter(|_| probe == "readyz")
+                .try_for_each(|one| require_view(one))?;
+            return Ok(respond(StatusCode::OK, TEXT, "ok\n"));
+        }
+        let params = Params::parse(head.uri.query().unwrap_or_default())?;
+        let scopes = || self.access.scopes(&head.headers, params.get("token"));
+        let is_write = matches!(
+            parts[..],
+            ["v1", "agent", "check", ..]
+                | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
+        );
+        // A web page cannot send PUT without a preflight, which fails here.
+        match (&head.method, is_write, scopes()?) {
+            (&Method::GET | &Method::HEAD, false, before) => {
+                before.read()?;
+                let response = self.get(&parts, &params).await;
+                // The token may have been revoked during a blocking query.
+                scopes()?.read().and(response)
+            }
+            (&Method::PUT, true, scopes) => {
+                let (path, body) = (parts[2..].join("/"), read_body(body).await?);
+                // A change must end, or be undone, even if the client disconnects.
+                let change = tokio::spawn(async move { self.put(&path, &params, &body, &scopes).await });
+                change.await.map_err(|_| Error::internal("the change failed"))??;
+                Ok(respond(StatusCode::OK, TEXT, ""))
+            }
+            (_, true, _) => Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed, use PUT")),
+            _ => Err(unknown(&parts)),
+        }
+    }
+
+    async fn get(&self, path: &[&str], params: &Params) -> Result<Response> {
+        let namespace = match params.get("dc").or(params.get("namespace")) {
+            None => self.catalog.default_namespace(),
+            Some(name) => self.catalog.find(name).ok_or_else(|| {
+                Error::internal(format!("no path to datacenter, export it with --namespace dc={name:?}"))
+            })?,
+        };
+        let document = |body: Bytes| Ok(respond(StatusCode::OK, JSON, body));
+        let (format, service) = match *path {
+            ["metrics"] => {
+                return Ok(respond(
+                    StatusCode::OK,
+                    "text/plain; version=0.0.4",
+                    metrics::render(&self.catalog),
+                ));
+            }
+            ["prometheus", "targets"] => {
+                (Format::Targets(params.get("port").map(String::from)), params.get("service"))
+            }
+            ["v1", "catalog", "services"] => (Format::Names, None),
+            ["v1", "catalog" | "health", "service" | "checks"]
+            | ["v1", "catalog" | "health", "service" | "checks", ""] => {
+                return Err(Error::invalid("missing service name"));
+            }
+            ["v1", "catalog", "service", name] => (Format::Catalog, Some(name)),
+            ["v1", "health", "service", name] => {
+                (Format::Health { only_passing: params.flag("passing")? }, Some(name))
+            }
+            ["v1", "health", "checks", name] => (Format::Checks("any".into()), Some(name)),
+            ["v1", "health", "state", state @ ("any" | "passing" | "warning" | "critical")] => {
+                (Format::Checks(state.into()), None)
+            }
+            ["v1", "health", "state", ..] => {
+                return Err(Error::invalid("expected the state any, passing, warning or critical"));
+            }
+            ["v1", "kv", ref key @ ..] => return Box::pin(self.read_keys(&key.join("/"), params)).await,
+            _ => return document(self.describe_agent(path).await?),
+        };
+        let (service, tags) = (service.map(String::from), params.all("tag").map(String::from).collect());
+        let read = Read { format, service, tags, with_weight_tag: self.config.traefik_weight_tags };
+        self.read(namespace, read, Blocking::parse(params)?).await
+    }
+
+    async fn read(&self, namespace: &Namespace, read: Read, blocking: Blocking) -> Result<Response> {
+        require_view(namespace)?;
+        if blocking.is_consistent {
+            let registry = self.client.registry(&namespace.name);
+            self.consult_store(Box::pin(namespace.catch_up(&registry, read.service.as_deref()))).await?;
+        }
+        let slot = self.bodies.slot(format!("{}/{read:?}", namespace.name));
+        blocking.wait(&namespace.view, |view| read.index(view)).await;
+        let index = read.index(&namespace.view.borrow());
+        let encode = async {
+            let (index, services) = {
+                let view = namespace.view.borrow();
+                (read.index(&view), read.select(&view))
+            };
+            let items = services.iter().map(|service| service.entries.len()).sum();
+            Ok((index, self.bodies.encode(items, move || read.encode(&services)).await?))
+        };
+        let (index, body) = slot.body(index, encode).await?;
+        Ok(indexed(respond(StatusCode::OK, JSON, body), index, namespace))
+    }
+
+    /// Runs a consistent read. Few run at a time, because each can load a whole namespace.
+    async fn consult_store(&self, read: impl Future<Output = Result<()>>) -> Result<()> {
+        let in_turn = async {
+            let _turn = self.consistent_reads.acquire().await;
+            read.await
+        };
+        timeout(STEP_TIME_MAX, in_turn)
+            .await
+            .map_err(|_| Error::unavailable("store not reached for a consistent read"))?
+    }
+
+    async fn describe_agent(&self, path: &[&str]) -> Result<Bytes> {
+        let LocalServices { node, address, .. } = &*self.local;
+        let document = match *path {
+            // Clients only test that there is a leader, and discovery works without one.
+            ["v1", "status", "leader"] => json!(format!("{address}:8300")),
+            ["v1", "catalog", "datacenters"] => json!(self.config.namespaces),
+            ["v1", "agent", "self"] => json!({
+                "Config": {
+                    "Datacenter": self.catalog.default_namespace().name, "NodeName": node,
+                    "NodeID": render::node_id(node), "Server": false, "Version": env!("CARGO_PKG_VERSION"),
+                },
+                "Member": {"Name": node, "Addr": address, "Tags": {}, "Status": 1},
+            }),
+            ["v1", "agent", "service", ref id @ ..] => {
+                let instance = self.local.instance(&id.join("/"));
+                render::service(
+                    &instance.ok_or_else(|| Error::not_found("unknown service ID on this agent"))?,
+                    0,
+                )
+            }
+            ["v1", "agent", list @ ("services" | "checks")] => {
+                let (local, ids, lists_checks) = (self.local.clone(), self.local.ids(), list == "checks");
+                let items = ids.len();
+                let rows = ids.into_iter().filter_map(move |id| local.instance(&id)).flat_map(move |one| {
+                    match lists_checks {
+                        true => render::checks(&one, 0).take(one.checks.len()).collect(),
+                        false => vec![render::service(&one, 0)],
+                    }
+                });
+                let id = if lists_checks { "CheckID" } else { "ID" };
+                return self
+                    .bodies
+                    .encode(items, move || render::object(rows.map(|row| (row[id].clone(), row))))
+                    .await;
+            }
+            _ => return Err(unknown(path)),
+        };
+        Ok(document.to_string().into())
+    }
+
+    /// `path` is the part after `/v1/agent/`.
+    async fn put(&self, path: &str, params: &Params, body: &[u8], scopes: &Scopes) -> Result<()> {
+        let (local, permits) = (&self.local, &|service: &str| scopes.register(service));
+        if params
+            .get("dc")
+            .is_some_and(|name| !name.eq_ignore_ascii_case(&self.catalog.default_namespace().name))
+        {
+            return Err(Error::invalid("the agent registers only in its first namespace parameter=dc"));
+        }
+        match path.splitn(3, '/').collect::<Vec<_>>()[..] {
+            ["service", "register"] => {
+                local
+                    .register(
+                        Definition::from_request(body)?,
+                        params.flag("replace-existing-checks")?,
+                        permits,
+                    )
+                    .await
+            }
+            ["service", "deregister", id] => local.deregister(id, permits).await,
+            ["service", "maintenance", id] => {
+                params.get("enable").ok_or_else(|| Error::invalid("missing parameter=enable"))?;
+                local.set_maintenance(id, params.flag("enable")?, permits).await
+            }
+            ["check", "register"] => {
+                let (id, check) = Check::from_request(body)?;
+                local.register_check(&id, check, permits).await
+            }
+            ["check", "deregister", id] => local.deregister_check(id, permits).await,
+            ["check", "pass", id] => local.heartbeat(id, Health::Up, permits).await,
+            ["check", "warn", id] => local.heartbeat(id, Health::Degraded, permits).await,
+            ["check", "fail", id] => local.heartbeat(id, Health::Down, permits).await,
+            ["check", "update", id] => {
+                let status =
+                    Fields::parse(body)?.status()?.ok_or_else(|| Error::invalid("missing field=Status"))?;
+                local.heartbeat(id, status, permits).await
+            }
+            _ => Err(unknown(&["v1"])),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The agent: service discovery for programs without an SDK, through DNS, a subset of Consul's HTTP API, and xDS.
+//!
+//! It keeps one view of the registry, and answers from memory. It also registers local programs and checks their health.
+//! It is an ordinary client of the store, so it works with etcd too.
+//!
+//! Invariants:
+//! - Without a view, every interface reports an error or waits. None reports an empty list.
+//! - The last view stays in use while the store is unreachable, also after a restart.
+//! - One bad record does not affect the other instances of its service.
+//! - A check that keeps its status causes no write.
+//! - A request over the network never runs a command, and never learns the response to a check.
+
+pub mod catalog;
+pub mod checks;
+pub mod definition;
+pub mod dns;
+
+mod config;
+mod disk;
+mod error;
+mod http;
+mod listener;
+mod local;
+mod metrics;
+mod os;
+mod xds;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use folkmoot_client::Client;
+use tokio::task::JoinSet;
+
+use self::catalog::Catalog;
+use self::checks::Targets;
+pub use self::config::Config;
+use self::disk::DataDir;
+pub use self::error::{Error, Result};
+use self::listener::Listener;
+use self::local::LocalServices;
+
+/// A running agent. It runs until its tokio runtime ends.
+pub struct Agent {
+    /// Address of DNS, for UDP and TCP.
+    pub dns: Option<SocketAddr>,
+    /// Address of the HTTP API.
+    pub http: Option<SocketAddr>,
+    /// Address of xDS.
+    pub xds: Option<SocketAddr>,
+    api: Arc<http::Api>,
+    disk: DataDir,
+    tasks: JoinSet<()>,
+}
+
+impl Agent {
+    /// Opens the listeners and the data directory, and starts to serve. Does not wait for the store.
+    ///
+    /// # Errors
+    /// A setting or a file is invalid, or a port or the data directory is in use.
+    pub async fn start(config: Config, client: Client) -> Result<Self> {
+        config.check()?;
+        let (http_tls, xds_tls) = config.acceptors()?;
+        let dns = config.dns_listen.0.map(dns::bind).transpose()?;
+        let http = config.http_listen.0.map(|at| Listener::bind("--http-listen", at)).transpose()?;
+        let xds = config.xds_listen.0.map(|at| Listener::bind("--xds-listen", at)).transpose()?;
+        let addresses = [dns.as_ref().map(|(tcp, _)| tcp), http.as_ref(), xds.as_ref()]
+            .map(|listener| listener.map(|listener| listener.address));
+        let targets = Targets::Restricted {
+            networks: config.check_allow.clone(),
+            own_ports: addresses.iter().flatten().map(SocketAddr::port).collect(),
+        };
+        let disk = DataDir::open(&config.data_dir)?;
+        let catalog = Catalog::new(&config.namespaces);
+        let local = LocalServices::new(&config, &client, &catalog, &disk, targets)?;
+        let api = Arc::new(http::Api::new(config, client.clone(), catalog.clone(), local)?);
+        let mut tasks = JoinSet::new();
+        for namespace in catalog.namespaces() {
+            namespace.load(&disk);
+            tasks.spawn(namespace.clone().maintain(client.clone(), disk.clone()));
+        }
+        let is_recent = disk.downtime.is_some_and(|downtime| downtime.as_secs() <= api.config.ttl);
+        api.local.restore(is_recent)?;
+        let (local, marked) = (api.local.clone(), disk.clone());
+        tasks.spawn(async move {
+            loop {
+                marked.mark_use().await;
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                local.flush().await;
+            }
+        });
+        if let Some((tcp, udp)) = dns {
+            let zone = dns::Zone::new(&api.config.dns_domain, catalog.clone());
+            dns::serve(zone, &api.config.dns_allow, tcp, udp, &mut tasks);
+        }
+        if let Some(listener) = http {
+            tasks.spawn(api.clone().serve(listener, http_tls));
+        }
+        if let Some(listener) = xds {
+            tasks.spawn(xds::serve(catalog, listener, xds_tls));
+        }
+        let [dns, http, xds] = addresses;
+        Ok(Self { dns, http, xds, api, disk, tasks })
+    }
+
+    /// Reads the token file and the service files again. Invalid tokens or services leave the old ones in use.
+    ///
+    /// # Errors
+    /// A file is invalid.
+    pub fn reload(&self) -> Result<()> {
+        let tokens = self.api.access.reload();
+        tokens.and(self.api.local.reload())
+    }
+
+    /// Waits until a part of the agent has panicked. The process should then exit instead of serving a frozen view.
+    pub async fn failed(&mut self) {
+        self.tasks.join_next().await;
+    }
+
+    /// Closes the listeners and saves the views. The registered instances stay until their lease expires.
+    pub async fn stop(mut self) {
+        self.tasks.shutdown().await;
+        self.api.local.flush().await;
+        for namespace in self.api.catalog.namespaces() {
+            namespace.save(&self.disk).await;
+        }
+    }
+}

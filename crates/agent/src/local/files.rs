@@ -1,0 +1,125 @@
+//! Reads the service files, and keeps the table in the data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use folkmoot_client::recipes::registry::Health;
+
+use super::LocalServices;
+use super::table::{Local, Saved, Table};
+use crate::definition::{Definition, Origin};
+use crate::{Error, Result, disk};
+
+impl LocalServices {
+    /// Starts to write or delete the file of an instance. The future may be dropped.
+    pub(super) fn save(self: &Arc<Self>, id: &str) -> impl Future<Output = Result<()>> + use<> {
+        let (this, id) = (self.clone(), id.to_owned());
+        self.unsaved.lock().insert(id.clone());
+        let task = tokio::spawn(async move {
+            let (reader, name) = (this.clone(), id.clone());
+            let content = move || {
+                reader.unsaved.lock().remove(&name);
+                reader.table.lock().get(&name).map(Local::to_saved)
+            };
+            let written = this.folder.write(&id, content).await;
+            this.unsaved.lock().extend(written.is_err().then_some(id));
+            written
+        });
+        async { task.await.map_err(|_| Error::unavailable("the agent is stopping"))? }
+    }
+
+    /// Repeats the writes that have failed, and waits for queued ones. Ends at the first failure.
+    pub async fn flush(self: &Arc<Self>) {
+        let ids = self.unsaved.lock().clone();
+        for id in ids {
+            if self.save(&id).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Registers the instances of the last run again. Their checks start anew, unless that run `is_recent`: after a
+    /// reboot, the programs may be gone.
+    pub fn restore(self: &Arc<Self>, is_recent: bool) -> Result<()> {
+        let paths = disk::json_files(&self.folder.path)?;
+        let saved = paths.iter().filter_map(|path| disk::read::<Saved>(path)).map(
+            |(definition, statuses, in_maintenance)| {
+                let statuses = if is_recent { statuses } else { vec![Health::Starting; statuses.len()] };
+                Local { definition: Arc::new(definition), statuses, in_maintenance }
+            },
+        );
+        let (saved, files) = (saved.collect(), self.read_files()?);
+        self.merge(&mut self.table.lock(), saved, files)
+    }
+
+    /// Applies all service files, or none of them.
+    pub fn reload(self: &Arc<Self>) -> Result<()> {
+        let files = self.read_files()?;
+        let mut table = self.table.lock();
+        let current = table.iter().cloned().collect();
+        self.merge(&mut table, current, files)
+    }
+
+    fn read_files(&self) -> Result<BTreeMap<String, Definition>> {
+        let mut all = BTreeMap::new();
+        for path in self.services_dir.as_deref().map(disk::json_files).transpose()?.unwrap_or_default() {
+            let invalid = |error: &dyn std::fmt::Display| {
+                Error::invalid(format!("invalid service file: {error}; path={path:?}"))
+            };
+            let json = std::fs::read(&path).map_err(|error| invalid(&error))?;
+            for definition in Definition::from_file(&json).map_err(|error| invalid(&error))? {
+                if let Some(other) = all.insert(definition.instance.id.clone(), definition) {
+                    return Err(invalid(&format!("two services have the same id={:?}", other.instance.id)));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// The result has the instances of `files`, and those of `known` that came from the HTTP API. So a command is only
+    /// ever taken from a current service file.
+    fn merge(
+        self: &Arc<Self>,
+        table: &mut Table,
+        known: Vec<Local>,
+        mut files: BTreeMap<String, Definition>,
+    ) -> Result<()> {
+        let mut wanted = Vec::new();
+        for old in known {
+            let id = old.definition.instance.id.clone();
+            let new = files.remove(&id).or_else(|| old.editable().ok());
+            wanted.push((id, new.map(|new| Local::new(new, Some(&old)))));
+        }
+        wanted.extend(files.into_iter().map(|(id, new)| (id, Some(Local::new(new, None)))));
+        // Files come first, so that a client of the API cannot prevent a reload or a start.
+        wanted.sort_by_key(|(_, new)| new.as_ref().map(|new| new.definition.origin == Origin::Api));
+        let mut seen = BTreeSet::new();
+        for (id, new) in &mut wanted {
+            let Some(Local { definition, .. }) = new else { continue };
+            self.check_address(definition)?;
+            let Some(check) = definition.checks.iter().find(|check| !seen.insert(check.id.clone())) else {
+                continue;
+            };
+            if definition.origin == Origin::File {
+                return Err(Error::invalid(format!(
+                    "two service files have the same check id={:?}",
+                    check.id
+                )));
+            }
+            tracing::warn!(
+                id,
+                check = check.id,
+                "instance deregistered, because a service file has its check id"
+            );
+            *new = None;
+        }
+        for (id, new) in wanted {
+            if table.get(&id).is_none()
+                || new.as_ref().is_none_or(|new| new.definition.origin == Origin::File)
+            {
+                drop(self.set(table, &id, new));
+            }
+        }
+        Ok(())
+    }
+}

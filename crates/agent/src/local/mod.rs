@@ -1,0 +1,366 @@
+//! The instances that this agent registers. The table in memory is the truth; the disk and the store follow it.
+
+mod files;
+mod table;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use folkmoot_client::recipes::registry::{Health, Instance, RegistrationGroup};
+use folkmoot_client::{Client, ErrorKind};
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::table::{Local, Table};
+pub use self::table::{local_id, maintenance_check, worst};
+use crate::catalog::{Catalog, Namespace, View};
+use crate::checks::{self, Report, Targets};
+use crate::definition::{Check, CheckKind, Definition, Origin};
+use crate::disk::{DataDir, Folder};
+use crate::metrics::CHECK_CHANGES;
+use crate::{Config, Error, Result, os};
+
+const SECOND: Duration = Duration::from_secs(1);
+const TURNS: usize = 256;
+
+/// Fails unless the caller may register a service of this name.
+pub type Permits<'a> = &'a (dyn Fn(&str) -> Result<()> + Sync);
+
+pub struct LocalServices {
+    pub node: String,
+    /// Empty if it is unknown. Loopback would make the gateways of other hosts call themselves.
+    pub address: String,
+    /// Orders the changes of an id, by its hash, so that undoing one cannot restore another refused one.
+    turns: [tokio::sync::Mutex<()>; TURNS],
+    /// The ids whose file is behind the table.
+    unsaved: Mutex<BTreeSet<String>>,
+    table: Mutex<Table>,
+    group: RegistrationGroup,
+    namespace: Arc<Namespace>,
+    folder: Arc<Folder>,
+    services_dir: Option<PathBuf>,
+    /// For checks from the HTTP API.
+    targets: Targets,
+}
+
+impl LocalServices {
+    pub fn new(
+        config: &Config,
+        client: &Client,
+        catalog: &Catalog,
+        disk: &DataDir,
+        targets: Targets,
+    ) -> Result<Arc<Self>> {
+        let address = config.advertise_address.clone().or_else(|| Some(os::outward_address()?.to_string()));
+        if let Some(address) = &address {
+            let mut sample = Instance::new("sample", "").id("sample");
+            sample.host.clone_from(address);
+            sample
+                .check_for_group()
+                .map_err(|_| Error::invalid("--advertise-address must be one host, without a port"))?;
+        }
+        let namespace = catalog.default_namespace().clone();
+        Ok(Arc::new(Self {
+            node: config.node.clone().unwrap_or_else(os::host_name),
+            address: address.unwrap_or_default(),
+            turns: [const { tokio::sync::Mutex::const_new(()) }; TURNS],
+            unsaved: Mutex::default(),
+            table: Mutex::default(),
+            group: client.registry(&namespace.name).group(Duration::from_secs(config.ttl))?,
+            namespace,
+            folder: disk.services.clone(),
+            services_dir: config.services_dir.clone(),
+            targets,
+        }))
+    }
+
+    pub fn instance(&self, id: &str) -> Option<Instance> {
+        self.table.lock().get(id).map(|local| local.instance(&self.node, &self.address))
+    }
+
+    pub fn ids(&self) -> Vec<String> {
+        self.table.lock().iter().map(|local| local.definition.instance.id.clone()).collect()
+    }
+
+    /// Separately registered checks stay, unless `replaces_checks` is set.
+    pub async fn register(
+        self: &Arc<Self>,
+        mut new: Definition,
+        replaces_checks: bool,
+        permits: Permits<'_>,
+    ) -> Result<()> {
+        permits(&new.instance.service)?;
+        self.check_address(&new)?;
+        self.check_targets(&new.checks).await?;
+        self.change(&new.instance.id.clone(), permits, |old| {
+            for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
+                if check.is_separate && !replaces_checks && new.checks.iter().all(|new| new.id != check.id) {
+                    new.add(check)?;
+                }
+            }
+            Ok(Some(Local::new(new, old)))
+        })
+        .await
+    }
+
+    pub async fn deregister(self: &Arc<Self>, id: &str, permits: Permits<'_>) -> Result<()> {
+        self.change(id, permits, |old| found(old, id)?.editable().map(|_| None)).await
+    }
+
+    pub async fn set_maintenance(
+        self: &Arc<Self>,
+        id: &str,
+        in_maintenance: bool,
+        permits: Permits<'_>,
+    ) -> Result<()> {
+        self.change(id, permits, |old| Ok(Some(Local { in_maintenance, ..found(old, id)?.clone() }))).await
+    }
+
+    pub async fn register_check(
+        self: &Arc<Self>,
+        id: &str,
+        check: Check,
+        permits: Permits<'_>,
+    ) -> Result<()> {
+        permits(&found(self.table.lock().get(id), id)?.definition.instance.service)?;
+        self.check_targets(std::slice::from_ref(&check)).await?;
+        self.change(id, permits, |old| {
+            let mut new = found(old, id)?.editable()?;
+            match new.checks.iter_mut().find(|old| old.id == check.id) {
+                Some(old) => *old = check,
+                None => new.add(check)?,
+            }
+            Ok(Some(Local::new(new, old)))
+        })
+        .await
+    }
+
+    pub async fn deregister_check(self: &Arc<Self>, check: &str, permits: Permits<'_>) -> Result<()> {
+        let id = self.table.lock().check(check)?.0.definition.instance.id.clone();
+        self.change(&id, permits, |old| {
+            let mut new = found(old, &id)?.editable()?;
+            new.checks.retain(|old| old.id != check);
+            Ok(Some(Local::new(new, old)))
+        })
+        .await
+    }
+
+    /// Sets the status of a TTL check, and starts its TTL again.
+    pub async fn heartbeat(
+        self: &Arc<Self>,
+        check: &str,
+        status: Health,
+        permits: Permits<'_>,
+    ) -> Result<()> {
+        let published = {
+            let mut table = self.table.lock();
+            let (local, at, run) = table.check(check)?;
+            permits(&local.definition.instance.service)?;
+            if !matches!(local.definition.checks[at].kind, CheckKind::Ttl(_)) {
+                return Err(Error::invalid(format!("check has no TTL id={check:?}")));
+            }
+            run.last_heartbeat = Instant::now();
+            self.set_status(
+                &mut table,
+                check,
+                Report { status, has_failed: status == Health::Down, output: Some("heartbeat") },
+            )
+        };
+        if let Some(published) = published {
+            // The status holds in any case. A failed write is logged and repeated.
+            let _ = published.await;
+        }
+        Ok(())
+    }
+
+    fn check_address(&self, Definition { instance, .. }: &Definition) -> Result<()> {
+        if instance.host.is_empty() && self.address.is_empty() {
+            let text = "the agent started without a default route, set Address or --advertise-address";
+            return Err(Error::invalid(format!("{text} id={:?}", instance.id)));
+        }
+        Ok(())
+    }
+
+    /// Reports a forbidden target early. Each connection checks it again.
+    async fn check_targets(&self, checks: &[Check]) -> Result<()> {
+        for check in checks {
+            if let CheckKind::Probe(probe, _) = &check.kind
+                && let Some(target) = probe.target()
+                && let Ok(Err(error)) = timeout(SECOND, self.targets.resolve(&target.host, target.port)).await
+                && error.kind() == io::ErrorKind::PermissionDenied
+            {
+                return Err(Error::forbidden(format!("{error}; check={:?}", check.id)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces or removes an instance. Undoes a replacement that the disk or the store refuses.
+    async fn change(
+        self: &Arc<Self>,
+        id: &str,
+        permits: Permits<'_>,
+        edit: impl FnOnce(Option<&Local>) -> Result<Option<Local>>,
+    ) -> Result<()> {
+        let _turn = self.turns[xxhash_rust::xxh3::xxh3_64(id.as_bytes()) as usize % TURNS].lock().await;
+        let (old, new, published) = {
+            let mut table = self.table.lock();
+            let old = table.get(id).cloned();
+            old.iter().try_for_each(|old| permits(&old.definition.instance.service))?;
+            let new = edit(old.as_ref())?;
+            new.iter().try_for_each(|new| table.admit(&new.definition))?;
+            // A program that has just restarted gets the full time to recover.
+            table.forget_failures(id);
+            (old, new.clone(), self.set(&mut table, id, new))
+        };
+        let Err(error) = published.await else { return Ok(()) };
+        let mut table = self.table.lock();
+        let is_newest =
+            table.get(id).zip(new).is_some_and(|(now, new)| Arc::ptr_eq(&now.definition, &new.definition));
+        if is_newest && old.as_ref().is_none_or(|old| table.admit(&old.definition).is_ok()) {
+            drop(self.set(&mut table, id, old));
+        }
+        Err(error)
+    }
+
+    /// Changes the table, and starts the writes. The future ends when the change is on disk and, unless the store is
+    /// unreachable, in the view. It may be dropped.
+    fn set(
+        self: &Arc<Self>,
+        table: &mut Table,
+        id: &str,
+        new: Option<Local>,
+    ) -> impl Future<Output = Result<()>> + use<> {
+        let instance = |local: &Local| local.instance(&self.node, &self.address);
+        let (before, after) = (table.get(id).map(instance), new.as_ref().map(instance));
+        table.set(id, new, |check, origin, status| self.start_check(check, origin, status));
+        let key = after
+            .as_ref()
+            .or(before.as_ref())
+            .map(|instance| (instance.service.clone(), instance.id.clone()));
+        let gone = before.filter(|before| after.as_ref().is_none_or(|after| after.service != before.service));
+        let removed = gone.map(|gone| self.group.remove(&gone.service, &gone.id));
+        let put = after.map(|instance| self.group.put(instance));
+        let saved = self.save(id);
+        let (this, id) = (self.clone(), id.to_owned());
+        async move {
+            let visible = async {
+                if let Some(removed) = removed {
+                    removed.await?;
+                }
+                if let Some(put) = put {
+                    put.await?;
+                }
+                let shows = |view: &View| {
+                    let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
+                    let wanted = this.instance(&id);
+                    shown.map(content) == wanted.as_ref().map(content)
+                };
+                let _ = this.namespace.view.subscribe().wait_for(shows).await;
+                Ok::<_, folkmoot_client::Error>(())
+            };
+            let patience =
+                if this.namespace.view.borrow().stale_since.is_some() { SECOND / 4 } else { 5 * SECOND };
+            match timeout(patience, visible).await {
+                Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
+                _ => saved.await,
+            }
+        }
+    }
+
+    /// Records the status of a check. Returns the future of [`Self::set`] if that changed anything.
+    fn set_status(
+        self: &Arc<Self>,
+        table: &mut Table,
+        check: &str,
+        Report { status, has_failed, output }: Report,
+    ) -> Option<impl Future<Output = Result<()>> + use<>> {
+        let (local, at, run) = table.check(check).ok()?;
+        let is_failing = has_failed && !matches!(status, Health::Up | Health::Degraded);
+        run.failing_since = is_failing.then(|| run.failing_since.unwrap_or_else(Instant::now));
+        // Consul waits at least a minute, and programs that start slowly rely on that.
+        let grace = if status == Health::Starting { 60 * SECOND } else { Duration::ZERO };
+        let limit = local.definition.checks[at].deregister_after.map(|limit| limit.max(grace));
+        let is_over = run.failing_since.zip(limit).is_some_and(|(since, limit)| since.elapsed() >= limit);
+        let id = local.definition.instance.id.clone();
+        if is_over {
+            tracing::warn!(id, check, "instance deregistered, because its check failed for too long");
+            return Some(self.set(table, &id, None));
+        }
+        if local.statuses[at] == status {
+            return None;
+        }
+        tracing::info!(check, ?status, output, "check changed its status");
+        CHECK_CHANGES.add(1);
+        let mut new = local.clone();
+        new.statuses[at] = status;
+        Some(self.set(table, &id, Some(new)))
+    }
+
+    fn start_check(self: &Arc<Self>, check: &Check, origin: Origin, initial: Health) -> AbortHandle {
+        tokio::spawn(self.clone().run_check(check.clone(), origin, initial)).abort_handle()
+    }
+
+    async fn run_check(self: Arc<Self>, check: Check, origin: Origin, initial: Health) {
+        // A task that was just aborted must not report for its successor.
+        let is_current = |table: &mut Table| {
+            table.check(&check.id).is_ok_and(|(.., run)| run.task.id() == tokio::task::id())
+        };
+        match &check.kind {
+            CheckKind::Probe(probe, schedule) => {
+                let targets = if origin == Origin::File { &Targets::Any } else { &self.targets };
+                checks::run(probe, *schedule, targets, initial, |report| {
+                    if let Report { status: Health::Starting, output: Some(output), .. } = report {
+                        tracing::info!(check = check.id, output, "check has not passed yet");
+                    }
+                    let mut table = self.table.lock();
+                    if is_current(&mut table) {
+                        self.set_status(&mut table, &check.id, report);
+                    }
+                })
+                .await;
+            }
+            CheckKind::Ttl(ttl) => {
+                let expire = || {
+                    let mut table = self.table.lock();
+                    is_current(&mut table).then_some(())?;
+                    let (local, at, run) = table.check(&check.id).ok()?;
+                    let (deadline, status) = (run.last_heartbeat + *ttl, local.statuses[at]);
+                    if Instant::now() >= deadline || status == Health::Down {
+                        let status = if status == Health::Starting { status } else { Health::Down };
+                        let report = Report { status, has_failed: true, output: Some("TTL expired") };
+                        self.set_status(&mut table, &check.id, report);
+                    }
+                    Some(
+                        deadline
+                            .checked_duration_since(Instant::now())
+                            .map_or(SECOND, |left| left.min(SECOND)),
+                    )
+                };
+                while let Some(pause) = expire() {
+                    sleep(pause).await;
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a retry would fail too. The group repeats all writes, so other errors only delay a change.
+fn is_refusal(error: &folkmoot_client::Error) -> bool {
+    use ErrorKind::*;
+    matches!(error.kind(), PermissionDenied | AuthFailed | InvalidArgument | AlreadyRegistered)
+}
+
+/// Returns the fields that follow from the table. An operator may have changed the health.
+fn content(one: &Instance) -> impl PartialEq {
+    (&one.host, one.port, one.weight, &one.zone, &one.version, &one.tags, &one.attrs, &one.checks)
+}
+
+/// Spring registers again after this status.
+fn found<'a>(local: Option<&'a Local>, id: &str) -> Result<&'a Local> {
+    local.ok_or_else(|| Error::not_found(format!("unknown service ID on this agent id={id:?}")))
+}

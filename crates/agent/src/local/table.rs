@@ -1,0 +1,209 @@
+//! The table of local instances and of their running checks.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use http::StatusCode;
+use percent_encoding::percent_decode_str;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use crate::checks::severity;
+use crate::definition::{Check, Definition, MAINTENANCE_PREFIX, Origin};
+use crate::metrics::{Counted, LOCAL_SERVICES};
+use crate::{Error, Result};
+
+/// Limit of all definitions, as JSON: about 30,000 small instances without checks, or 15,000 with one.
+const DEFINITION_BYTES_MAX: usize = 8 << 20;
+
+/// The file of a [`Local`].
+pub type Saved = (Definition, Vec<Health>, bool);
+
+/// A local instance with its state.
+#[derive(Clone)]
+pub struct Local {
+    pub definition: Arc<Definition>,
+    /// One for each check.
+    pub statuses: Vec<Health>,
+    pub in_maintenance: bool,
+}
+
+/// Returns the id under which an instance was registered with its agent. The store has `<escaped id>@<node>`.
+pub fn local_id(instance: &Instance) -> Cow<'_, str> {
+    match instance.id.rsplit_once('@') {
+        Some((id, node)) if node == instance.node && !node.is_empty() => {
+            percent_decode_str(id).decode_utf8_lossy()
+        }
+        _ => Cow::from(&instance.id),
+    }
+}
+
+impl Local {
+    /// Keeps the maintenance and the statuses of unchanged checks.
+    pub fn new(definition: Definition, old: Option<&Self>) -> Self {
+        let status =
+            |check: &Check| old.and_then(|old| old.status_of(&definition, check)).unwrap_or(check.initial);
+        let statuses = definition.checks.iter().map(status).collect();
+        Self {
+            definition: Arc::new(definition),
+            statuses,
+            in_maintenance: old.is_some_and(|old| old.in_maintenance),
+        }
+    }
+
+    /// Returns the status of a check of another definition, if it tests the same as one of this instance.
+    fn status_of(&self, other: &Definition, check: &Check) -> Option<Health> {
+        let subject = |definition: &Definition| (definition.instance.addr(), definition.origin);
+        let at =
+            self.definition.checks.iter().position(|own| (&own.id, &own.kind) == (&check.id, &check.kind))?;
+        self.statuses.get(at).copied().filter(|_| subject(&self.definition) == subject(other))
+    }
+
+    pub fn to_saved(&self) -> Saved {
+        (Definition::clone(&self.definition), self.statuses.clone(), self.in_maintenance)
+    }
+
+    /// Returns a copy of the definition if the HTTP API may change it. Checks of files have no restrictions.
+    pub fn editable(&self) -> Result<Definition> {
+        let id = &self.definition.instance.id;
+        match self.definition.origin {
+            Origin::Api => Ok(Definition::clone(&self.definition)),
+            Origin::File => Err(Error::forbidden(format!(
+                "instance comes from a service file, change it there id={id:?}"
+            ))),
+        }
+    }
+
+    /// Returns the record for the store.
+    pub fn instance(&self, node: &str, default_host: &str) -> Instance {
+        let mut instance = self.definition.instance.clone();
+        let checks = self.definition.checks.iter().zip(&self.statuses);
+        let checks = checks.map(|(check, &status)| CheckStatus {
+            id: check.id.clone(),
+            name: check.name.clone(),
+            status,
+        });
+        instance.checks =
+            checks.chain(self.in_maintenance.then(|| maintenance_check(&instance.id))).collect();
+        instance.health = worst(&instance.checks).unwrap_or(Health::Up);
+        instance.id = format!("{}@{node}", instance.id.replace('%', "%25").replace('/', "%2F"));
+        instance.node = node.into();
+        if instance.host.is_empty() {
+            instance.host = default_host.into();
+        }
+        instance
+    }
+}
+
+pub fn worst(checks: &[CheckStatus]) -> Option<Health> {
+    checks.iter().map(|check| check.status).max_by_key(|status| severity(*status))
+}
+
+pub fn maintenance_check(id: &str) -> CheckStatus {
+    CheckStatus {
+        id: format!("{MAINTENANCE_PREFIX}{id}"),
+        name: "Service Maintenance Mode".into(),
+        status: Health::Maintenance,
+    }
+}
+
+/// A running check. Dropping it ends its task.
+pub struct Run {
+    instance_id: String,
+    pub task: AbortHandle,
+    pub last_heartbeat: Instant,
+    pub failing_since: Option<Instant>,
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[derive(Default)]
+pub struct Table {
+    instances: BTreeMap<String, (Local, Counted)>,
+    /// By the id of the check.
+    runs: HashMap<String, Run>,
+    bytes: usize,
+}
+
+fn size(definition: &Definition) -> usize {
+    serde_json::to_vec(definition).map_or(0, |json| json.len())
+}
+
+impl Table {
+    pub fn get(&self, id: &str) -> Option<&Local> {
+        self.instances.get(id).map(|(local, _)| local)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Local> {
+        self.instances.values().map(|(local, _)| local)
+    }
+
+    /// Returns the instance of a check, the position among its checks, and the run.
+    pub fn check(&mut self, id: &str) -> Result<(&Local, usize, &mut Run)> {
+        let found = self.runs.get_mut(id).and_then(|run| {
+            let (local, _) = self.instances.get(&run.instance_id)?;
+            Some((local, local.definition.checks.iter().position(|check| check.id == id)?, run))
+        });
+        found.ok_or_else(|| Error::not_found(format!("unknown check ID on this agent id={id:?}")))
+    }
+
+    pub fn forget_failures(&mut self, id: &str) {
+        for check in self.instances.get(id).into_iter().flat_map(|(local, _)| &local.definition.checks) {
+            self.runs.entry(check.id.clone()).and_modify(|run| run.failing_since = None);
+        }
+    }
+
+    /// Checks that a definition fits beside the others.
+    pub fn admit(&self, new: &Definition) -> Result<()> {
+        let is_taken =
+            |check: &&Check| self.runs.get(&check.id).is_some_and(|run| run.instance_id != new.instance.id);
+        if let Some(check) = new.checks.iter().find(is_taken) {
+            return Err(Error::invalid(format!("check id belongs to another instance id={:?}", check.id)));
+        }
+        let growth =
+            size(new).saturating_sub(self.get(&new.instance.id).map_or(0, |old| size(&old.definition)));
+        if growth > DEFINITION_BYTES_MAX.saturating_sub(self.bytes) {
+            let text = format!(
+                "too many registrations on this agent, deregister some limit_bytes={DEFINITION_BYTES_MAX}"
+            );
+            return Err(Error::new(StatusCode::INSUFFICIENT_STORAGE, text));
+        }
+        Ok(())
+    }
+
+    /// Replaces or removes an instance. Unchanged checks keep running, and `start` starts the others.
+    pub fn set(
+        &mut self,
+        id: &str,
+        new: Option<Local>,
+        start: impl Fn(&Check, Origin, Health) -> AbortHandle,
+    ) {
+        if let Some((old, _)) = self.instances.remove(id) {
+            self.bytes -= size(&old.definition);
+            for check in &old.definition.checks {
+                let stays = new.as_ref().is_some_and(|new| new.status_of(&old.definition, check).is_some());
+                // A reload of the files may have moved the check to another instance already.
+                if !stays && self.runs.get(&check.id).is_some_and(|run| run.instance_id == id) {
+                    self.runs.remove(&check.id);
+                }
+            }
+        }
+        let Some(new) = new else { return };
+        for (check, &status) in new.definition.checks.iter().zip(&new.statuses) {
+            if self.runs.get(&check.id).is_none_or(|run| run.instance_id != id) {
+                let task = start(check, new.definition.origin, status);
+                let run =
+                    Run { instance_id: id.into(), task, last_heartbeat: Instant::now(), failing_since: None };
+                self.runs.insert(check.id.clone(), run);
+            }
+        }
+        self.bytes += size(&new.definition);
+        self.instances.insert(id.into(), (new, LOCAL_SERVICES.enter()));
+    }
+}

@@ -1,0 +1,93 @@
+//! The metrics of this process, in Prometheus' text format.
+
+use std::fmt::Write as _;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::catalog::{Catalog, View};
+
+pub struct Metric(AtomicU64);
+
+/// Counts in a gauge until it is dropped.
+pub struct Counted(&'static Metric);
+
+impl Metric {
+    pub fn add(&self, count: u64) {
+        self.0.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Counts an event. Returns true ever more rarely, so that a client cannot flood the log.
+    pub fn is_worth_a_log_line(&self) -> bool {
+        let count = self.0.fetch_add(1, Ordering::Relaxed);
+        count < 100 || count.is_power_of_two()
+    }
+
+    pub fn enter(&'static self) -> Counted {
+        self.add(1);
+        Counted(self)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+macro_rules! metrics {
+    ($($metric:ident $name:literal $help:literal;)*) => {
+        $(pub static $metric: Metric = Metric(AtomicU64::new(0));)*
+        static OF_PROCESS: &[(&str, &str, &Metric)] = &[$(($name, $help, &$metric)),*];
+    };
+}
+
+metrics! {
+    DNS_QUERIES "dns_queries_total" "DNS queries from allowed networks.";
+    DNS_DROPPED "dns_dropped_total" "DNS queries and connections from other networks.";
+    DNS_TRUNCATED "dns_truncated_total" "DNS answers that lacked instances.";
+    HTTP_REQUESTS "http_requests_total" "HTTP requests.";
+    HTTP_ERRORS "http_errors_total" "HTTP requests that were rejected or failed.";
+    BLOCKING_QUERIES "blocking_queries" "HTTP requests that wait for a change.";
+    XDS_STREAMS "xds_streams" "Open xDS streams.";
+    XDS_REJECTIONS "xds_rejections_total" "xDS responses that a client rejected.";
+    REFUSED_CONNECTIONS "refused_connections_total" "Connections beyond the limit, or with a failed TLS handshake.";
+    LOCAL_SERVICES "local_services" "Instances that this agent registers.";
+    PROBES "probes_total" "Runs of health checks.";
+    CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
+    INVALID_RECORDS "invalid_records_total" "Records of the registry that were skipped.";
+}
+
+type Measure = fn(&View) -> u64;
+
+const OF_NAMESPACE: [(&str, &str, Measure); 5] = [
+    ("view_ready", "1 if the agent has a view to answer from.", |view| view.is_ready.into()),
+    ("view_stale", "1 while the view does not follow the store.", |view| view.stale_since.is_some().into()),
+    ("view_age_seconds", "Time since the view last followed the store.", |view| view.age().as_secs()),
+    ("instances", "Instances in the view.", |view| view.entries().count() as u64),
+    ("unresolved_instances", "Instances whose host name has no address.", |view| {
+        view.entries().filter(|entry| entry.ip.is_none()).count() as u64
+    }),
+];
+
+pub fn render(catalog: &Catalog) -> String {
+    let heading = |name: &str, help| {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        format!("# HELP folkmoot_agent_{name} {help}\n# TYPE folkmoot_agent_{name} {kind}\n")
+    };
+    let mut text = String::new();
+    for &(name, help, metric) in OF_PROCESS {
+        let _ = writeln!(
+            text,
+            "{}folkmoot_agent_{name} {}",
+            heading(name, help),
+            metric.0.load(Ordering::Relaxed)
+        );
+    }
+    for (name, help, measure) in OF_NAMESPACE {
+        text += &heading(name, help);
+        for namespace in catalog.namespaces() {
+            let value = measure(&namespace.view.borrow());
+            let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", namespace.name);
+        }
+    }
+    text
+}

@@ -1,0 +1,63 @@
+//! Interfaces of the operating system.
+
+use std::ffi::CStr;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _, UdpSocket};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+pub fn host_name() -> String {
+    let mut name = [0u8; 256];
+    // SAFETY: the call writes at most the given length, which leaves the last zero in place.
+    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
+    CStr::from_bytes_until_nul(&name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Returns the address from which this host would reach `target`. Sends no packet.
+fn source_address(target: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((target, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Returns the address of the default route. The targets are reserved for documentation.
+pub fn outward_address() -> Option<IpAddr> {
+    let targets = [IpAddr::from([198, 51, 100, 1]), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
+    targets.into_iter().find_map(source_address)
+}
+
+/// Binding alone proves nothing on a host with `ip_nonlocal_bind`, and a secondary IPv4 address is never chosen as a source.
+pub fn is_own_address(ip: IpAddr) -> bool {
+    match ip {
+        _ if ip.is_loopback() => true,
+        IpAddr::V4(_) => UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok(),
+        IpAddr::V6(_) => source_address(ip) == Some(ip),
+    }
+}
+
+/// Resolves a host. A lookup cannot be cancelled, so few run at a time: a dead resolver must not use up all threads.
+pub async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
+    static LOOKUPS: Semaphore = Semaphore::const_new(64);
+    if let Ok(ip) = host.parse() {
+        return Ok(vec![ip]);
+    }
+    if host == "localhost" {
+        return Ok(vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()]);
+    }
+    let (permit, host) = (LOOKUPS.acquire().await, host.to_owned());
+    let found = tokio::task::spawn_blocking(move || ((host, 0).to_socket_addrs(), permit).0).await??;
+    Ok(found.map(|address| address.ip().to_canonical()).collect())
+}
+
+/// Makes the kernel close a connection whose client has vanished or, on Linux, has stopped reading.
+pub fn detect_dead_client(socket: &TcpStream) -> io::Result<()> {
+    let (socket, limit) = (SockRef::from(socket), Duration::from_secs(30));
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(limit))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(limit))
+}

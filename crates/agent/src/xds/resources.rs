@@ -1,0 +1,138 @@
+//! Translates a service into xDS resources. A client rejects a whole assignment for one invalid endpoint.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use folkmoot_client::recipes::registry::Health;
+use prost::Message as _;
+
+use super::messages::*;
+use crate::catalog::{Entry, Service};
+
+/// Returns the listener of a gRPC client, which routes all calls to the cluster of the same name.
+pub fn listener(name: &str) -> Any {
+    let route = Route { r#match: RouteMatch::default(), route: RouteAction { cluster: name.into() } };
+    let host = VirtualHost { name: name.into(), domains: vec!["*".into()], routes: vec![route] };
+    let manager = HttpConnectionManager {
+        route_config: RouteConfiguration { name: name.into(), virtual_hosts: vec![host] },
+        http_filters: vec![HttpFilter { name: "router".into(), typed_config: Any::new(ROUTER, &Empty {}) }],
+    };
+    let api_listener = ApiListener { api_listener: Any::new(CONNECTION_MANAGER, &manager) };
+    Any::new(LISTENER, &Listener { name: name.into(), api_listener })
+}
+
+/// Returns whether Envoy must use HTTP/2 for the service.
+pub fn is_grpc(service: &Service) -> bool {
+    service
+        .entries
+        .iter()
+        .any(|entry| entry.instance.attrs.get("protocol").is_some_and(|name| name == "grpc"))
+}
+
+pub fn cluster(name: &str, is_grpc: bool) -> Any {
+    let http2 = is_grpc.then(|| MapEntry {
+        key: PROTOCOL_OPTIONS.into(),
+        value: Any::new(format!("type.googleapis.com/{PROTOCOL_OPTIONS}"), &HttpProtocolOptions::default()),
+    });
+    let cluster = Cluster {
+        name: name.into(),
+        r#type: EDS,
+        eds_cluster_config: EdsClusterConfig {
+            eds_config: ConfigSource { ads: Empty {}, resource_api_version: API_V3 },
+        },
+        typed_extension_protocol_options: http2.into_iter().collect(),
+    };
+    Any::new(CLUSTER, &cluster)
+}
+
+/// An unknown service gets an empty assignment. Without one, calls would hang for 15 s.
+pub fn assignment(name: &str, service: Option<&Service>) -> Any {
+    let encode = |cluster_name, endpoints| ClusterLoadAssignment { cluster_name, endpoints }.encode_to_vec();
+    // Concatenated messages merge, so all streams share the endpoints however they spell the name.
+    let mut value = encode(name.into(), Vec::new());
+    if let Some(service) = service {
+        value.extend_from_slice(
+            service.xds_endpoints.get_or_init(|| Bytes::from(encode(String::new(), localities(service)))),
+        );
+    }
+    Any { type_url: ASSIGNMENT.into(), value: value.into() }
+}
+
+/// gRPC ignores the weights of endpoints, so each weight gets a locality of its own.
+fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
+    let rank = |entry: &Entry| {
+        [Health::Up, Health::Degraded, Health::Down].iter().position(|one| *one == entry.instance.health)
+    };
+    let usable = service
+        .entries
+        .iter()
+        .filter(|entry| rank(entry).is_some() && entry.instance.weight != 0 && entry.instance.port != 0);
+    let mut endpoints: Vec<_> =
+        usable.filter_map(|entry| Some((entry.ip?, entry.instance.port, entry))).collect();
+    // A restarted instance has two records until the old lease expires.
+    endpoints.sort_by_key(|&(ip, port, entry)| (ip, port, rank(entry), Reverse(entry.index)));
+    endpoints.dedup_by_key(|&mut (ip, port, _)| (ip, port));
+    let has_up = endpoints.iter().any(|(.., entry)| entry.instance.health == Health::Up);
+    let total: u64 = endpoints.iter().map(|(.., entry)| u64::from(entry.instance.weight)).sum();
+    let mut localities = BTreeMap::new();
+    for (ip, port, entry) in endpoints {
+        let (health, zone) = (entry.instance.health, &entry.instance.zone);
+        // The sum must fit Java's signed 32 bits.
+        let weight = u64::from(entry.instance.weight).div_ceil(total.div_ceil(1 << 30)) as u32;
+        let priority = u32::from(health == Health::Degraded && has_up);
+        let locality = localities.entry((priority, zone, weight)).or_insert_with(|| LocalityLbEndpoints {
+            locality: Locality {
+                zone: zone.clone(),
+                sub_zone: format!("priority-{priority}-weight-{weight}"),
+            },
+            priority,
+            ..LocalityLbEndpoints::default()
+        });
+        let is_healthy = health != Health::Down;
+        locality.load_balancing_weight.value += u32::from(is_healthy) * weight;
+        let socket_address = SocketAddress { address: ip.to_string(), port_value: port.into() };
+        locality.lb_endpoints.push(LbEndpoint {
+            endpoint: Endpoint { address: Address { socket_address } },
+            health_status: if is_healthy { HEALTHY } else { UNHEALTHY },
+            load_balancing_weight: UInt32Value { value: weight },
+        });
+    }
+    for locality in localities.values_mut().filter(|locality| locality.load_balancing_weight.value == 0) {
+        locality.load_balancing_weight.value = 1;
+    }
+    localities.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::catalog::tests::{catalog, instances};
+
+    proptest! {
+        #[test]
+        fn no_record_makes_an_assignment_invalid_or_hides_a_healthy_instance(all in instances("a", 40)) {
+            let service = catalog(all.clone()).default_namespace().view.borrow().service("a").cloned();
+            let decoded = ClusterLoadAssignment::decode(assignment("A", service.as_deref()).value).unwrap();
+            prop_assert_eq!(decoded.cluster_name, "A");
+            let (mut seen, mut healthy, mut total) = (BTreeSet::new(), BTreeSet::new(), 0);
+            for locality in &decoded.endpoints {
+                prop_assert!(locality.load_balancing_weight.value > 0 && decoded.endpoints[0].priority == 0);
+                total += u64::from(locality.load_balancing_weight.value);
+                for endpoint in &locality.lb_endpoints {
+                    let SocketAddress { address, port_value } = &endpoint.endpoint.address.socket_address;
+                    let address = std::net::SocketAddr::new(address.parse().unwrap(), *port_value as u16);
+                    prop_assert!(seen.insert(address) && address.port() > 0 && endpoint.load_balancing_weight.value > 0);
+                    healthy.extend((endpoint.health_status == HEALTHY).then_some(address));
+                }
+            }
+            let usable = all.iter().filter(|one| matches!(one.health, Health::Up | Health::Degraded) && one.weight > 0);
+            prop_assert_eq!(healthy, usable.filter_map(|one| one.addr().parse().ok()).collect());
+            prop_assert!(total < 1 << 31);
+        }
+    }
+}
