@@ -33,5 +33,5 @@ examples-test: examples-dev
 
 # Runs one of them and prints its steps: `make example-gateway`, `make example-config-watch ARGS='--store etcd'`,
 # `make example-leader-election ARGS='--endpoints 127.0.0.1:2379'`.
-example-%: examples-dev ## run one and print its steps: gateway, config-watch or leader-election
+example-%: examples-dev ## run one and print its steps: gateway, gateway-haproxy, config-watch or leader-election
 	$(IN_EXAMPLES) python run $* $(ARGS)

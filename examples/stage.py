@@ -158,7 +158,7 @@ class Stage:
 
     def _clear(self) -> None:
         """Delete the keys of the examples."""
-        for prefix in ("services/example/", "config/example-shop/", "example/report/"):
+        for prefix in ("services/example/", "config/example-shop/", "example/report/", "example/gateway/"):
             self.client.delete_prefix(prefix)
 
     def show(self, text: str) -> None:

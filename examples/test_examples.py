@@ -30,6 +30,12 @@ def test_the_example_behaves_as_documented(example: str, store: str) -> None:
         check_of(example).play(stage)
 
 
+def test_haproxy_needs_no_code() -> None:
+    """The variant of the gateway behaves as described in its README."""
+    with Stage() as stage:
+        check_of("gateway").play_haproxy(stage)
+
+
 def test_an_existing_store_is_left_unchanged() -> None:
     """Only the keys of the example are deleted."""
     store = Store("folkmoot")

@@ -1,22 +1,19 @@
-// An HTTP gateway: `node gateway.mjs ENDPOINTS [RETRIES]`.
+// An HTTP gateway: `node gateway.mjs ENDPOINTS`.
 //
-// It forwards requests for /greeter/... to instances of the service `greeter` in the registry.
-// If a GET fails before the response has begun, it is sent to another instance, at most RETRIES times.
+// It forwards requests to instances in the registry, by the routes in the store.
+// If a GET fails before the response has begun, it is sent to another instance, as often as its upstream allows.
 
 import { once } from 'node:events'
 import http from 'node:http'
 import { pipeline } from 'node:stream/promises'
 import { Client } from 'folkmoot'
+import { Routes } from './routes.mjs'
 
-const SERVICES = ['greeter']
-// Five retries are enough for a dead instance: the balancer excludes it after five failures in a row.
-const [endpoints = '127.0.0.1:2379', retries = '5'] = process.argv.slice(2)
+const [endpoints = '127.0.0.1:2379'] = process.argv.slice(2)
 
 const client = await Client.connect({ endpoints })
-const balancers = new Map()
-for (const service of SERVICES) {
-  balancers.set(service, await client.registry('example').balancer(service, { policy: 'p2c' }))
-}
+const routes = new Routes(client)
+const following = routes.follow(await routes.load())
 const agent = new http.Agent({ keepAlive: true })
 
 /** Forwards a request, and resolves when the response begins. */
@@ -31,17 +28,19 @@ function forward(request, { host, port }) {
 }
 
 async function serve(request, response) {
-  const balancer = balancers.get(request.url.split('/')[1])
-  if (balancer === undefined) return response.writeHead(404).end('no such service\n')
+  const { route, upstream } = routes.find(request.url)
+  if (route === undefined) return response.writeHead(404).end('no such route\n')
+  if (upstream === undefined) return response.writeHead(503).end('no such upstream\n')
+  if (!route.admits()) return response.writeHead(429).end('too many requests\n')
   for (let attempt = 1; ; attempt++) {
-    const pick = balancer.pick()
+    const pick = upstream.balancer.pick()
     let answer
     try {
       answer = await forward(request, pick.instance)
     } catch (error) {
       pick.fail()
       // Only a GET can be repeated: it has no side effects, and no body that would have to be sent again.
-      if (request.method === 'GET' && attempt <= Number(retries)) continue
+      if (request.method === 'GET' && attempt <= upstream.retries) continue
       return response.writeHead(502).end(`${pick.addr}: ${error.message}\n`)
     }
     const { connection, 'keep-alive': _, ...headers } = answer.headers
@@ -71,4 +70,5 @@ server.closeIdleConnections()
 await once(server, 'close')
 agent.destroy()
 await client.close()
+await following
 console.log('stopped')
