@@ -31,6 +31,18 @@ nav:
           - Write configuration items: config-items.md
           - Elect a leader: ../examples/leader-election/README.md
           - Credentials and rights: rights.md
+      - Discovery without an SDK:
+          - Connect a gateway: gateways.md
+          - The agent: agent.md
+          - HAProxy: gateways/haproxy.md
+          - nginx: gateways/nginx.md
+          - Traefik: gateways/traefik.md
+          - Spring Cloud: gateways/spring.md
+          - Envoy: gateways/envoy.md
+          - gRPC clients: gateways/grpc.md
+          - Go programs: gateways/go.md
+          - Prometheus: gateways/prometheus.md
+          - Programs written for Consul: gateways/consul-clients.md
       - Run Folkmoot:
           - Start a cluster: cluster.md
           - Monitor, back up and repair: operations.md
