@@ -29,8 +29,8 @@ MEMBERS ?= 3
 
 ##@ Folkmoot
 
-run: build ## start one member on 127.0.0.1:2379 (ROCKSDB=no needs no C++ compiler)
-	$(FOLKMOOT) serve $(if $(ETCD_LOG_FORMAT)$(FOLKMOOT_LOG_FORMAT),,--log-format console) $(ARGS)
+run: build ## start a member on 127.0.0.1:2379, and an agent (ROCKSDB=no needs no C++ compiler)
+	$(FOLKMOOT) dev $(ARGS)
 
 cluster: build ## start three members on this machine (MEMBERS=5 for five)
 	scripts/cluster $(FOLKMOOT) $(MEMBERS)
@@ -47,7 +47,7 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint examples-lint \
-	then conformance python-test node-test examples-test software deadlines jvm compat ruby tour \
+	then conformance discovery python-test node-test examples-test software deadlines jvm compat ruby tour \
 	then chaos
 test: export ROUNDS = 2
 # More scenarios at a time would starve the other parts of CPU time.
@@ -72,6 +72,7 @@ soak: setup-test tools ## run the random tests for hours, with new seeds
 	$(MAKE) software SOFTWARE='apiserver kubernetes'
 	$(MAKE) compat TOOL_LINES=5000
 	RESTARTS=10 $(MAKE) example-gateway
+	$(MAKE) discovery-soak
 	$(MAKE) attacks
 	$(MAKE) attacks-generated
 

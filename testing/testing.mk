@@ -1,7 +1,8 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
 .PHONY: tools programs client-tools clients unit deadlines doctests actors conformance parity oracle oracle-dose crash engines compat \
-	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench
+	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench \
+	discovery discovery-soak discovery-bench
 
 ##@ Tests (testing/README.md explains them)
 
@@ -130,6 +131,26 @@ export COMPAT_CACHE ?= $(abspath $(TARGET))/compat
 SOFTWARE ?= clientv3 jetcd etcd3gw apisix patroni
 software: setup-test tools ## run unchanged software of others, such as Patroni, against three members
 	testing/compat/software.py $(addprefix --only ,$(SOFTWARE)) $(FOLKMOOT) serve
+
+DISCOVERY := $(abspath $(TARGET))/discovery
+IN_DISCOVERY = ETCD="$$(scripts/setup which-etcd)" FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
+	$(DISCOVERY)/bin/python
+$(DISCOVERY)/ready: testing/discovery/requirements.txt
+	$(PYTHON) -m venv $(DISCOVERY)
+	$(DISCOVERY)/bin/pip install --quiet --disable-pip-version-check -r $<
+	touch $@
+
+discovery: setup-test tools $(DISCOVERY)/ready ## test the agent with dig, HAProxy, Prometheus, py-consul and gRPC
+	$(IN_DISCOVERY) -m pytest -q testing/discovery -m 'not soak' $(ARGS)
+
+discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with Traefik, nginx, Envoy, Spring, Vault, Go, Java and Node
+	testing/discovery/install $(DISCOVERY)
+	SOAK=1 $(IN_DISCOVERY) -m pytest -v testing/discovery $(ARGS)
+
+discovery-bench: setup-test tools $(DISCOVERY)/ready ## compare the speed and the memory of the agent and Consul
+	scripts/setup dnsperf
+	testing/discovery/install $(DISCOVERY)
+	$(IN_DISCOVERY) testing/discovery/bench.py
 
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)

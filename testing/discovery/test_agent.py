@@ -1,0 +1,357 @@
+"""The agent as a process: outages, blocking queries, checks, bad input and access control."""
+
+import json
+import os
+import re
+import signal
+import socket
+import ssl
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from stage import FOLKMOOT, PATIENCE, kill, until
+
+REGISTER = "/v1/agent/service/register"
+ADS = "/envoy.service.discovery.v3.AggregatedDiscoveryService/"
+on_both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
+
+
+def put(stage, key, address, **metadata):
+    stage.cli("put", f"services/default/{key}", json.dumps({"Addr": address, "Metadata": metadata}))
+
+
+def births(stage):
+    return [kv["create_revision"] for kv in json.loads(stage.cli("get", "services/", "--prefix", "-w", "json"))["kvs"]]
+
+
+@on_both_stores
+def test_views_registrations_and_drains_survive_a_crash_during_an_outage(stage):
+    kill(stage.store)
+    stage.start_agent(probe="/livez")
+    assert "SERVFAIL" in stage.dig("api.service.folkmoot")
+    assert {stage.api(path).status for path in ("/readyz", "/v1/health/service/api", "/prometheus/targets")} == {503}
+    for number in 1, 2, 3:
+        stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Check={"TTL": "1h"})
+        stage.api(f"/v1/agent/check/pass/service:{number}", "")
+    stage.start_store()
+    until(lambda: len(stage.addresses("api")) == 3)
+    stage.cli("registry", "drain", "api", "3@n1")
+    until(lambda: "DRAINING" in "".join(one.read_text() for one in stage.folder.glob("agent.folkmoot/views*/*.json")))
+    before = births(stage)
+
+    kill(stage.store)
+    stage.register(Name="api", ID="4", Address="10.0.0.4")
+    kill(stage.agent)
+    stage.start_agent()
+    assert stage.addresses("api") == ["10.0.0.1", "10.0.0.2"]
+    assert (stage.metric("view_stale"), stage.api("/v1/health/service/api?consistent").status) == (1, 503)
+    stage.api("/v1/agent/service/deregister/2", "")
+    stage.start_store()
+    until(lambda: stage.addresses("api") == ["10.0.0.1", "10.0.0.4"])
+    assert births(stage)[:2] == before[::2]
+
+    # After a long stop, the programs must prove their health again.
+    stage.stop_agent()
+    os.utime(stage.folder / "agent.folkmoot/LOCK", (0, 0))
+    stage.start_agent()
+    until(lambda: stage.addresses("api") == ["10.0.0.4"])
+
+
+@pytest.mark.soak
+@on_both_stores
+def test_no_lookup_fails_and_no_record_is_deleted_in_outages_around_the_ttl(stage):
+    stage.start_agent("--ttl=15")
+    for number in range(1, 21):
+        stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}")
+    before, lookups = births(stage), 0
+    for outage in 5, 20, 25, 120:
+        for step, seconds in (lambda: kill(stage.store), outage), (stage.start_store, 20):
+            step()
+            end = time.monotonic() + seconds
+            while time.monotonic() < end:
+                assert len(stage.addresses("api")) == 20
+                lookups += 1
+                time.sleep(0.2)
+    assert births(stage) == before
+    print(f"outages: {lookups} lookups, 0 failed")
+
+
+def test_dig_finds_all_usable_instances_beside_damaged_records(stage):
+    stage.cli("put", "services/default/api/damaged", "{")
+    put(stage, "api/new", "10.1.0.1:1", health="NEW")
+    put(stage, "api/unresolved", "host.invalid:1")
+    stage.start_agent()
+    put(stage, "api/named", "localhost:1")
+    for number in range(100):
+        stage.register(Name="api", ID=str(number), Address=f"10.0.0.{number}", Port=80)
+    until(lambda: len(stage.addresses("api")) == 101)
+    put(stage, "wide/1", "10.0.0.1:1", tags=["t"] * 999, checks=[{"id": "", "name": "", "status": "UP"}] * 999)
+    assert until(lambda: stage.statuses("wide")) == ["passing"]
+    for options in ["+noedns"], ["+tcp"], ["+bufsize=8192", "+ignore"]:
+        assert stage.dig("api.service.folkmoot", "SRV", "+short", *options).count("1 25600 ") == 102
+    assert (stage.metric("invalid_records_total"), stage.metric("unresolved_instances")) == (1, 1)
+
+
+def test_a_record_that_becomes_invalid_is_removed(stage):
+    put(stage, "api/1", "10.0.0.1:1")
+    stage.start_agent()
+    assert stage.addresses("api")
+    stage.cli("put", "services/default/api/1", "{")
+    assert stage.api("/v1/health/service/api?consistent").body == []
+
+
+def test_a_blocking_query_returns_only_for_a_change_of_its_result(stage):
+    stage.start_agent("--kv-prefix=public/")
+    stage.register(Name="other")
+    stage.cli("put", "secret", "1")
+    until(lambda: stage.api("/v1/kv/secret").status == 404)
+    for number, (path, change) in enumerate(
+        [
+            ("health/service/api?passing=true", lambda: put(stage, "api/1", "10.0.0.1:1")),
+            ("health/checks/API?stale=", lambda: put(stage, "api/1", "10.0.0.2:1")),
+            ("catalog/services?consistent", lambda: put(stage, "api/1", "10.0.0.2:1", tags=["t"])),
+            ("catalog/service/api?consistent", lambda: stage.cli("registry", "drain", "api", "1")),
+            ("kv/fabio/config?recurse&consistent", lambda: stage.cli("put", "public/fabio/config/a", "1")),
+            ("kv/fabio/config/a?raw", lambda: stage.cli("put", "public/fabio/config/a", "2")),
+            ("kv/fabio/?keys&separator=/", lambda: stage.cli("del", "public/fabio/config/a")),
+        ]
+    ):
+        before = stage.api(f"/v1/{path}&index=99999")
+        index = before.headers["X-Consul-Index"]
+        assert stage.api(f"/v1/{path}&index={index}&wait=1ms").body == before.body
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(stage.api, f"/v1/{path}&index={index}")
+            until(lambda: stage.metric("blocking_queries") == 1)
+            stage.cli("put", "public/other", "1")
+            stage.register(Name="other", Port=number + 1)
+            change()
+            after = waiting.result()
+        assert after.body != before.body and int(after.headers["X-Consul-Index"]) > int(index), path
+
+
+def test_the_requests_of_apisix_fabio_and_consul_template_get_the_fields_that_they_read(stage):
+    stage.start_agent()
+    stage.register(
+        Name="api",
+        ID="a/b:c%2F",
+        Port=80,
+        Tags=["urlprefix-/"],
+        Meta={"zone": "z"},
+        Checks=[{"CheckID": "c", "TTL": "1h"}],
+    )
+    stage.api("/v1/agent/check/update/c", {"Status": "passing", "Output": ""})
+    response = stage.api("/v1/health/service/api?passing=true&token=&stale")
+    assert response.body[0]["Service"].items() >= {"Address": "127.0.0.1", "Port": 80, "Meta": {"zone": "z"}}.items()
+    assert response.headers["X-Consul-LastContact"] == "0"
+    assert stage.api("/v1/agent/self").body["Config"]["Datacenter"] == "default"
+    assert list(stage.api("/v1/agent/services").body) == ["a/b:c%2F"]
+    stage.api("/v1/agent/service/maintenance/a/b:c%252F?enable=true", "")
+    own, maintenance = stage.api("/v1/health/state/any?consistent").body
+    assert [own[name] for name in ("Node", "ServiceID", "ServiceName", "ServiceTags")] == [
+        "n1",
+        "a/b:c%2F",
+        "api",
+        ["urlprefix-/"],
+    ]
+    assert (maintenance["CheckID"], stage.addresses("api")) == ("_service_maintenance:a/b:c%2F", [])
+    stage.api("/v1/agent/service/maintenance/a/b:c%252F?enable=false", "")
+    assert stage.addresses("api") == ["127.0.0.1"]
+
+
+def test_bad_requests_are_rejected_and_change_nothing(stage):
+    stage.start_agent()
+    before = stage.revision()
+    for query in "index=abc index=-1 wait=1 passing=maybe stale&consistent filter=a ns=a peer=a".split():
+        assert stage.api(f"/v1/health/service/a?{query}").status == 400, query
+    for status, path, body in [
+        (400, "/v1/health/service/", None),
+        (500, "/v1/catalog/services?dc=x", None),
+        (405, REGISTER, None),
+        (400, REGISTER, "{"),
+        (400, REGISTER, {}),
+        (413, REGISTER, " " * 2_000_000),
+        (404, "/v1/agent/check/pass/x", ""),
+        (404, "/v1/agent/service/deregister/x", ""),
+        (501, "/v1/session/create", ""),
+        (501, "/v1/kv/a", "1"),
+    ]:
+        assert stage.api(path, body).status == status, path
+    http = {"HTTP": "http://127.0.0.1:1/SECRET", "Interval": "1s"}
+    checks = [http | {"Interval": None}, http | {"Method": "POST"}, http | {"Body": "SECRET"}, http | {"TCP": "a:1"}]
+    checks += [
+        http | {"HTTP": url} for url in ("file:///SECRET", "http://u:SECRET@localhost", "http://localhost:99999")
+    ]
+    checks += [{"TTL": "1s", "Interval": "1s"}, {"TTL": "10"}, {"Args": ["true"], "Interval": "1s"}]
+    invalid = {"Port": ["80", 70000, -1], "Address": ["0.0.0.0", "a\nb"], "Name": ["a/b"], "Check": checks}
+    for field, values in (invalid | {"Kind": ["x"], "Connect": [{"Native": True}], "Unknown": [1]}).items():
+        for value in values:
+            status, text, _ = stage.api(REGISTER, {"Name": "a", field: value})
+            assert status == 400 and "SECRET" not in text, (field, value)
+    for target in "169.254.169.254:80", "203.0.113.9:80", f"localhost:{stage.http}", f"0:{stage.xds}":
+        assert stage.api(REGISTER, {"Name": "a", "Check": {"TCP": target, "Interval": "1s"}}).status == 403
+    assert stage.api(REGISTER, {"Name": "a"}, headers={"Host": "evil.example"}).status == 403
+    assert (stage.revision(), stage.api("/v1/agent/services").body) == (before, {})
+    stage.register(name="a", tags=None, Kind="", Check={}, checks=[{"ttl": 10**10, "Args": None}])
+
+
+def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
+    (backend, web), (_, rpc) = stage.start_backend("http", "web"), stage.start_backend("grpc", "rpc")
+    cases = [
+        ({"http": f"http://localhost:{web}"}, "passing"),
+        ({"tcp": f"127.0.0.1:{web}"}, "passing"),
+        ({"http": f"http://127.0.0.1:{web}/429"}, "warning"),
+        ({"http": f"http://127.0.0.1:{web}/302"}, "critical"),
+        ({"grpc": f"127.0.0.1:{rpc}"}, "passing"),
+        ({"grpc": f"127.0.0.1:{rpc}/sick"}, "critical"),
+        ({"args": ["true"]}, "passing"),
+        ({"args": ["false"]}, "warning"),
+        ({"args": ["/missing"]}, "critical"),
+        ({"args": ["sh", "-c", "sleep 600 & echo $! >>pids; wait"], "timeout": "1s"}, "critical"),
+    ]
+    checks = [{"interval": "1ms", "timeout": "60s"} | check for check, _ in cases]
+    stage.write("d/a.json", {"service": {"name": "api", "checks": checks}})
+    stage.start_agent("--services-dir=d")
+    until(lambda: stage.statuses("api") == [status for _, status in cases])
+    stage.register(Name="beats", Check={"TTL": "1h"})
+    stage.api("/v1/agent/check/pass/service:beats", "")
+    revision, probes = stage.revision(), stage.metric("probes_total")
+    stage.register(Name="beats", Check={"TTL": "1h"})
+    stage.api("/v1/agent/check/pass/service:beats?note=other", "")
+    until(lambda: stage.metric("probes_total") > probes + 3 * len(cases))
+    assert stage.revision() == revision
+    child = until(lambda: (stage.folder / "pids").read_text().split())[0]
+    until(lambda: subprocess.run(["ps", "-ostat=", child], capture_output=True).stdout[:1] in (b"", b"Z"))
+
+    kill(backend)
+    until(lambda: stage.statuses("api")[:3] == ["critical"] * 3)
+    stage.start_backend("http", "web", web)
+    until(lambda: stage.statuses("api")[:3] == ["passing", "passing", "warning"])
+    stage.register(Name="beats", Check={"TTL": "1s", "Status": "passing", "DeregisterCriticalServiceAfter": "1s"})
+    until(lambda: stage.statuses("beats") == [])
+
+    assert stage.api("/v1/agent/check/register", {"Name": "c", "ServiceID": "api", "TTL": "1h"}).status == 403
+    stage.register(Name="squatter", Check={"CheckID": "service:new", "TTL": "1h"})
+    stage.write("d/a.json", {"services": [{"name": "new", "check": {"ttl": "1h"}}]})
+    broken = stage.write("d/b.json", "{")
+    stage.agent.send_signal(signal.SIGHUP)
+    until(lambda: "reload failed" in stage.log("agent"))
+    assert list(stage.api("/v1/agent/services").body) == ["api", "squatter"]
+    os.remove(broken)
+    stage.agent.send_signal(signal.SIGHUP)
+    until(lambda: stage.cli("registry", "list") == "new\n")
+
+
+def test_the_end_of_a_drain_restores_the_verdict_of_the_check(stage):
+    check = ["--check-command=false", "--check-interval=10000h", "--check-timeout=60s"]
+    stage.start("api", *stage.folkmoot, "registry", "register", "api", "10.0.0.1:1", "--id=a", "--ttl=600", *check)
+    for _ in range(2):
+        until(lambda: "DEGRADED" in stage.cli("registry", "list", "api"))
+        stage.cli("registry", "drain", "api", "a")
+        stage.cli("registry", "drain", "api", "a", "--undo")
+
+
+def test_a_failed_write_to_the_disk_is_undone_or_repeated(stage):
+    stage.start_agent()
+    stage.register(Name="old")
+    folder = stage.folder / "agent.folkmoot/services-1"
+    moved = folder.rename(stage.folder / "moved")
+    assert stage.api(REGISTER, {"Name": "new"}).status == 500
+    assert stage.api("/v1/agent/service/deregister/old", "").status == 500
+    moved.rename(folder)
+    until(lambda: not list(folder.iterdir()) and stage.cli("registry", "list") == "")
+
+
+def test_a_registration_that_the_store_denies_is_undone(stage):
+    for line in [
+        "user add root:r",
+        "user add a:a",
+        "role add a",
+        "user grant-role a a",
+        "role permit a --discover default --register default/api",
+        "auth enable",
+    ]:
+        stage.cli(*line.split())
+    stage.start_agent("--user=a:a")
+    stage.register(Name="api", ID="1")
+    before = stage.api("/v1/health/service/api").body
+    for id in "1", "2":
+        assert stage.api(REGISTER, {"Name": "other", "ID": id}).status == 403
+    assert [one["Service"] for one in stage.api("/v1/agent/services").body.values()] == ["api"]
+    until(lambda: len(stage.api("/v1/health/service/api").body) == len(before))
+
+
+def test_listeners_beyond_loopback_need_their_protection(stage):
+    for name in "dns", "http", "xds":
+        refused = subprocess.run([FOLKMOOT, "agent", f"--{name}-listen=0.0.0.0:0"], capture_output=True, text=True)
+        assert refused.returncode == 2 and "beyond loopback" in refused.stderr
+    # The agent still listens on loopback. Only the source of the query is another address of this host.
+    stage.start_agent()
+    addresses = subprocess.check_output(["ip", "-4", "address", "show", "scope", "global"], text=True)
+    for source in re.findall(r"inet ([\d.]+)", addresses)[:1]:
+        with socket.socket(type=socket.SOCK_DGRAM) as outsider:
+            outsider.bind((source, 0))
+            outsider.sendto(bytes(12), ("127.0.0.1", stage.dns))
+            until(lambda: stage.metric("dns_dropped_total") == 1)
+            assert stage.metric("dns_queries_total") == 0
+
+
+def test_tokens_and_certificates_decide_on_access(stage):
+    create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -keyout key -out cert"
+    subprocess.run([*create.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=stage.folder, check=True)
+    reader, writer = "reader-0123456789", "writer-0123456789"
+    stage.write("tokens", f"{reader} read register:db\n{writer} register:web # a comment\n")
+    own = {"http": f"https://127.0.0.1:{stage.http}/livez", "interval": "1s"}
+    checks = [own, own | {"tls_server_name": "other"}, own | {"tls_server_name": "other", "tls_skip_verify": True}]
+    stage.write("d/a.json", {"service": {"name": "tls", "checks": checks}})
+    files = [f"--{name}-{kind}-file={kind}" for name in ("http", "xds") for kind in ("cert", "key")]
+    files += ["--http-token-file=tokens", "--xds-trusted-ca-file=cert", "--services-dir=d"]
+    agent = stage.start("agent", *stage.folkmoot, "agent", *stage.listen_flags, *files, SSL_CERT_FILE="cert")
+    tls = ssl.create_default_context(cafile=stage.folder / "cert")
+
+    def status(token, path, body=None):
+        return stage.api(path, body, tls=tls, headers={"X-Consul-Token": token}).status
+
+    until(lambda: status("", "/readyz") == 200)
+    for path in "/v1/catalog/services", "/v1/agent/self", "/prometheus/targets", "/metrics":
+        assert [status(token, path) for token in (reader, writer, "", "wrong")] == [200, 403, 403, 403]
+    assert stage.api("/metrics", tls=tls, headers={"Authorization": f"Bearer {reader}"}).status == 200
+    assert status(reader, REGISTER, {"Name": "db", "Check": {"TTL": "1h"}}) == 200
+    assert status(writer, REGISTER, {"Name": "web-1"}) == 200
+    for path, body in [
+        ("service/register", {"Name": "db2"}),
+        ("service/register", {"Name": "web", "ID": "db"}),
+        ("service/deregister/db", ""),
+        ("service/maintenance/db?enable=true", ""),
+        ("check/pass/service:db", ""),
+        ("check/deregister/service:db", ""),
+        ("check/register", {"Name": "c", "ServiceID": "db", "TTL": "1h"}),
+    ]:
+        assert status(writer, f"/v1/agent/{path}", body) == 403, path
+    path = f"/v1/health/checks/tls?token={reader}"
+    until(lambda: [one["Status"] for one in stage.api(path, tls=tls).body] == ["passing", "critical", "passing"])
+    stage.write("tokens", "")
+    agent.send_signal(signal.SIGHUP)
+    until(lambda: status(reader, "/metrics") == 403)
+    assert "0123456789" not in stage.log("agent")
+
+    cert, key = ((stage.folder / name).read_bytes() for name in ("cert", "key"))
+    for identity, method, code in [
+        ((), "Stream", "UNAVAILABLE"),
+        ((key, cert), "Stream", "OK"),
+        ((key, cert), "Delta", "UNIMPLEMENTED"),
+    ]:
+        with grpc.secure_channel(f"127.0.0.1:{stage.xds}", grpc.ssl_channel_credentials(cert, *identity)) as channel:
+            assert channel.stream_stream(f"{ADS}{method}AggregatedResources")(iter([]), PATIENCE).code().name == code
+
+
+def test_the_commands_in_the_greeting_of_dev_work(stage):
+    kill(stage.store)
+    stage.start("dev", FOLKMOOT, "dev", "--dns-domain", "consul", *stage.store_flags, *stage.listen_flags)
+    until(lambda: "Ctrl-C" in stage.log("dev") and stage.api("/readyz").status == 200)
+    output = subprocess.check_output(
+        ["sh", "-ec", "\n".join(re.findall(r"(?m)^    (.*)", stage.log("dev")))], text=True
+    )
+    assert '"Port":8080' in output and "8080 7f000001.addr.consul." in output

@@ -1,0 +1,247 @@
+"""Unchanged programs, with the configurations from their guides in docs/gateways.
+
+The gate waits until a consumer has noticed a drain. With SOAK=1, the drain lasts only as long as the guide says, the
+outage lasts a minute, and the split of the weights is measured.
+"""
+
+import http.client
+import os
+import re
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+from stage import CONDA, HERE, INSTALLED, PATIENCE, kill, request, until
+
+IS_SOAK = bool(os.environ.get("SOAK"))
+OUTAGE = 60 if IS_SOAK else 0
+
+
+def soak(*values):
+    return pytest.param(*values, marks=pytest.mark.soak)
+
+
+def java(project):
+    libraries = (INSTALLED / f"{project}.classpath").read_text()
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{INSTALLED / project}:{libraries}", "discovery.Main"]
+
+
+def go(stage):
+    (INSTALLED / "go/main.go").write_text(stage.guide("go"))
+    subprocess.run(["go", "build", "-trimpath", "-o", stage.folder / "client"], cwd=INSTALLED / "go", check=True)
+    return [stage.folder / "client"]
+
+
+GATEWAYS = {
+    "haproxy": lambda file: ["haproxy", "-n", "100", "-f", file],
+    "nginx": lambda file: [
+        CONDA / "nginx",
+        "-e",
+        "stderr",
+        "-g",
+        f"daemon off; pid {file}.pid; user root;",
+        "-c",
+        file,
+    ],
+    "traefik": lambda file: [CONDA / "traefik", "--configFile", file],
+    "envoy": lambda file: [INSTALLED / "bin/envoy", "--disable-hot-restart", "-l", "warn", "-c", file],
+    "spring": lambda file: java("spring"),
+}
+CLIENTS = {
+    "python": lambda stage: [sys.executable, HERE / "client.py", "xds:///api"],
+    "proxied": lambda stage: [sys.executable, HERE / "client.py", f"127.0.0.1:{stage.front}"],
+    "node": lambda stage: ["node", INSTALLED / "node/client.cjs"],
+    "java": lambda stage: java("java"),
+    "go": go,
+}
+
+
+def get_for_ever(port, gateway):
+    while gateway.poll() is None:
+        try:
+            status, body, _ = request(port, "/")
+            yield body if status == 200 else f"error {status}"
+        except (OSError, http.client.HTTPException) as error:
+            yield f"error {error}"
+        time.sleep(0.005)
+
+
+class Load:
+    """Collects the name of the instance that answered each request, or an error."""
+
+    def __init__(self, results):
+        self.results = []
+        threading.Thread(target=lambda: [self.results.append(one.strip()) for one in results], daemon=True).start()
+
+    def settles_on(self, names):
+        """Waits until all of these instances, and only these, have answered 100 further requests in a row."""
+        start = len(self.results)
+        until(lambda: len(self.results) > start + 100 and set(self.results[-100:]) == set(names))
+
+    def take(self):
+        taken, self.results = self.results, []
+        return taken
+
+    def assert_no_failure(self, step):
+        results = self.take()
+        assert [one for one in results if one.startswith("error")] == []
+        print(f"{step}: {len(results)} requests, 0 failed")
+
+
+@pytest.mark.parametrize(
+    ("guide", "client"),
+    [
+        ("haproxy", None),
+        ("grpc", "python"),
+        *[soak(gateway, None) for gateway in ("nginx", "traefik", "envoy", "spring")],
+        *[soak("grpc", language) for language in ("go", "java", "node")],
+        soak("envoy", "proxied"),
+    ],
+)
+def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide, client):
+    drain = re.search(r"Drain for (\d+) s", (HERE / f"../../docs/gateways/{guide}.md").read_text())[1]
+    protocol, running = "grpc" if client else "http", {}
+
+    def start(name, weight=100):
+        backend, port = stage.start_backend(protocol, name)
+        flags = [f"--check-grpc=127.0.0.1:{port}" if client else "--check-http=/", "--check-interval=1s"]
+        flags += ["--check-timeout=60s", f"--weight={weight}", f"--attr=protocol={protocol}"]
+        flags += ["--tag=traefik.enable=true", "--tag=traefik.http.routers.api.rule=PathPrefix(`/`)"]
+        flags += [f"--drain={drain}s"] if IS_SOAK else ["--drain=1h", "--ttl=600"]
+        running[name] = (
+            backend,
+            stage.start(name, *stage.folkmoot, "registry", "register", "api", f"127.0.0.1:{port}", *flags),
+        )
+
+    def stop(name):
+        backend, registration = running.pop(name)
+        registration.terminate()
+        if not IS_SOAK:
+            load.settles_on(running)
+            registration.terminate()
+        assert registration.wait(PATIENCE) == 0
+        # Some gateways would hide a late request by retrying it.
+        assert name not in load.results[-30:]
+        kill(backend)
+
+    stage.start_agent("--traefik-weight-tags")
+    file = stage.write("application.yaml", stage.guide(guide))
+    gateway = guide in GATEWAYS and stage.start(guide, *GATEWAYS[guide](file))
+    if client:
+        load = Load(
+            stage.start(client, *CLIENTS[client](stage), stdout=subprocess.PIPE, GRPC_XDS_BOOTSTRAP=file).stdout
+        )
+    else:
+        load = Load(get_for_ever(stage.front, gateway))
+    for name in "abc":
+        start(name)
+    load.settles_on("abc")
+    load.take()
+
+    for old, new in zip("abc", "def"):
+        stop(old)
+        start(new)
+        load.settles_on(running)
+    load.assert_no_failure("rolling restart")
+
+    kill(running.pop("d")[0])
+    until(lambda: "critical" in stage.statuses("api"))
+    load.settles_on("ef")
+    load.take()
+
+    kill(stage.store)
+    if guide != "spring":
+        stage.stop_agent()
+        stage.start_agent("--traefik-weight-tags")
+    until(lambda: guide not in ("haproxy", "nginx") or stage.metric("dns_queries_total") > 1)
+    until(lambda: guide not in ("grpc", "envoy") or stage.metric("xds_streams"))
+    time.sleep(OUTAGE)
+    load.settles_on("ef")
+    stage.start_store()
+    start("light", weight=10)
+    load.settles_on(running)
+    load.assert_no_failure("outage")
+
+    if IS_SOAK and guide != "spring":
+        # gRPC picks at random. The margin is more than four standard deviations.
+        until(lambda: len(load.results) > 5000)
+        light = load.results[:5000].count("light")
+        print(f"weights 100 and 10: split {(5000 - light) / 2 / light:.1f} to 1")
+        assert abs(light - 5000 / 21) < 70
+    assert stage.metric("xds_rejections_total") == 0
+    if own_service := {"spring": "gateway", "go": "worker"}.get(client or guide):
+        until(lambda: stage.statuses(own_service) == ["passing"])
+
+
+@pytest.mark.parametrize(("program", "block"), [("prometheus", 0), soak(CONDA / "prometheus", 1)])
+def test_prometheus_follows_the_instances_and_finds_them_without_the_store(stage, program, block):
+    def start(name):
+        backend, port = stage.start_backend("http", name)
+        stage.register(Name="api", ID=name, Port=port, Meta={"not a label": "x"})
+        return backend, f"127.0.0.1:{port}"
+
+    def targets():
+        response = request(stage.front, "/api/v1/targets")
+        active = response.body["data"]["activeTargets"] if response.status == 200 else []
+        return {one["labels"]["instance"]: one["health"] for one in active if one["labels"]["service"] == "api"}
+
+    stage.start_agent()
+    (_, a), (victim, b), (_, c) = map(start, "abc")
+    kill(stage.store)
+    file = stage.write("prometheus.yaml", stage.guide("prometheus", block))
+    stage.start(
+        "prometheus",
+        program,
+        "--config.file",
+        file,
+        f"--web.listen-address=127.0.0.1:{stage.front}",
+        "--storage.tsdb.path=tsdb",
+    )
+    time.sleep(OUTAGE)
+    until(lambda: targets() == {a: "up", b: "up", c: "up"})
+    stage.start_store()
+    stage.api("/v1/agent/service/deregister/a", "")
+    kill(victim)
+    _, d = start("d")
+    until(lambda: targets() == {b: "down", c: "up", d: "up"})
+
+
+def test_py_consul_registers_waits_for_a_change_and_reads_without_the_store(stage):
+    stage.start_agent()
+    names = {}
+    exec(stage.guide("consul-clients"), names)
+    consul = names["agent"]
+    assert [one["Service"]["ID"] for one in names["instances"]] == ["api-1"]
+    threading.Thread(
+        target=lambda: (until(lambda: stage.metric("blocking_queries")), stage.register(Name="api"))
+    ).start()
+    assert len(consul.health.service("api", index=names["index"])[1]) == 2
+    consul.agent.service.deregister("api-1")
+    kill(stage.store)
+    assert [one["ServiceID"] for one in consul.catalog.service("api")[1]] == ["api"]
+
+
+@pytest.mark.soak
+def test_only_an_unsealed_vault_is_found(stage):
+    stage.start_agent()
+    settings = f"""
+        storage "inmem_ha" {{}}
+        disable_mlock = true
+        api_addr = "http://127.0.0.1:{stage.front}"
+        listener "tcp" {{ address = "127.0.0.1:{stage.front}", cluster_address = "127.0.0.1:{stage.port()}", tls_disable = true }}
+    """
+    file = stage.write("vault.hcl", settings + stage.guide("consul-clients", 1))
+    vault = stage.start("vault", CONDA / "vault", "server", "-config", file)
+    until(lambda: stage.statuses("vault") == ["critical"])
+    keys = until(lambda: request(stage.front, "/v1/sys/init", {"secret_shares": 1, "secret_threshold": 1})).body
+    assert stage.addresses("vault") == []
+    request(stage.front, "/v1/sys/unseal", {"key": keys["keys"][0]})
+    until(lambda: stage.addresses("active.vault"))
+    kill(stage.store)
+    time.sleep(OUTAGE)
+    assert stage.addresses("active.vault") == ["127.0.0.1"]
+    stage.start_store()
+    vault.terminate()
+    until(lambda: stage.statuses("vault") == [])
