@@ -66,7 +66,7 @@ def large_event(client):
 
 def main():
     url = urllib.parse.urlsplit(sys.argv[1].split(",")[0])
-    client = Etcd3Client(url.hostname, url.port, timeout=60)
+    client = Etcd3Client(url.hostname, url.port, timeout=10)
     assert client.status()["version"] and len(client.members()) == 3
     for check in (keys, leases, locks, watches, large_event):
         check(client)

@@ -89,13 +89,13 @@ public class Main {
   }
 
   private static WatchEvent next(BlockingQueue<WatchEvent> events) throws InterruptedException {
-    WatchEvent event = events.poll(60, TimeUnit.SECONDS);
+    WatchEvent event = events.poll(20, TimeUnit.SECONDS);
     check(event != null, "no event within 20 s");
     return event;
   }
 
   private static <T> T get(CompletableFuture<T> future) throws Exception {
-    return future.get(60, TimeUnit.SECONDS);
+    return future.get(20, TimeUnit.SECONDS);
   }
 
   private static void check(boolean holds, Object problem) {
