@@ -70,7 +70,7 @@ impl Folder {
     ) -> impl Future<Output = Result<()>> + use<T, C> {
         let (folder, path) = (self.clone(), self.file(name));
         let task = tokio::spawn(async move {
-            let (_turn, writer) = (folder.writer.lock().await, folder.clone());
+            let (_guard, writer) = (folder.writer.lock().await, folder.clone());
             let written = tokio::task::spawn_blocking(move || writer.replace(&path, content())).await?;
             written.inspect_err(
                 |error| tracing::warn!(%error, path = ?folder.path, "cannot write to --data-dir"),

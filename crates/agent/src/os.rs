@@ -31,7 +31,8 @@ pub fn outward_address() -> Option<IpAddr> {
     targets.into_iter().find_map(source_address)
 }
 
-/// Binding alone proves nothing on a host with `ip_nonlocal_bind`, and a secondary IPv4 address is never chosen as a source.
+/// Returns whether this host has the address. A bind alone succeeds for any address with `ip_nonlocal_bind`, and
+/// `source_address` never returns a secondary IPv4 address.
 pub fn is_own_address(ip: IpAddr) -> bool {
     match ip {
         _ if ip.is_loopback() => true,

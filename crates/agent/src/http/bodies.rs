@@ -17,7 +17,7 @@ const INLINE_ITEMS_MAX: usize = 100;
 
 pub struct Bodies {
     slots: Mutex<HashMap<String, Weak<Slot>>>,
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
     encoder: Arc<Semaphore>,
 }
 
@@ -39,8 +39,8 @@ impl<T> AsRef<[u8]> for Holding<T> {
 
 impl Bodies {
     pub fn new() -> Arc<Self> {
-        let [room, encoder] = [LARGE_BYTES_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
-        Arc::new(Self { slots: Mutex::default(), room, encoder })
+        let [free_bytes, encoder] = [LARGE_BYTES_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        Arc::new(Self { slots: Mutex::default(), free_bytes, encoder })
     }
 
     /// `key` must determine the body together with the index.
@@ -61,18 +61,18 @@ impl Bodies {
         let body = if items <= INLINE_ITEMS_MAX {
             encode()
         } else {
-            let turn = self.encoder.clone().acquire_owned().await;
-            let encoded = tokio::task::spawn_blocking(move || (encode(), turn).0).await;
+            let permit = self.encoder.clone().acquire_owned().await;
+            let encoded = tokio::task::spawn_blocking(move || (encode(), permit).0).await;
             encoded.map_err(|_| Error::internal("cannot encode the result"))?
         };
-        let room = self.reserve(if body.len() < LARGE_BYTES { 0 } else { body.len() });
-        let room =
-            room.ok_or_else(|| Error::unavailable("too many large responses are unread, try again"))?;
-        Ok(Bytes::from_owner(Holding(body.into_boxed_slice().into(), room)))
+        let reserved = self.reserve(if body.len() < LARGE_BYTES { 0 } else { body.len() });
+        let reserved =
+            reserved.ok_or_else(|| Error::unavailable("too many large responses are unread, try again"))?;
+        Ok(Bytes::from_owner(Holding(body.into_boxed_slice().into(), reserved)))
     }
 
     fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.room.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
+        self.free_bytes.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 }
 

@@ -263,11 +263,11 @@ impl Api {
 
     /// Runs a consistent read. Few run at a time, because each can load a whole namespace.
     async fn consult_store(&self, read: impl Future<Output = Result<()>>) -> Result<()> {
-        let in_turn = async {
-            let _turn = self.consistent_reads.acquire().await;
+        let limited = async {
+            let _permit = self.consistent_reads.acquire().await;
             read.await
         };
-        timeout(STEP_TIME_MAX, in_turn)
+        timeout(STEP_TIME_MAX, limited)
             .await
             .map_err(|_| Error::unavailable("store not reached for a consistent read"))?
     }
@@ -314,7 +314,7 @@ impl Api {
 
     /// `path` is the part after `/v1/agent/`.
     async fn put(&self, path: &str, params: &Params, body: &[u8], scopes: &Scopes) -> Result<()> {
-        let (local, permits) = (&self.local, &|service: &str| scopes.register(service));
+        let (local, authorize) = (&self.local, &|service: &str| scopes.register(service));
         if params
             .get("dc")
             .is_some_and(|name| !name.eq_ignore_ascii_case(&self.catalog.default_namespace().name))
@@ -327,27 +327,27 @@ impl Api {
                     .register(
                         Definition::from_request(body)?,
                         params.flag("replace-existing-checks")?,
-                        permits,
+                        authorize,
                     )
                     .await
             }
-            ["service", "deregister", id] => local.deregister(id, permits).await,
+            ["service", "deregister", id] => local.deregister(id, authorize).await,
             ["service", "maintenance", id] => {
                 params.get("enable").ok_or_else(|| Error::invalid("missing parameter=enable"))?;
-                local.set_maintenance(id, params.flag("enable")?, permits).await
+                local.set_maintenance(id, params.flag("enable")?, authorize).await
             }
             ["check", "register"] => {
                 let (id, check) = Check::from_request(body)?;
-                local.register_check(&id, check, permits).await
+                local.register_check(&id, check, authorize).await
             }
-            ["check", "deregister", id] => local.deregister_check(id, permits).await,
-            ["check", "pass", id] => local.heartbeat(id, Health::Up, permits).await,
-            ["check", "warn", id] => local.heartbeat(id, Health::Degraded, permits).await,
-            ["check", "fail", id] => local.heartbeat(id, Health::Down, permits).await,
+            ["check", "deregister", id] => local.deregister_check(id, authorize).await,
+            ["check", "pass", id] => local.heartbeat(id, Health::Up, authorize).await,
+            ["check", "warn", id] => local.heartbeat(id, Health::Degraded, authorize).await,
+            ["check", "fail", id] => local.heartbeat(id, Health::Down, authorize).await,
             ["check", "update", id] => {
                 let status =
                     Fields::parse(body)?.status()?.ok_or_else(|| Error::invalid("missing field=Status"))?;
-                local.heartbeat(id, status, permits).await
+                local.heartbeat(id, status, authorize).await
             }
             _ => Err(unknown(&["v1"])),
         }

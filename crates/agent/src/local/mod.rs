@@ -25,17 +25,17 @@ use crate::metrics::CHECK_CHANGES;
 use crate::{Config, Error, Result, os};
 
 const SECOND: Duration = Duration::from_secs(1);
-const TURNS: usize = 256;
+const ID_LOCKS: usize = 256;
 
 /// Fails unless the caller may register a service of this name.
-pub type Permits<'a> = &'a (dyn Fn(&str) -> Result<()> + Sync);
+pub type Authorize<'a> = &'a (dyn Fn(&str) -> Result<()> + Sync);
 
 pub struct LocalServices {
     pub node: String,
     /// Empty if it is unknown. Loopback would make the gateways of other hosts call themselves.
     pub address: String,
     /// Orders the changes of an id, by its hash, so that undoing one cannot restore another refused one.
-    turns: [tokio::sync::Mutex<()>; TURNS],
+    id_locks: [tokio::sync::Mutex<()>; ID_LOCKS],
     /// The ids whose file is behind the table.
     unsaved: Mutex<BTreeSet<String>>,
     table: Mutex<Table>,
@@ -67,7 +67,7 @@ impl LocalServices {
         Ok(Arc::new(Self {
             node: config.node.clone().unwrap_or_else(os::host_name),
             address: address.unwrap_or_default(),
-            turns: [const { tokio::sync::Mutex::const_new(()) }; TURNS],
+            id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
             unsaved: Mutex::default(),
             table: Mutex::default(),
             group: client.registry(&namespace.name).group(Duration::from_secs(config.ttl))?,
@@ -91,12 +91,12 @@ impl LocalServices {
         self: &Arc<Self>,
         mut new: Definition,
         replaces_checks: bool,
-        permits: Permits<'_>,
+        authorize: Authorize<'_>,
     ) -> Result<()> {
-        permits(&new.instance.service)?;
+        authorize(&new.instance.service)?;
         self.check_address(&new)?;
         self.check_targets(&new.checks).await?;
-        self.change(&new.instance.id.clone(), permits, |old| {
+        self.change(&new.instance.id.clone(), authorize, |old| {
             for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
                 if check.is_separate && !replaces_checks && new.checks.iter().all(|new| new.id != check.id) {
                     new.add(check)?;
@@ -107,28 +107,28 @@ impl LocalServices {
         .await
     }
 
-    pub async fn deregister(self: &Arc<Self>, id: &str, permits: Permits<'_>) -> Result<()> {
-        self.change(id, permits, |old| found(old, id)?.editable().map(|_| None)).await
+    pub async fn deregister(self: &Arc<Self>, id: &str, authorize: Authorize<'_>) -> Result<()> {
+        self.change(id, authorize, |old| found(old, id)?.editable().map(|_| None)).await
     }
 
     pub async fn set_maintenance(
         self: &Arc<Self>,
         id: &str,
         in_maintenance: bool,
-        permits: Permits<'_>,
+        authorize: Authorize<'_>,
     ) -> Result<()> {
-        self.change(id, permits, |old| Ok(Some(Local { in_maintenance, ..found(old, id)?.clone() }))).await
+        self.change(id, authorize, |old| Ok(Some(Local { in_maintenance, ..found(old, id)?.clone() }))).await
     }
 
     pub async fn register_check(
         self: &Arc<Self>,
         id: &str,
         check: Check,
-        permits: Permits<'_>,
+        authorize: Authorize<'_>,
     ) -> Result<()> {
-        permits(&found(self.table.lock().get(id), id)?.definition.instance.service)?;
+        authorize(&found(self.table.lock().get(id), id)?.definition.instance.service)?;
         self.check_targets(std::slice::from_ref(&check)).await?;
-        self.change(id, permits, |old| {
+        self.change(id, authorize, |old| {
             let mut new = found(old, id)?.editable()?;
             match new.checks.iter_mut().find(|old| old.id == check.id) {
                 Some(old) => *old = check,
@@ -139,9 +139,9 @@ impl LocalServices {
         .await
     }
 
-    pub async fn deregister_check(self: &Arc<Self>, check: &str, permits: Permits<'_>) -> Result<()> {
+    pub async fn deregister_check(self: &Arc<Self>, check: &str, authorize: Authorize<'_>) -> Result<()> {
         let id = self.table.lock().check(check)?.0.definition.instance.id.clone();
-        self.change(&id, permits, |old| {
+        self.change(&id, authorize, |old| {
             let mut new = found(old, &id)?.editable()?;
             new.checks.retain(|old| old.id != check);
             Ok(Some(Local::new(new, old)))
@@ -154,12 +154,12 @@ impl LocalServices {
         self: &Arc<Self>,
         check: &str,
         status: Health,
-        permits: Permits<'_>,
+        authorize: Authorize<'_>,
     ) -> Result<()> {
         let published = {
             let mut table = self.table.lock();
             let (local, at, run) = table.check(check)?;
-            permits(&local.definition.instance.service)?;
+            authorize(&local.definition.instance.service)?;
             if !matches!(local.definition.checks[at].kind, CheckKind::Ttl(_)) {
                 return Err(Error::invalid(format!("check has no TTL id={check:?}")));
             }
@@ -203,14 +203,15 @@ impl LocalServices {
     async fn change(
         self: &Arc<Self>,
         id: &str,
-        permits: Permits<'_>,
+        authorize: Authorize<'_>,
         edit: impl FnOnce(Option<&Local>) -> Result<Option<Local>>,
     ) -> Result<()> {
-        let _turn = self.turns[xxhash_rust::xxh3::xxh3_64(id.as_bytes()) as usize % TURNS].lock().await;
+        let _guard =
+            self.id_locks[xxhash_rust::xxh3::xxh3_64(id.as_bytes()) as usize % ID_LOCKS].lock().await;
         let (old, new, published) = {
             let mut table = self.table.lock();
             let old = table.get(id).cloned();
-            old.iter().try_for_each(|old| permits(&old.definition.instance.service))?;
+            old.iter().try_for_each(|old| authorize(&old.definition.instance.service))?;
             let new = edit(old.as_ref())?;
             new.iter().try_for_each(|new| table.admit(&new.definition))?;
             // A program that has just restarted gets the full time to recover.

@@ -26,7 +26,7 @@ const METHOD: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/Str
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const NAMES_MAX: usize = 10_000;
 const SPELLINGS_MAX: usize = 16;
-/// Room for the largest request of each stream. A stream needs up to ten times as much memory.
+/// Budget for the largest request of each stream. A stream needs up to ten times as much memory.
 static NAME_BYTES: Semaphore = Semaphore::const_new(32 << 20);
 /// Limit of one connection. A client needs one stream.
 const STREAMS_MAX: u32 = 8;
@@ -58,7 +58,7 @@ async fn call(
     Ok(grpc.max_decoding_message_size(REQUEST_BYTES_MAX).streaming(service, request).await)
 }
 
-/// Checks the names of a request, and grows the stream's share of the room for names to fit them.
+/// Checks the names of a request, and reserves their bytes for the stream.
 fn admit(names: &[String], share: &mut SemaphorePermit<'static>) -> Result<(), Status> {
     // Each spelling of a service gets its own copy of the endpoints.
     let distinct = || names.iter().map(|name| name.to_ascii_lowercase()).collect::<HashSet<_>>().len();
