@@ -74,7 +74,7 @@ Examples:
         /// Instance IDs
         #[arg(value_name = "ID", required = true)]
         ids: Vec<String>,
-        /// Mark the instances as up again
+        /// End the drain; an instance whose check fails stays down
         #[arg(long)]
         undo: bool,
     },
@@ -192,7 +192,10 @@ impl RegistryArgs {
                 let health = if undo { Health::Up } else { Health::Draining };
                 for id in &ids {
                     registry.set_health(&service, id, health).await?;
-                    let word = if undo { "is up" } else { "is draining" };
+                    // An agent's instance returns to the health that its checks report.
+                    let instances = if undo { registry.resolve(&service).await? } else { Vec::new() };
+                    let health = instances.iter().find(|one| one.id == *id).map_or(health, |one| one.health);
+                    let word = format!("is {health:?}").to_lowercase();
                     let document = || value!({ "id": id, "health": health });
                     context.printer.print(|| plain::lines([format!("{id} {word}")]), document)?;
                 }
