@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import re
 import signal
 import socket
@@ -77,6 +78,64 @@ def test_no_lookup_fails_and_no_record_is_deleted_in_outages_around_the_ttl(stag
                 time.sleep(0.2)
     assert births(stage) == before
     print(f"outages: {lookups} lookups, 0 failed")
+
+
+def test_the_store_ends_with_exactly_the_acknowledged_changes_after_generated_faults(stage):
+    chance, expected = random.Random(os.environ.get("PROPTEST_RNG_SEED", "1")), {}
+
+    def stored():
+        checks = stage.api("/v1/health/state/any?consistent")
+        return checks.status == 200 and sorted(
+            [one["ServiceID"], one["ServiceName"], one["Status"]] for one in checks.body
+        )
+
+    # A record that is removed just before a crash stays until the lease of that process ends.
+    stage.start_agent("--ttl=20")
+    for _ in range(60):
+        id, step = (
+            chance.choice("1234"),
+            chance.choice(["register"] * 4 + ["fail", "deregister"] * 2 + ["store", "agent"]),
+        )
+        if step == "register":
+            expected[id] = [id, chance.choice("ab"), "passing"]
+            stage.register(Name=expected[id][1], ID=id, Check={"TTL": "1h"})
+            stage.api(f"/v1/agent/check/pass/service:{id}", "")
+        elif step == "fail" and id in expected:
+            stage.api(f"/v1/agent/check/fail/service:{id}", "")
+            expected[id][2] = "critical"
+        elif step == "deregister":
+            assert stage.api(f"/v1/agent/service/deregister/{id}", "").status == (
+                200 if expected.pop(id, None) else 404
+            )
+        elif step == "store":
+            kill(stage.store) if stage.store.poll() is None else stage.start_store()
+        elif step == "agent":
+            kill(stage.agent)
+            stage.start_agent("--ttl=20", probe="/livez")
+    if stage.store.poll() is not None:
+        stage.start_store()
+    until(lambda: stored() == sorted(expected.values()))
+
+
+def test_xds_counts_a_rejection_and_limits_names_and_dns_closes_an_idle_connection(stage):
+    def field(number, text):
+        return bytes([number << 3 | 2, len(text)]) + text.encode()
+
+    def request(names):
+        kind = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
+        return b"".join(field(3, name) for name in names) + field(4, kind)
+
+    stage.start_agent()
+    idle = stage.enter_context(socket.create_connection(("127.0.0.1", stage.dns), PATIENCE))
+    call = stage.enter_context(grpc.insecure_channel(f"127.0.0.1:{stage.xds}")).stream_stream(
+        f"{ADS}StreamAggregatedResources"
+    )
+    rejection = request("a") + field(5, "1") + field(6, "")
+    assert len(list(call(iter([request("a"), rejection]), PATIENCE))) == 1
+    assert stage.metric("xds_rejections_total") == 1
+    for names in map(str, range(10_001)), ["A" * upper + "a" * (20 - upper) for upper in range(20)]:
+        assert call(iter([request(names)]), PATIENCE).code().name == "RESOURCE_EXHAUSTED"
+    assert idle.recv(1) == b""
 
 
 def test_dig_finds_all_usable_instances_beside_damaged_records(stage):
@@ -213,6 +272,7 @@ def test_each_kind_of_check_sets_its_status_and_then_writes_nothing(stage):
     ]
     checks = [{"interval": "1ms", "timeout": "60s"} | check for check, _ in cases]
     stage.write("d/a.json", {"service": {"name": "api", "checks": checks}})
+    os.mkfifo(stage.folder / "d/pipe.json")
     stage.start_agent("--services-dir=d")
     until(lambda: stage.statuses("api") == [status for _, status in cases])
     stage.register(Name="beats", Check={"TTL": "1h"})
@@ -251,6 +311,10 @@ def test_the_end_of_a_drain_restores_the_verdict_of_the_check(stage):
         until(lambda: "DEGRADED" in stage.cli("registry", "list", "api"))
         stage.cli("registry", "drain", "api", "a")
         stage.cli("registry", "drain", "api", "a", "--undo")
+    stage.start_agent()
+    stage.register(Name="new", Check={"TTL": "1h"})
+    stage.cli("registry", "drain", "new", "new@n1")
+    assert stage.cli("registry", "drain", "new", "new@n1", "--undo") == "new@n1 is starting\n"
 
 
 def test_a_failed_write_to_the_disk_is_undone_or_repeated(stage):
@@ -305,10 +369,19 @@ def test_tokens_and_certificates_decide_on_access(stage):
     stage.write("tokens", f"{reader} read register:db\n{writer} register:web # a comment\n")
     own = {"http": f"https://127.0.0.1:{stage.http}/livez", "interval": "1s"}
     checks = [own, own | {"tls_server_name": "other"}, own | {"tls_server_name": "other", "tls_skip_verify": True}]
+    cert, key = ((stage.folder / name).read_bytes() for name in ("cert", "key"))
+    serving = {"Check": grpc.unary_unary_rpc_method_handler(lambda *_: b"\x08\x01")}
+    server = grpc.server(
+        ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("grpc.health.v1.Health", serving)]
+    )
+    server.add_secure_port(f"127.0.0.1:{stage.front}", grpc.ssl_server_credentials([(key, cert)]))
+    checks.append({"grpc": f"127.0.0.1:{stage.front}", "grpc_use_tls": True})
     stage.write("d/a.json", {"service": {"name": "tls", "checks": checks}})
     files = [f"--{name}-{kind}-file={kind}" for name in ("http", "xds") for kind in ("cert", "key")]
     files += ["--http-token-file=tokens", "--xds-trusted-ca-file=cert", "--services-dir=d"]
     agent = stage.start("agent", *stage.folkmoot, "agent", *stage.listen_flags, *files, SSL_CERT_FILE="cert")
+    server.start()
+    stage.callback(server.stop, None)
     tls = ssl.create_default_context(cafile=stage.folder / "cert")
 
     def status(token, path, body=None):
@@ -331,13 +404,16 @@ def test_tokens_and_certificates_decide_on_access(stage):
     ]:
         assert status(writer, f"/v1/agent/{path}", body) == 403, path
     path = f"/v1/health/checks/tls?token={reader}"
-    until(lambda: [one["Status"] for one in stage.api(path, tls=tls).body] == ["passing", "critical", "passing"])
+    until(
+        lambda: (
+            [one["Status"] for one in stage.api(path, tls=tls).body] == ["passing", "critical", "passing", "passing"]
+        )
+    )
     stage.write("tokens", "")
     agent.send_signal(signal.SIGHUP)
     until(lambda: status(reader, "/metrics") == 403)
     assert "0123456789" not in stage.log("agent")
 
-    cert, key = ((stage.folder / name).read_bytes() for name in ("cert", "key"))
     for identity, method, code in [
         ((), "Stream", "UNAVAILABLE"),
         ((key, cert), "Stream", "OK"),

@@ -152,9 +152,14 @@ def test_no_request_fails_in_a_rolling_restart_or_without_the_store(stage, guide
     load.take()
 
     kill(stage.store)
-    if guide != "spring":
-        stage.stop_agent()
-        stage.start_agent("--traefik-weight-tags")
+    load.settles_on("ef")
+    load.assert_no_failure("before the agent's restart")
+    stage.stop_agent()
+    stage.start_agent("--traefik-weight-tags")
+    if guide == "spring":
+        # Spring keeps no last list, so it can fail while the agent is stopped. Its guide says so.
+        load.settles_on("ef")
+        print("failed during the agent's restart:", sum(one.startswith("error") for one in load.take()))
     until(lambda: guide not in ("haproxy", "nginx") or stage.metric("dns_queries_total") > 1)
     until(lambda: guide not in ("grpc", "envoy") or stage.metric("xds_streams"))
     time.sleep(OUTAGE)
