@@ -1,7 +1,7 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin generation u64 le | commands…`, and a command
-//! is `kind u8 | [caller] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
+//! is `kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
 //! The origin is the member that accepted the requests, and `generation` increases each time its process starts. The
 //! body of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
 //! `request` let that member route each response to its client; they never influence what is applied.
@@ -10,15 +10,20 @@
 //! `auth revision uv | length uv | user name`, or a single 0 for [`Caller::Member`]. Commands carry a caller only while
 //! authentication is enabled.
 //!
+//! The second highest bit is set if the client's `address` is present, encoded as in [`crate::stamp`]. The leader
+//! appends its time (be48, milliseconds since 1970) to the payload, and marks that with version 2.
+//!
 //! # Mixed versions
 //!
 //! [`ENTRY_FORMAT`] increases each time the format is extended. A build that supports only format 1 halts when it
 //! reaches a format 2 command, so members reject such commands with `NotCapable` until the cluster has agreed on format
-//! 2 ([`Kind::EntryFormat`]). New clusters start at the newest format. In older clusters, the leader proposes the
+//! 2 ([`Kind::EntryFormat`]). A new cluster of one member starts at the newest format. In others, the leader proposes the
 //! upgrade once every member has reported support for the new format; older builds ignore these reports. If a member
 //! with an older build joins after the upgrade, it halts at the first format 2 command.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
+
+use std::net::IpAddr;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -26,17 +31,24 @@ use crate::auth::{Caller, Identity};
 use crate::codec::kv::peek_put_prev_kv;
 use crate::error::Fatal;
 use crate::limits;
+use crate::stamp::{TIME_BYTES, get_address, put_address};
 use crate::types::MemberId;
 
 /// Version of the layout of entries.
 pub const ENTRY_VERSION: u8 = 1;
+/// Version of an entry that ends with a time.
+const ENTRY_VERSION_WITH_TIME: u8 = 2;
 
 /// Newest entry format that this build can read. Format 1 has the kinds up to 16 and no callers. Format 2 adds the
-/// kinds up to 29, and callers. Format 3 adds observers and zones.
-pub const ENTRY_FORMAT: u64 = 3;
+/// kinds up to 29, and callers. Format 3 adds observers and zones. Format 4 adds times and addresses.
+pub const ENTRY_FORMAT: u64 = 4;
+/// First entry format with times and addresses.
+pub const ENTRY_FORMAT_WITH_STAMPS: u64 = 4;
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;
+/// Flag in the `kind` byte, set if the command carries an address.
+const HAS_ADDRESS: u8 = 0x40;
 
 /// Command kinds. The numbers are stored on disk: never reuse one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -167,12 +179,14 @@ pub struct Command {
     pub body: Bytes,
     /// Caller whose permissions apply.
     pub caller: Caller,
+    /// Address of the client, for the stamp of the revision.
+    pub address: Option<IpAddr>,
 }
 
 impl Command {
     /// Creates a command without credentials.
     pub fn new(kind: Kind, body: impl Into<Bytes>) -> Self {
-        Self { kind, body: body.into(), caller: Caller::Anonymous }
+        Self { kind, body: body.into(), caller: Caller::Anonymous, address: None }
     }
 
     /// Returns the command with this caller.
@@ -207,7 +221,7 @@ impl EntryBuilder {
 
     /// Appends a command with the origin's request number.
     pub fn push(&mut self, request: u64, command: &Command) {
-        let kind = command.kind as u8;
+        let kind = command.kind as u8 | command.address.map_or(0, |_| HAS_ADDRESS);
         match &command.caller {
             Caller::Anonymous => self.buf.put_u8(kind),
             Caller::Member => self.buf.put_slice(&[kind | HAS_CALLER, 0]),
@@ -217,6 +231,9 @@ impl EntryBuilder {
                 put_uv(&mut self.buf, identity.revision.max(1));
                 put_bytes(&mut self.buf, identity.name.as_bytes());
             }
+        }
+        if command.address.is_some() {
+            put_address(&mut self.buf, command.address, 0);
         }
         put_uv(&mut self.buf, request);
         put_uv(&mut self.buf, command.body.len() as u64);
@@ -248,6 +265,15 @@ impl EntryBuilder {
     }
 }
 
+/// Adds the leader's time to a payload from [`EntryBuilder::finish`].
+pub fn add_time(payload: &mut Vec<u8>, time_ms: u64) {
+    if let Some(version @ &mut ENTRY_VERSION) = payload.first_mut() {
+        *version = ENTRY_VERSION_WITH_TIME;
+        payload.reserve_exact(TIME_BYTES);
+        payload.put_uint(time_ms, TIME_BYTES);
+    }
+}
+
 /// A decoded log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
@@ -257,6 +283,8 @@ pub struct Entry {
     pub generation: u64,
     /// Commands in order, each with the origin's request number.
     pub commands: Vec<(u64, Command)>,
+    /// Time at which the leader appended the entry, in milliseconds since 1970.
+    pub time_ms: Option<u64>,
 }
 
 impl Entry {
@@ -268,17 +296,22 @@ impl Entry {
             return Err(short("header"));
         }
         let version = rest.get_u8();
-        if version != ENTRY_VERSION {
+        if !matches!(version, ENTRY_VERSION | ENTRY_VERSION_WITH_TIME) {
             return Err(Fatal::Entry(format!(
                 "unknown format version, possibly written by a newer version of folkmoot; version={version}"
             )));
         }
         let origin = MemberId(rest.get_u64_le());
         let generation = rest.get_u64_le();
+        let time_ms = match (version, rest.len().checked_sub(TIME_BYTES)) {
+            (ENTRY_VERSION, _) => None,
+            (_, Some(at)) => Some(rest.split_off(at).get_uint(TIME_BYTES)),
+            (_, None) => return Err(short("time")),
+        };
         let mut commands = Vec::new();
         while rest.has_remaining() {
             let first = rest.get_u8();
-            let number = first & !HAS_CALLER;
+            let number = first & !(HAS_CALLER | HAS_ADDRESS);
             let kind = Kind::from_number(number).ok_or_else(|| {
                 Fatal::Entry(format!(
                     "unknown command kind, possibly written by a newer version of folkmoot; kind={number}"
@@ -288,11 +321,15 @@ impl Entry {
                 0 => Caller::Anonymous,
                 _ => get_caller(&mut rest).ok_or_else(|| short("caller"))?,
             };
+            let address = match first & HAS_ADDRESS {
+                0 => None,
+                _ => get_address(&mut rest).ok_or_else(|| short("address"))?.0,
+            };
             let request = get_uv(&mut rest).ok_or_else(|| short("request number"))?;
             let body = get_bytes(&mut rest).ok_or_else(|| short("command body"))?;
-            commands.push((request, Command { kind, body, caller }));
+            commands.push((request, Command { kind, body, caller, address }));
         }
-        Ok(Self { origin, generation, commands })
+        Ok(Self { origin, generation, commands, time_ms })
     }
 }
 
@@ -371,14 +408,18 @@ mod tests {
         fn an_entry_reads_back_as_it_was_written(
             bodies in prop::collection::vec(
                 (any::<u64>(), prop::collection::vec(any::<u8>(), 0..300), any_caller()), 0..20
-            )
+            ),
+            address: Option<IpAddr>,
+            time_ms in prop::option::of(0..1u64 << 48),
         ) {
             let commands: Vec<_> = bodies
                 .into_iter()
-                .map(|(request, body, caller)| (request, Command::new(Kind::Txn, body).by(caller)))
+                .map(|(request, body, caller)| (request, Command { kind: Kind::Txn, body: body.into(), caller, address }))
                 .collect();
-            let read = Entry::decode(entry(&commands).into()).unwrap();
-            prop_assert_eq!(read, Entry { origin: MemberId(7), generation: 3, commands });
+            let mut payload = entry(&commands);
+            time_ms.into_iter().for_each(|time_ms| add_time(&mut payload, time_ms));
+            let read = Entry::decode(payload.into()).unwrap();
+            prop_assert_eq!(read, Entry { origin: MemberId(7), generation: 3, commands, time_ms });
         }
 
         #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Failure;
+use crate::stamp::Stamp;
 use crate::types::{KeyValue, LeaseId, Revision};
 
 /// Kind of a key change.
@@ -53,6 +54,8 @@ pub struct EventBatch {
     pub revision: i64,
     /// The changes, ordered by sub revision.
     pub events: Vec<Event>,
+    /// Time and author. [`History::batches`] omits them, because watchers do not receive them.
+    pub stamp: Option<Stamp>,
 }
 
 impl EventBatch {

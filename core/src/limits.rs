@@ -14,6 +14,10 @@ pub const TXN_DEPTH_MAX: usize = 16;
 /// Largest length of a user name in bytes. The name is written to the Raft log with every command the user sends. etcd
 /// has no limit.
 pub const USER_NAME_BYTES_MAX: usize = 1024;
+/// Most versions in one response of the `History` service.
+pub const VERSIONS_MAX: usize = 1000;
+/// Size of the values after which such a response ends.
+pub const VERSIONS_BYTES_MAX: usize = 2 << 20;
 /// Largest time to live of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::meta::Applied;
+use super::meta::{Applied, SCHEMA_WITH_STAMPS};
 use super::observer::ApplyObserver;
-use crate::auth::{self, Auth, AuthReader, Call, Identity};
+use crate::auth::{self, Auth, AuthReader, Call, Caller, Identity};
 use crate::cluster::{self, Alarm, Alarms, Members};
 use crate::codec::{self, cluster::AlarmAction};
 use crate::command::{Command, Entry, Kind};
@@ -18,6 +18,7 @@ use crate::mutant::mutant;
 use crate::mvcc::{self, Rows, Store};
 use crate::node::Reply;
 use crate::raft::{CommittedEntry, ConfState, MembershipChange, membership_payload};
+use crate::stamp::Stamp;
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
 
 /// A consequence of an applied entry that the node must act on, in order.
@@ -203,6 +204,7 @@ impl Machine {
     /// Returns the row changes of all entries applied since the last call, including the applied position.
     pub fn take_rows(&mut self) -> Rows {
         self.store.record_compaction(&mut self.rows);
+        self.store.record_clock_step(&mut self.rows);
         let is_about_users = |change: RowChange<'_>| match change {
             RowChange::Put(family, key, _) | RowChange::Delete(family, key) => {
                 family == Family::Sys && auth::rows::is_auth_row(key)
@@ -252,7 +254,7 @@ impl Machine {
         if data.is_empty() {
             effects.push(Effect::TermStarted(entry.term));
         } else {
-            let Entry { origin, generation, commands } = Entry::decode(data)?;
+            let Entry { origin, generation, commands, time_ms } = Entry::decode(data)?;
             let mut commands = commands.into_iter();
             for position in 0.. {
                 if position % mvcc::PREFETCH_KEYS_MAX == 0 {
@@ -267,6 +269,15 @@ impl Machine {
                 }
                 let awaited = awaited(origin, generation, request);
                 let kind = command.kind;
+                let user = match &command.caller {
+                    Caller::User(identity) => Some(Arc::clone(&identity.name)),
+                    Caller::Anonymous | Caller::Member => None,
+                };
+                self.store.set_stamp(time_ms.map(|time_ms| Stamp {
+                    time_ms,
+                    address: command.address,
+                    user,
+                }));
                 let result = match self.execute(command, (entry.index, entry.term), awaited, effects) {
                     Ok(reply) => Ok(reply),
                     Err(Failure::Request(error)) => Err(error),
@@ -318,7 +329,7 @@ impl Machine {
         awaited: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
-        let Command { kind, body, caller } = command;
+        let Command { kind, body, caller, .. } = command;
         match kind {
             Kind::Put => {
                 let mut request = codec::kv::decode_put(body)?;
@@ -513,6 +524,9 @@ impl Machine {
             }
         }
         self.applied.revision = batch.revision;
+        if batch.stamp.is_some() {
+            self.applied.schema = SCHEMA_WITH_STAMPS;
+        }
         effects.push(Effect::Events(batch));
         Ok(())
     }

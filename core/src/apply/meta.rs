@@ -5,7 +5,7 @@
 //! as 8 bytes each; then the voters and the learners, each as a u32 count followed by u64 ids.
 //!
 //! The schema is 1 until a user or role is added, then 2. Builds without support for authentication accept only schema
-//! 1, which keeps them from serving protected keys to any client.
+//! 1, which keeps them from serving protected keys to any client. It is 3 from the first revision with a stamp on.
 
 use bytes::{Buf, BufMut};
 
@@ -18,8 +18,10 @@ const KEY: &[u8] = b"applied";
 const INSTALLED: &[u8] = b"installed";
 /// Schema version of a store that has never had users or roles.
 pub const SCHEMA: u8 = 1;
-/// Schema version of a store with users or roles. Newer versions are rejected.
+/// Schema version of a store with users or roles.
 pub const SCHEMA_WITH_USERS: u8 = 2;
+/// Schema version of a store whose rows may contain stamps. Newer versions are rejected.
+pub const SCHEMA_WITH_STAMPS: u8 = 3;
 
 /// The applied position and related data.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,7 +41,7 @@ pub struct Applied {
     pub cluster_id: ClusterId,
     /// The voters and learners.
     pub conf_state: ConfState,
-    /// Version of the layout of all rows: [`SCHEMA`] or [`SCHEMA_WITH_USERS`].
+    /// Version of the layout of all rows: [`SCHEMA`] to [`SCHEMA_WITH_STAMPS`].
     pub schema: u8,
 }
 
@@ -78,10 +80,10 @@ impl Applied {
         let Some(mut value) = engine.get(Family::Meta, KEY)? else { return Ok(None) };
         let damaged = || Fatal::Damaged("applied position cannot be decoded".into());
         let schema = value.try_get_u8().map_err(|_| damaged())?;
-        if !(SCHEMA..=SCHEMA_WITH_USERS).contains(&schema) {
+        if !(SCHEMA..=SCHEMA_WITH_STAMPS).contains(&schema) {
             return Err(Fatal::Damaged(format!(
                 "unknown schema version, start the version that wrote this data or a newer one; \
-                 schema={schema} newest_known={SCHEMA_WITH_USERS}"
+                 schema={schema} newest_known={SCHEMA_WITH_STAMPS}"
             )));
         }
         if value.len() < 48 {

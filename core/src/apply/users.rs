@@ -60,7 +60,7 @@ impl Machine {
         let next = self.auth.after(change)?;
         if next != *self.auth {
             auth::rows::put_changes(&self.auth, &next, &mut self.rows);
-            self.applied.schema = SCHEMA_WITH_USERS;
+            self.applied.schema = self.applied.schema.max(SCHEMA_WITH_USERS);
             self.set_auth(next);
             effects.push(Effect::AuthChanged);
         }

@@ -38,7 +38,7 @@ impl Batches {
                 return false;
             }
             self.value_bytes = 0;
-            self.open = Some(EventBatch { revision: main, events: Vec::new() });
+            self.open = Some(EventBatch { revision: main, events: Vec::new(), stamp: None });
         }
         if let Some(open) = &mut self.open {
             open.events.push(event(version, self.value_bytes >= PIECE_BYTES));
@@ -216,7 +216,7 @@ impl History for Reader {
 
 impl Reader {
     /// Returns one version, from memory or from the engine.
-    fn version(&self, revision: Revision) -> Result<Option<Version<Bytes>>, Failure> {
+    pub(super) fn version(&self, revision: Revision) -> Result<Option<Version<Bytes>>, Failure> {
         {
             let state = self.state()?;
             if revision.main > state.stored_revision {

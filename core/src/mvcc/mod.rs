@@ -40,6 +40,7 @@ mod txn;
 pub mod validate;
 mod value_sort;
 mod values;
+mod versions;
 
 mod compare;
 mod history;
@@ -58,6 +59,7 @@ pub use request::{
 pub use response::{LazyDeleteRange, LazyResponse, LazyTxn};
 pub use store::{Options, Store, StoreCounts};
 pub use txn::Txn;
+pub use versions::{KeyVersion, RevisionAt};
 
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use crate::env::{Engine, EngineError, Family, RowChange, ScanStep, WriteBatch};
 use crate::error::Fatal;
 use crate::event::{Event, EventBatch, EventKind};
 use crate::limits::PIECE_BYTES;
+use crate::stamp::Stamp;
 use crate::types::Revision;
 
 /// Key in [`Family::Meta`] of the highest revision that was ever written early (i64 le).
@@ -44,8 +45,8 @@ struct DeferredRevision {
 }
 
 impl DeferredRevision {
-    fn events(&self) -> &[Event] {
-        &self.changes.events[self.first..]
+    fn events(&self) -> impl Iterator<Item = (&Event, Option<&Stamp>)> {
+        self.changes.events[self.first..].iter().map(|event| (event, self.changes.stamp.as_ref()))
     }
 }
 
@@ -71,7 +72,7 @@ impl Deferred {
         self.revisions.push(DeferredRevision { offset: batch.size_bytes(), changes, first });
     }
 
-    fn events(&self) -> impl Iterator<Item = &Event> {
+    fn events(&self) -> impl Iterator<Item = (&Event, Option<&Stamp>)> {
         self.revisions.iter().flat_map(DeferredRevision::events)
     }
 
@@ -182,8 +183,9 @@ impl Rows {
             events.extend(self.deferred.events());
         }
         if family == Family::Idx {
-            events
-                .sort_unstable_by_key(|&event| (&event.kv.key, Reverse((event.kv.mod_revision, event.sub))));
+            events.sort_unstable_by_key(|&(event, _)| {
+                (&event.kv.key, Reverse((event.kv.mod_revision, event.sub)))
+            });
         }
         let (mut rows, mut scratch, mut result) = (WriteBatch::new(), Vec::new(), Ok(()));
         let deferred = events.into_iter().map_while(|event| {
@@ -236,7 +238,7 @@ fn overlay<B: AsRef<[u8]>>(
 
 fn encode(
     engine: &dyn Engine,
-    event: &Event,
+    (event, stamp): (&Event, Option<&Stamp>),
     batch: &mut WriteBatch,
     scratch: &mut Vec<u8>,
 ) -> Result<(), Fatal> {
@@ -245,8 +247,8 @@ fn encode(
         || Fatal::Damaged(format!("value that a put keeps is missing; revision={}", version.revision.main));
     match version.omitted_bytes {
         // The first clone of a key would allocate a reference count that lives as long as the event.
-        0 => rows::put_version(batch, scratch, &version),
-        _ => rows::put_version(batch, scratch, &version.with_value(engine)?.ok_or_else(missing)?),
+        0 => rows::put_version(batch, scratch, &version, stamp),
+        _ => rows::put_version(batch, scratch, &version.with_value(engine)?.ok_or_else(missing)?, stamp),
     }
     Ok(())
 }

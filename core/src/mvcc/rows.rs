@@ -4,11 +4,12 @@
 //!
 //! ```text
 //! rev  key    be64(main) be32(sub)
-//!      value  head | [uv(main - prev main) uv(prev sub)] | uv(key length) | key | value
+//!      value  head | [stamp] | [uv(main - prev main) uv(prev sub)] | uv(key length) | key | value
 //! idx  key    escaped key | be64(!main) be32(!sub)       newest version of a key first
 //!      value  head | uv(value length)
 //! head        flags u8 | uv(main - create) | uv(version) | [lease i64 le]
-//! flags       1 tombstone, 2 has a lease, 4 has a previous version
+//! flags       1 tombstone, 2 has a lease, 4 has a previous version, 8 has a stamp
+//! stamp       see [`crate::stamp`]; only in the `rev` row with sub revision 0
 //! uv          unsigned varint, as in protobuf
 //! ```
 //!
@@ -28,11 +29,13 @@ use bytes::{Buf, Bytes};
 use crate::command::{get_uv, put_uv};
 use crate::env::{Engine, Family, ScanStep, WriteBatch};
 use crate::error::Fatal;
+use crate::stamp::Stamp;
 use crate::types::{KeyRange, LeaseId, Revision};
 
 const TOMBSTONE: u8 = 1;
 const LEASE: u8 = 2;
 const PREV: u8 = 4;
+const STAMP: u8 = 8;
 
 /// Length of a `rev` key, and of the revision at the end of an `idx` key.
 const REVISION_BYTES: usize = 12;
@@ -203,11 +206,12 @@ impl StackBuffer {
     }
 }
 
-/// Adds both rows of a version. `scratch` is a buffer that callers reuse to save an allocation.
+/// Adds both rows of a version. `stamp` belongs to its revision. Callers reuse `scratch` to save an allocation.
 pub(super) fn put_version<B: AsRef<[u8]>>(
     rows: &mut WriteBatch,
     scratch: &mut Vec<u8>,
     version: &Version<B>,
+    stamp: Option<&Stamp>,
 ) {
     let (key, value) = (version.key.as_ref(), version.value.as_ref());
     let head = StackBuffer::head(version);
@@ -217,13 +221,19 @@ pub(super) fn put_version<B: AsRef<[u8]>>(
     idx_key(scratch, key, version.revision);
     rows.put(Family::Idx, scratch, idx_value.as_slice());
 
-    let mut rev_head = head;
+    let (stamp_at, mut rev_head) = (head.len, head);
+    scratch.clear();
+    if let Some(stamp) = stamp.filter(|_| version.revision.sub == 0) {
+        rev_head.bytes[0] |= STAMP;
+        stamp.encode(scratch);
+    }
     if let Some(prev) = version.prev {
         rev_head.uv((version.revision.main - prev.main).cast_unsigned());
         rev_head.uv(u64::from(prev.sub));
     }
     rev_head.uv(key.len() as u64);
-    rows.put_parts(Family::Rev, &rev_key(version.revision), &[rev_head.as_slice(), key, value]);
+    let (before, after) = rev_head.as_slice().split_at(stamp_at);
+    rows.put_parts(Family::Rev, &rev_key(version.revision), &[before, scratch, after, key, value]);
 }
 
 /// Deletes both rows of a version.
@@ -245,7 +255,7 @@ fn get_head(rest: &mut &[u8], main: i64) -> Option<Head> {
         return None;
     }
     let flags = rest.get_u8();
-    if flags & !(TOMBSTONE | LEASE | PREV) != 0 {
+    if flags & !(TOMBSTONE | LEASE | PREV | STAMP) != 0 {
         return None;
     }
     let age = i64::try_from(get_uv(rest)?).ok()?;
@@ -271,6 +281,9 @@ pub(super) fn decode_rev<'a>(key: &[u8], row: &'a [u8]) -> Result<Version<&'a [u
 fn decode_rev_value(revision: Revision, row: &[u8]) -> Option<Version<&[u8]>> {
     let mut rest = row;
     let head = get_head(&mut rest, revision.main)?;
+    if head.flags & STAMP != 0 {
+        Stamp::split(&mut rest)?;
+    }
     let prev = if head.flags & PREV == 0 {
         None
     } else {
@@ -297,6 +310,17 @@ fn decode_rev_value(revision: Revision, row: &[u8]) -> Option<Version<&[u8]>> {
         value,
         omitted_bytes: 0,
     })
+}
+
+/// Reads the stamp of a stored revision; `None` if it has none, or if compaction has removed its first row.
+pub(super) fn load_stamp(engine: &dyn Engine, main: i64) -> Result<Option<Stamp>, Fatal> {
+    let key = rev_key(Revision::start_of(main));
+    let Some(row) = engine.get(Family::Rev, &key)? else { return Ok(None) };
+    let (mut rest, bad) = (&row[..], || damaged("stamp cannot be decoded", &key));
+    match get_head(&mut rest, main).ok_or_else(bad)?.flags & STAMP {
+        0 => Ok(None),
+        _ => Stamp::decode(&mut rest).ok_or_else(bad).map(Some),
+    }
 }
 
 fn decode_idx_value(revision: Revision, row: &[u8]) -> Option<IdxRow> {
@@ -486,7 +510,7 @@ mod tests {
         #[test]
         fn a_version_reads_back_from_both_rows(version in versions()) {
             let mut rows = WriteBatch::new();
-            put_version(&mut rows, &mut Vec::new(), &version);
+            put_version(&mut rows, &mut Vec::new(), &version, None);
             let mut seen = 0;
             for change in rows.iter() {
                 match change {
@@ -549,7 +573,7 @@ mod tests {
             omitted_bytes: 0,
         };
         let mut rows = WriteBatch::new();
-        put_version(&mut rows, &mut Vec::new(), &version);
+        put_version(&mut rows, &mut Vec::new(), &version, None);
         for change in rows.iter() {
             let RowChange::Put(family, _, row) = change else { panic!("only puts") };
             for length in 0..row.len() {

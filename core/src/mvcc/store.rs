@@ -16,11 +16,13 @@ use super::range::View;
 use super::reader::Reader;
 use super::txn::Txn;
 use super::values::Values;
+use super::versions::Clock;
 use crate::env::{Engine, EngineError, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
 use crate::limits::VALUE_CACHE_BYTES_DEFAULT;
 use crate::mutant::mutant;
+use crate::stamp::Stamp;
 use crate::types::{LeaseId, Revision};
 
 /// Options of a store.
@@ -85,6 +87,8 @@ pub(super) struct State {
     pub key_bytes: usize,
     /// The live keys, counted by the revision of their last put.
     pub ages: Ages,
+    /// The times of the revisions, as far as a search by time needs them.
+    pub clock: Clock,
     /// Usage of the prefixes that have a quota.
     pub quotas: Mutex<Quotas>,
     /// Operation counters; [`Self::counts`] fills in the other fields.
@@ -140,6 +144,8 @@ pub struct Store {
     /// Buffer for row keys, reused by all commands.
     pub(super) scratch: Vec<u8>,
     pub(super) deferred: Deferred,
+    /// Time and author of the current command.
+    pub(super) stamp: Option<Stamp>,
     /// Whether a compaction must still be recorded by [`Self::record_compaction`].
     compaction_unrecorded: bool,
 }
@@ -176,6 +182,7 @@ impl Store {
             epoch: 0,
             key_bytes,
             ages,
+            clock: Clock::load(engine.as_ref(), revision)?,
             quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
@@ -184,6 +191,7 @@ impl Store {
             shared,
             scratch: Vec::new(),
             deferred: Deferred::new(usize::MAX),
+            stamp: None,
             compaction_unrecorded: false,
         })
     }
@@ -207,6 +215,7 @@ impl Store {
     pub fn reopen(&mut self, revision: i64, compact_revision: i64, options: Options) -> Result<(), Fatal> {
         let Loaded { tree, key_bytes, ages } = load(self.engine(), revision, compact_revision)?;
         let previous_compact_revision = gc::load_previous(self.engine(), compact_revision)?;
+        let clock = Clock::load(self.engine(), revision)?;
         self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
         let (epoch, operations) = (state.epoch, state.operations);
@@ -224,6 +233,7 @@ impl Store {
             epoch,
             key_bytes,
             ages,
+            clock,
             operations,
         };
         Ok(())
@@ -257,6 +267,16 @@ impl Store {
     /// Starts a command and appends its rows to `rows`. Readers block until the [`Txn`] is committed or dropped.
     pub fn begin<'a>(&'a mut self, rows: &'a mut WriteBatch) -> Txn<'a> {
         Txn::new(self, rows)
+    }
+
+    /// Sets the time and the author of the next commands.
+    pub fn set_stamp(&mut self, stamp: Option<Stamp>) {
+        self.stamp = stamp;
+    }
+
+    /// If the leader's clock has stepped back since the last call, adds that to `rows`.
+    pub fn record_clock_step(&mut self, rows: &mut WriteBatch) {
+        self.shared.state.write().clock.record(rows);
     }
 
     /// Defers the rows of all changes that would go into a batch of `bytes` or more. From now on, a batch is complete

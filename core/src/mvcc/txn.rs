@@ -20,6 +20,7 @@ use super::store::{Miss, State, Store};
 use crate::env::{Engine, WriteBatch};
 use crate::error::{Error, Failure};
 use crate::event::{Event, EventBatch, EventKind, PrevVersion};
+use crate::stamp::Stamp;
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
 /// Number of keys that a range deletion looks up at once.
@@ -35,6 +36,7 @@ pub struct Txn<'a> {
     rows: &'a mut WriteBatch,
     scratch: &'a mut Vec<u8>,
     deferred: &'a mut Deferred,
+    stamp: Option<&'a Stamp>,
     events: Vec<Event>,
     /// Number of events whose rows are in `rows`. The others are deferred.
     encoded_count: usize,
@@ -51,13 +53,14 @@ impl Drop for Txn<'_> {
 
 impl<'a> Txn<'a> {
     pub(super) fn new(store: &'a mut Store, rows: &'a mut WriteBatch) -> Self {
-        let Store { shared, scratch, deferred, .. } = store;
+        let Store { shared, scratch, deferred, stamp, .. } = store;
         Self {
             state: shared.state.write(),
             engine: shared.engine.as_ref(),
             rows,
             scratch,
             deferred,
+            stamp: stamp.as_ref(),
             events: Vec::new(),
             encoded_count: 0,
             ops: 0,
@@ -242,7 +245,7 @@ impl<'a> Txn<'a> {
     /// Adds a change to the events of the command, and to the rows unless it must be deferred.
     fn record(&mut self, event: Event) {
         if !self.deferred.is_due(self.rows) {
-            rows::put_version(self.rows, self.scratch, &Version::of(&event));
+            rows::put_version(self.rows, self.scratch, &Version::of(&event), self.stamp);
             self.encoded_count += 1;
         }
         self.events.push(event);
@@ -257,7 +260,11 @@ impl<'a> Txn<'a> {
             return None;
         }
         self.state.revision += 1;
-        let batch = Arc::new(EventBatch { revision: self.state.revision, events });
+        let revision = self.state.revision;
+        if let Some(stamp) = self.stamp {
+            self.state.clock.observe(revision, stamp.time_ms);
+        }
+        let batch = Arc::new(EventBatch { revision, events, stamp: self.stamp.cloned() });
         self.deferred.push(self.rows, &batch, self.encoded_count);
         self.state.unstored.push_back(Arc::clone(&batch));
         Some(batch)

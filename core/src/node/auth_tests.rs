@@ -296,3 +296,24 @@ fn commands_of_a_newer_format_are_refused_until_all_members_can_read_them() {
     cluster.pass(SECOND);
     same_everywhere(&cluster);
 }
+
+#[test]
+fn revisions_get_the_time_of_the_leader_only_once_all_members_can_read_it() {
+    let mut cluster = with_old_rows();
+    (0..2).for_each(|at| cluster.start(at));
+    let leader = cluster.elect();
+    cluster.hosts[leader].node.as_mut().unwrap().set_wall_clock(77);
+    let address = Some([10, 0, 0, 7].into());
+    let put = Command { address, ..Command::new(Kind::Put, &b"\x0a\x01k"[..]) };
+    result(&mut cluster, 1 - leader, put.clone()).unwrap();
+    assert_eq!(cluster.hosts[leader].node().machine.applied().schema, crate::apply::meta::SCHEMA);
+    cluster.start(2);
+    cluster.pass(5 * SECOND);
+    result(&mut cluster, 1 - leader, put).unwrap();
+    cluster.pass(SECOND);
+    for host in &cluster.hosts {
+        let (versions, _) = host.node().machine.store().reader().versions(b"k", 3, 9, 9).unwrap();
+        let stamps: Vec<_> = versions.into_iter().map(|version| version.stamp).collect();
+        assert_eq!(stamps, [Some(crate::stamp::Stamp { time_ms: 77, address, user: None }), None]);
+    }
+}

@@ -1,4 +1,4 @@
-//! Upgrades the log entry format in a cluster that was created by an older build. See [`crate::command`].
+//! Agrees on the format of log entries, and writes them in it. See [`crate::command`].
 //!
 //! Once a second, each member reports to the leader which format it can read. The leader proposes that format once all
 //! members have reported it. The reports stop once that proposal is applied.
@@ -10,7 +10,7 @@ use super::Node;
 use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
-use crate::command::{Command, ENTRY_FORMAT, Kind};
+use crate::command::{Command, ENTRY_FORMAT, ENTRY_FORMAT_WITH_STAMPS, Kind, add_time};
 use crate::error::Error;
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
@@ -34,7 +34,7 @@ fn format_of(command: &Command) -> u64 {
 
 impl Node {
     /// Reports this build's format to the leader. If this member is the leader, proposes the format once all members
-    /// can read it. Called once a second.
+    /// can read it. Called once a second, and at the start of a term.
     pub(super) fn agree_on_entry_format(&mut self) {
         if self.machine.entry_format() >= ENTRY_FORMAT {
             return;
@@ -56,7 +56,24 @@ impl Node {
     pub(super) fn entry_format_reported(&mut self, from: MemberId, newest: u64) {
         if newest >= ENTRY_FORMAT {
             self.entry_formats.reported.insert(from, self.now);
+            if self.raft.role() == Role::Leader {
+                self.agree_on_entry_format();
+            }
         }
+    }
+
+    /// Sets the time of day, in milliseconds since 1970, for the entries that this member appends as the leader. No
+    /// decision depends on it, so it may jump. Call it before each group of steps.
+    pub fn set_wall_clock(&mut self, time_ms: u64) {
+        self.wall_clock_ms = time_ms;
+    }
+
+    /// Appends entries with commands to the leader's log, all of them or none.
+    pub(super) fn append(&mut self, mut payloads: Vec<Vec<u8>>) -> bool {
+        if self.machine.entry_format() >= ENTRY_FORMAT_WITH_STAMPS {
+            payloads.iter_mut().for_each(|payload| add_time(payload, self.wall_clock_ms));
+        }
+        self.raft.propose(payloads)
     }
 
     /// Prepares a command for the log. Checks that all members can read its format, and strips the caller if
@@ -65,9 +82,12 @@ impl Node {
     /// # Errors
     /// `NotCapable` if the cluster has not agreed on the format of the command. `PermissionDenied` if the caller's name
     /// exceeds the maximum user name length.
-    pub(super) fn in_agreed_format(&self, command: Command) -> Result<Command, Error> {
+    pub(super) fn in_agreed_format(&self, mut command: Command) -> Result<Command, Error> {
         if format_of(&command) > self.machine.entry_format() {
             return Err(Error::NotCapable);
+        }
+        if self.machine.entry_format() < ENTRY_FORMAT_WITH_STAMPS {
+            command.address = None;
         }
         if !self.machine.auth().is_enabled() {
             return Ok(command.by(Caller::Anonymous));

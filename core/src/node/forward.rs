@@ -105,13 +105,13 @@ impl Node {
             return;
         }
         for entry in self.proposals.take_own_entries() {
-            self.raft.propose(vec![entry]);
+            self.append(vec![entry]);
         }
         if !self.forwarding.entries.is_empty() {
             self.forwarding.bytes = 0;
             let entries = std::mem::take(&mut self.forwarding.entries);
             let payloads = entries.iter().map(|entry| entry.to_vec()).collect();
-            if !self.raft.propose(payloads) {
+            if !self.append(payloads) {
                 entries.into_iter().for_each(|entry| self.refuse_entry(entry, Error::TooManyRequests));
             }
         }
@@ -119,7 +119,7 @@ impl Node {
             return;
         }
         let (first, entries) = self.proposals.take_entries(self.raft.term());
-        if !self.raft.propose(entries) {
+        if !self.append(entries) {
             for slot in self.proposals.dropped_since(first) {
                 self.replies.push((slot, Err(Error::TooManyRequests)));
             }
@@ -165,7 +165,7 @@ impl Node {
     /// Takes commands that another member forwarded.
     pub(super) fn commands_forwarded(&mut self, from: MemberId, term: Term, entry: Bytes) {
         // Drop an undecodable entry. If it entered the log, every member would halt on applying it.
-        let Ok(Entry { origin, generation, commands }) = Entry::decode(entry.clone()) else { return };
+        let Ok(Entry { origin, generation, commands, .. }) = Entry::decode(entry.clone()) else { return };
         if origin != from || commands.iter().any(|(_, command)| command.kind.changes_membership()) {
             return;
         }
@@ -234,7 +234,7 @@ impl Node {
     }
 
     fn refuse_entry(&mut self, entry: Bytes, error: Error) {
-        if let Ok(Entry { origin, generation, commands }) = Entry::decode(entry) {
+        if let Ok(Entry { origin, generation, commands, .. }) = Entry::decode(entry) {
             let requests = commands.into_iter().map(|(request, _)| request).collect();
             self.refuse_forwarded(origin, generation, error, requests);
         }

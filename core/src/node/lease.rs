@@ -133,7 +133,7 @@ impl Node {
                 waiting.push(requester);
                 if waiting.len() == 1 {
                     let command = codec::lease::checkpoint(&[(id, 0)]);
-                    if !self.raft.propose(vec![self.proposals.own_entry(&command)]) {
+                    if !self.append(vec![self.proposals.own_entry(&command)]) {
                         let waiting = self.lessor.clearing.remove(&id);
                         waiting.into_iter().flatten().for_each(|requester| self.give_up(requester));
                     }
@@ -287,7 +287,7 @@ impl Node {
         let granted: Vec<(LeaseId, LogIndex)> =
             due.iter().filter_map(|id| Some((*id, leases.get(*id)?.grant_index))).collect();
         let command = codec::lease::expire(self.raft.term(), &granted);
-        if !self.raft.propose(vec![self.proposals.own_entry(&command)]) {
+        if !self.append(vec![self.proposals.own_entry(&command)]) {
             self.lessor.deadlines.unmark(now, &due);
         }
     }
@@ -302,7 +302,7 @@ impl Node {
         let left = self.lessor.deadlines.checkpoints(now, self.machine.leases(), CHECKPOINTS_PER_ENTRY_MAX);
         if !left.is_empty() {
             let command = codec::lease::checkpoint(&left);
-            self.raft.propose(vec![self.proposals.own_entry(&command)]);
+            self.append(vec![self.proposals.own_entry(&command)]);
         }
     }
 }

@@ -167,7 +167,7 @@ impl Node {
     /// Takes a membership command that another member forwarded.
     pub(super) fn membership_forwarded(&mut self, from: MemberId, term: Term, payload: Bytes) {
         // Drop an undecodable entry like a lost message.
-        let Ok(Entry { origin, generation, commands }) = Entry::decode(payload) else { return };
+        let Ok(Entry { origin, generation, commands, .. }) = Entry::decode(payload) else { return };
         let readable = |command: &Command| command.kind.changes_membership() && change_of(command).is_ok();
         if origin != from || !commands.iter().all(|(_, command)| readable(command)) {
             return;

@@ -130,6 +130,8 @@ pub struct Node {
     status: PublishedStatus,
     /// Whether the current drain has emitted [`Output::AuthChanged`].
     auth_change_reported: bool,
+    /// See [`Self::set_wall_clock`].
+    wall_clock_ms: u64,
     /// See [`Self::take_refused`].
     refused: Option<(MemberId, Refused)>,
     failed: Option<Fatal>,
@@ -190,6 +192,7 @@ impl Node {
             notices: Vec::new(),
             status: PublishedStatus::new(&config, &raft, &machine),
             auth_change_reported: false,
+            wall_clock_ms: 0,
             refused: None,
             failed: None,
             stopped: false,

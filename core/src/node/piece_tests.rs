@@ -136,7 +136,9 @@ fn pieces_are_bounded_and_change_neither_state_nor_hash_across_crashes() {
             for request in 0..rng.random_range(1..8) {
                 entry.push(request, &command(&mut rng, revision));
             }
-            let (index, data) = (LogIndex(index.0 + 1), entry.finish().into());
+            let mut payload = entry.finish();
+            crate::command::add_time(&mut payload, index.0);
+            let (index, data) = (LogIndex(index.0 + 1), payload.into());
             log.push(CommittedEntry { index, term: Term(1), conf_change: false, data });
             let (expected, events) = (twin.apply(&log), replica.apply(&log));
             assert_eq!(replica.machine.applied(), twin.machine.applied(), "seed={seed}");

@@ -40,7 +40,11 @@ pub fn log_record(data: &[u8]) {
     if let Ok(entry) = Entry::decode(Bytes::copy_from_slice(data)) {
         let mut builder = EntryBuilder::new(entry.origin, entry.generation);
         entry.commands.iter().for_each(|(request, command)| builder.push(*request, command));
-        assert_eq!(Entry::decode(builder.finish().into()), Ok(entry));
+        let mut payload = builder.finish();
+        if let Some(time_ms) = entry.time_ms {
+            folkmoot_core::command::add_time(&mut payload, time_ms);
+        }
+        assert_eq!(Entry::decode(payload.into()), Ok(entry));
     }
 }
 

@@ -12,6 +12,7 @@ mod threads;
 mod txn;
 mod validate;
 mod values;
+mod versions;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -119,6 +120,7 @@ impl StoreFixture {
         let changed = result.as_ref().is_ok_and(|(_, events)| events.is_some());
         assert_eq!(changed, !rows.is_empty(), "rows are written exactly with a new revision");
         self.store.record_compaction(&mut rows);
+        self.store.record_clock_step(&mut rows);
         let mut position = index.to_le_bytes().to_vec();
         position.extend(self.store.revision().to_le_bytes());
         position.extend(self.store.compact_revision().to_le_bytes());

@@ -61,6 +61,7 @@ impl World {
             return self.schedule_step(at, until);
         }
         let local = host.clock.local(now);
+        running.node.set_wall_clock(local.0 / 1_000_000);
         if local >= running.wakeup {
             if running.wakeup.0 > 0 && local.since(running.wakeup).as_nanos() as u64 > SEC {
                 self.sometimes.met(Situation::PausedLongerThanElection);

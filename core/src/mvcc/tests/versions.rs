@@ -1,0 +1,66 @@
+//! The history by key and by time.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::stamp::Stamp;
+
+fn stamp(time_ms: u64) -> Option<Stamp> {
+    Some(Stamp { time_ms, address: Some([10, 0, 0, 7].into()), user: Some("ann".into()) })
+}
+
+proptest! {
+    #[test]
+    fn versions_and_times_do_not_depend_on_storage_or_garbage_collection(
+        steps in prop::collection::vec((0..8, "[ab]", 1..5usize, 0..9i64), 1..60),
+    ) {
+        let (mut fixture, mut all) = (StoreFixture::new(0), Vec::new());
+        let reader = fixture.store.reader();
+        for (kind, key, count, back) in steps {
+            let revision = reader.revision() + 1;
+            let stamp = stamp(10 * revision as u64);
+            fixture.store.set_stamp(stamp.clone());
+            match kind {
+                0..3 => _ = fixture.put(&key, &revision.to_string()),
+                3 => _ = fixture.delete(&key, ""),
+                4 => _ = fixture.compact((revision - back).max(1)),
+                5 => _ = fixture.collect_garbage(count),
+                _ => fixture.store_batches(count),
+            }
+            if reader.revision() == revision {
+                let value = (kind < 3).then(|| b(&revision.to_string()));
+                all.push((key.clone(), KeyVersion { revision, value, lease: None, stamp }));
+            }
+            let (compacted, newest) = (reader.compact_revision(), (reader.revision() - back).max(1));
+            let mut kept: Vec<_> = all.iter().rev().filter(|one| one.0 == key).map(|one| one.1.clone()).collect();
+            kept.truncate(kept.iter().filter(|one| one.revision > compacted).count() + 1);
+            kept.retain(|one| one.revision <= newest && (one.value.is_some() || one.revision >= compacted));
+            let (versions, more) = reader.versions(key.as_bytes(), newest, count, usize::MAX).unwrap();
+            prop_assert!(more || kept.len() <= count);
+            prop_assert_eq!(&versions[..], &kept[..count.min(kept.len())]);
+            let expected = match newest < compacted {
+                true => RevisionAt::TooEarly { oldest_ms: Some(10 * compacted as u64) },
+                false => RevisionAt::Found { revision: newest, clock_step: None },
+            };
+            prop_assert_eq!(reader.revision_at(10 * newest as u64 + back as u64), Ok(expected));
+        }
+    }
+}
+
+#[test]
+fn a_wrong_clock_spoils_only_its_own_revisions_and_is_reported_after_a_restart() {
+    let mut fixture = StoreFixture::new(0);
+    for seconds in [None, Some(10), Some(20), Some(9000), Some(9001), Some(9002), Some(30), Some(40)] {
+        fixture.store.set_stamp(seconds.and_then(|seconds| stamp(seconds * 1000)));
+        let revision = fixture.put("k", "v");
+        fixture.store_all();
+        fixture.store = Store::open(fixture.engine.clone(), revision, -1, fixture.options).unwrap();
+    }
+    let at = |seconds: u64| fixture.store.reader().revision_at(seconds * 1000).unwrap();
+    assert_eq!(at(9), RevisionAt::TooEarly { oldest_ms: Some(10_000) });
+    assert_eq!(
+        [15, 35, 45].map(at),
+        [3, 8, 9].map(|revision| RevisionAt::Found { revision, clock_step: Some(8) })
+    );
+    assert_eq!(at(9003), RevisionAt::Found { revision: 9, clock_step: None });
+}

@@ -1,0 +1,90 @@
+//! Time and author of a revision; see `docs/decisions/0036-stamps.md`.
+//!
+//! In a row, a stamp is `time be48 | uv(4 * length of user + address family) | address | user`. The family is 0 for no
+//! address, 1 for IPv4 and 2 for IPv6.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+
+use crate::command::{get_uv, put_uv};
+
+/// Size of an encoded time. It lasts until the year 10889.
+pub(crate) const TIME_BYTES: usize = 6;
+
+/// Time and author of a revision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stamp {
+    /// Time at which the leader appended the log entry, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Address of the client; `None` for the expiry of a lease, and for a Unix socket.
+    pub address: Option<IpAddr>,
+    /// The authenticated user.
+    pub user: Option<Arc<str>>,
+}
+
+impl Stamp {
+    pub(crate) fn encode(&self, buf: &mut Vec<u8>) {
+        let user = self.user.as_deref().unwrap_or_default();
+        buf.put_uint(self.time_ms, TIME_BYTES);
+        put_address(buf, self.address, user.len());
+        buf.put_slice(user.as_bytes());
+    }
+
+    /// Reads a stamp; `None` if it is malformed.
+    pub(crate) fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let (time_ms, address, user) = Self::split(rest)?;
+        let user = Some(std::str::from_utf8(user).ok()?).filter(|user| !user.is_empty());
+        Some(Self { time_ms, address, user: user.map(Arc::from) })
+    }
+
+    /// Like [`Self::decode`], without an allocation.
+    pub(crate) fn split<'a>(rest: &mut &'a [u8]) -> Option<(u64, Option<IpAddr>, &'a [u8])> {
+        let time_ms = rest.try_get_uint(TIME_BYTES).ok()?;
+        let (address, user_bytes) = get_address(rest)?;
+        Some((time_ms, address, rest.split_off(..user_bytes)?))
+    }
+}
+
+/// Appends an address. Its family shares a byte with a small `length`.
+pub(crate) fn put_address(buf: &mut impl BufMut, address: Option<IpAddr>, length: usize) {
+    let (family, octets): (u64, &[u8]) = match address {
+        None => (0, &[]),
+        Some(IpAddr::V4(address)) => (1, &address.octets()),
+        Some(IpAddr::V6(address)) => (2, &address.octets()),
+    };
+    put_uv(buf, 4 * length as u64 + family);
+    buf.put_slice(octets);
+}
+
+/// Reads the output of [`put_address`]; `None` if it is malformed.
+pub(crate) fn get_address(buf: &mut impl Buf) -> Option<(Option<IpAddr>, usize)> {
+    let first = get_uv(buf)?;
+    let address = match first % 4 {
+        0 => None,
+        1 => Some(IpAddr::V4(buf.try_get_u32().ok()?.into())),
+        2 => Some(IpAddr::V6(buf.try_get_u128().ok()?.into())),
+        _ => return None,
+    };
+    Some((address, usize::try_from(first / 4).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_stamp_is_read_as_written_and_no_part_of_it_is(
+            time_ms in 0..1u64 << 48, address: Option<IpAddr>, user in proptest::option::of(".{1,40}"),
+        ) {
+            let (stamp, mut buf) = (Stamp { time_ms, address, user: user.map(Arc::from) }, Vec::new());
+            stamp.encode(&mut buf);
+            prop_assert_eq!(Stamp::decode(&mut &buf[..]), Some(stamp));
+            prop_assert!((0..buf.len()).all(|end| Stamp::decode(&mut &buf[..end]).is_none()));
+        }
+    }
+}
