@@ -39,6 +39,12 @@ pub mod v3electionpb {
     include!("gen/v3electionpb.rs");
 }
 
+/// The services History and Activity, which etcd does not have.
+#[allow(missing_docs, clippy::all)]
+pub mod folkmootpb {
+    include!("gen/folkmootpb.rs");
+}
+
 /// The health service of gRPC, package `grpc.health.v1`.
 #[allow(missing_docs, clippy::all)]
 pub mod health {

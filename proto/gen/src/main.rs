@@ -19,13 +19,14 @@ use std::{env, fs, process};
 use protox::prost::Message as _;
 
 /// The files to compile, together with their imports.
-const PROTO_FILES: [&str; 6] = [
+const PROTO_FILES: [&str; 7] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
     "v3lockpb/v3lock.proto",
     "v3electionpb/v3election.proto",
     "health/health.proto",
+    "folkmootpb/folkmoot.proto",
 ];
 
 /// Fields whose generated snake case is wrong, and their correct names. Only the Rust names change, because messages

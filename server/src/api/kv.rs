@@ -98,6 +98,7 @@ impl Kv {
     async fn checked_range(&self, request: pb::RangeRequest) -> Result<RangeRequest, Status> {
         let request = codec::kv::range_from_wire(request);
         validate::check_range(&request).map_err(status)?;
+        self.node.budgets().prefixes.count(&request.key, None);
         self.start_read(request.serializable).await.map_err(status)?;
         Ok(request)
     }
@@ -111,6 +112,7 @@ impl Kv {
         let put = codec::kv::put_from_wire(request.message);
         check_quota(&self.node, caller, validate::quota_cost_put(&put)).await.map_err(status)?;
         validate::check_put(&put).map_err(status)?;
+        self.node.budgets().prefixes.count(&put.key, Some(request.encoded.len()));
         let (work_bytes, command) =
             (self.node.reader().put_work_bytes(&put), Command::new(Kind::Put, request.encoded));
         match self.node.propose_for_key(caller, &put.key, work_bytes, command).await? {
@@ -127,6 +129,7 @@ impl Kv {
     ) -> Result<pb::DeleteRangeResponse, Status> {
         let delete = codec::kv::delete_range_from_wire(request.message);
         validate::check_delete_range(&delete).map_err(status)?;
+        self.node.budgets().prefixes.count(&delete.key, Some(request.encoded.len()));
         if delete.prev_kv {
             let success = vec![RequestOp::DeleteRange(delete.clone())];
             self.check_reads(caller, &TxnRequest { success, ..TxnRequest::default() }, RESPONSE_BYTES_MAX)
@@ -159,6 +162,9 @@ impl Kv {
         self.check_range_bytes(caller, &txn).await?;
         let response = if read_only {
             let measured = self.node.metrics().read(Operation::ReadonlyTxn);
+            if let Some(RequestOp::Range(first)) = txn.success.first() {
+                self.node.budgets().prefixes.count(&first.key, None);
+            }
             self.start_read(validate::is_serializable(&txn)).await.map_err(status)?;
             let read = |txn| read::txn(&self.node, txn);
             let reply = self.node.authenticator().read("Txn", caller, txn, |txn| Call::Txn(txn), read);
@@ -167,6 +173,7 @@ impl Kv {
             response
         } else {
             let key = first_written_key(&txn).cloned().unwrap_or_default();
+            self.node.budgets().prefixes.count(&key, Some(request.encoded.len()));
             let command = Command::new(Kind::Txn, request.encoded);
             let work_bytes = match self.node.reader().txn_work_bytes(&txn) {
                 bytes @ 1.. if self.node.authenticator().may_use_keys(caller, &txn) => bytes,

@@ -7,7 +7,6 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_server;
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::Answer;
@@ -19,9 +18,6 @@ use crate::member::NodeHandle;
 use crate::upkeep::{hash_all, hash_kv};
 use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 use crate::wire::{ResponseStream, status};
-
-/// gRPC metadata key. If root sets it on a `Status` request, the response lists the busiest clients under the same key.
-const CLIENTS: &str = "folkmoot-clients-bin";
 
 /// The `Maintenance` service.
 pub struct Maintenance {
@@ -37,26 +33,6 @@ impl Maintenance {
     fn check_root<T>(&self, method: &str, request: &Request<T>) -> Result<(), Status> {
         let result = self.node.authenticator().check(method, &caller_of(request), &Call::Maintain);
         result.map(drop).map_err(status)
-    }
-
-    /// Returns the clients with the most calls as a JSON array, short enough for gRPC metadata.
-    fn busiest_clients(&self) -> String {
-        const CLIENTS_MAX: usize = 20;
-        const USER_CHARS_MAX: usize = 40;
-        let clients = self.node.budgets().connections.busiest(CLIENTS_MAX).into_iter().map(
-            |((address, user), traffic)| {
-                serde_json::json!({
-                    "address": address.map(|address| address.to_string()),
-                    "user": user.map(|user| user.chars().take(USER_CHARS_MAX).collect::<String>()),
-                    "calls": traffic.calls,
-                    "receivedBytes": traffic.received_bytes,
-                    "sentBytes": traffic.sent_bytes,
-                    "connections": traffic.connections,
-                    "watches": traffic.watches,
-                })
-            },
-        );
-        clients.collect::<serde_json::Value>().to_string()
     }
 
     fn status_now(&self) -> pb::StatusResponse {
@@ -141,15 +117,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
-        let mut response = Response::new(self.status_now());
-        if request.metadata().contains_key(CLIENTS)
-            && self.node.authenticator().load().check(&caller_of(&request), &Call::Maintain).is_ok()
-        {
-            response
-                .metadata_mut()
-                .insert_bin(CLIENTS, MetadataValue::from_bytes(self.busiest_clients().as_bytes()));
-        }
-        Ok(response)
+        Ok(Response::new(self.status_now()))
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {

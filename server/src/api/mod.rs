@@ -1,14 +1,16 @@
-//! The gRPC services of the etcd v3 API, one file each.
+//! The gRPC services of the etcd v3 API and Folkmoot's own, one file each.
 //!
 //! A service checks a request, converts it, passes it to [`crate::member::NodeHandle`] and converts the result back. It
 //! keeps no state between calls and contains no state machine logic.
 
+mod activity;
 mod auth;
 mod auth_size;
 mod checks;
 mod cluster;
 mod election;
 mod health;
+mod history;
 mod kv;
 mod lease;
 mod lock;
@@ -20,11 +22,13 @@ mod watch;
 mod watch_access;
 mod watch_limits;
 
+pub use activity::Activity;
 pub use auth::Auth;
 pub use checks::{caller_of, check_call, requires_leader};
 pub use cluster::Cluster;
 pub use election::Election;
 pub use health::Health;
+pub use history::History;
 pub use kv::Kv;
 pub use lease::{Lease, time_to_live};
 pub use lock::Lock;

@@ -14,6 +14,7 @@ use folkmoot_proto::etcdserverpb::auth_server::AuthServer;
 use folkmoot_proto::etcdserverpb::cluster_server::ClusterServer;
 use folkmoot_proto::etcdserverpb::lease_server::LeaseServer;
 use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use folkmoot_proto::folkmootpb::activity_server::ActivityServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
@@ -81,6 +82,8 @@ struct Services {
     lock: LockServer<api::Lock>,
     election: ElectionServer<api::Election>,
     health: HealthServer<api::Health>,
+    history: api::History,
+    activity: ActivityServer<api::Activity>,
     access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
@@ -104,6 +107,8 @@ impl Router {
             lock: LockServer::new(api::Lock::new(of(&node))).max_decoding_message_size(limit),
             election: ElectionServer::new(api::Election::new(of(&node))).max_decoding_message_size(limit),
             health: HealthServer::new(api::Health::new(of(&node))).max_decoding_message_size(limit),
+            history: api::History::new(of(&node)),
+            activity: ActivityServer::new(api::Activity::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { Duration::from_millis(300) } else { slow },
@@ -309,7 +314,9 @@ impl Services {
             | Method::RangeStream
             | Method::Txn
             | Method::DeleteRange
-            | Method::LeaseTimeToLive),
+            | Method::LeaseTimeToLive
+            | Method::Versions
+            | Method::RevisionAt),
         ) = method
         else {
             request.extensions_mut().insert(caller);
@@ -383,6 +390,13 @@ impl Services {
                     Box::pin(api::time_to_live(&self.node, caller, decode(encoded)?.message)).await?;
                 Box::pin(frame_lease_keys(response)).await
             }
+            // A framed response keeps its call's permit until the client has read it.
+            Method::Versions => {
+                Box::pin(unary(encoded, |read| self.history.versions(caller, read.message))).await
+            }
+            Method::RevisionAt => {
+                Box::pin(unary(encoded, |read| self.history.revision_at(caller, read.message))).await
+            }
             other => unreachable!("tonic answers {other:?}"),
         }
     }
@@ -398,7 +412,9 @@ impl Services {
         let Ok(response) = match service {
             ServiceName::Kv if method == Some(Method::Compact) => Ok(self.compact(request).await),
             ServiceName::Watch if method == Some(Method::Watch) => Ok(self.watch(request).await),
-            ServiceName::Kv | ServiceName::Watch => Ok(Status::unimplemented("").into_http()),
+            ServiceName::Kv | ServiceName::Watch | ServiceName::History => {
+                Ok(Status::unimplemented("").into_http())
+            }
             ServiceName::Lease => self.lease.clone().call(request).await,
             ServiceName::Cluster => self.cluster.clone().call(request).await,
             ServiceName::Maintenance => self.maintenance.clone().call(request).await,
@@ -406,6 +422,7 @@ impl Services {
             ServiceName::Lock => self.lock.clone().call(request).await,
             ServiceName::Election => self.election.clone().call(request).await,
             ServiceName::Health => self.health.clone().call(request).await,
+            ServiceName::Activity => self.activity.clone().call(request).await,
             ServiceName::Unknown => {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }

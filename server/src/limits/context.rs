@@ -4,6 +4,7 @@
 //! response. If it is dropped before the call has a status, the call counts as cancelled, as in etcd.
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
@@ -124,9 +125,10 @@ impl RequestContext {
         (self.method, self.arrived) = (Some(method), metrics.calls.handling.is_some().then(Instant::now));
     }
 
-    /// Records that the call passes a command to the core.
-    pub fn propose(&mut self) {
+    /// Records that the call passes a command to the core. Returns the address of the client.
+    pub fn propose(&mut self) -> Option<IpAddr> {
         self.has_proposed = true;
+        self.client.peer().map(|peer| peer.ip().to_canonical())
     }
 
     /// Counts sent messages and their bytes.

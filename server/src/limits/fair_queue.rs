@@ -169,7 +169,7 @@ impl FairQueue {
 }
 
 /// Returns up to two leading directories of a key, such as `/registry/pods/`.
-fn default_prefix(key: &[u8]) -> &[u8] {
+pub(super) fn default_prefix(key: &[u8]) -> &[u8] {
     let slash = memchr::memchr_iter(b'/', key).filter(|at| *at > 0).take(2).last();
     &key[..slash.map_or(0, |at| at + 1)]
 }

@@ -17,6 +17,7 @@ mod decoding;
 mod fair_queue;
 mod limit;
 mod memory;
+mod prefixes;
 mod report;
 mod shares;
 mod usage;
@@ -52,6 +53,8 @@ pub struct Budgets {
     responses: Arc<FairQueue>,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
+    /// Requests by key prefix.
+    pub prefixes: prefixes::PrefixCounters,
     /// The memory of the process.
     pub memory: Arc<MemoryMonitor>,
     /// Copies of the store for `Maintenance.Snapshot`.
@@ -77,6 +80,7 @@ impl Budgets {
             ),
             memory: MemoryMonitor::new(Arc::clone(&connections), config.release_memory),
             connections,
+            prefixes: prefixes::PrefixCounters::default(),
             copies: Copies::default(),
             whole_store: Arc::default(),
             auth_change: Mutex::default(),

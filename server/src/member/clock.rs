@@ -1,6 +1,6 @@
-//! The monotonic clock of the core.
+//! The clocks of the core.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use folkmoot_core::types::Instant64;
 use rustix::time::clock_gettime;
@@ -19,4 +19,9 @@ pub fn now() -> Instant64 {
 pub fn to_instant(at: Instant64) -> Instant {
     let ahead = at.since(now());
     Instant::now() + ahead.min(Duration::from_secs(3600))
+}
+
+/// Returns the time of day in milliseconds since 1970. It may jump.
+pub fn wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }

@@ -84,6 +84,7 @@ impl CoreThread {
             let mut rest = inputs.drain(..).peekable();
             loop {
                 let now = clock::now();
+                self.node.set_wall_clock(clock::wall_ms());
                 if now >= wakeup {
                     self.metrics.core.woke(now.since(wakeup), self.node.status().leader);
                     self.node.step(now, Input::Tick);

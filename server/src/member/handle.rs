@@ -390,11 +390,11 @@ impl NodeHandle {
             false => None,
         };
         // While authentication is disabled, commands have no caller, so that members of older versions can read them.
-        let command = match self.authenticator().is_enabled() {
+        let mut command = match self.authenticator().is_enabled() {
             true => command.by(caller.clone()),
             false => command,
         };
-        RequestContext::with(RequestContext::propose);
+        command.address = RequestContext::with(RequestContext::propose).flatten();
         let since = Instant::now();
         let _timer = CommitTimer::start(&self.shared.metrics, since);
         let counted = self.metrics.proposal(command.kind, since);

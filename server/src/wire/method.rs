@@ -35,6 +35,8 @@ pub enum ServiceName {
     Health,
     Lock,
     Election,
+    History,
+    Activity,
     Unknown,
 }
 
@@ -48,7 +50,7 @@ impl ServiceName {
 
     /// Returns whether a corrupt member still offers the service, so that an operator can diagnose and repair it.
     pub fn is_served_when_corrupt(self) -> bool {
-        matches!(self, Self::Maintenance | Self::Cluster | Self::Health)
+        matches!(self, Self::Maintenance | Self::Cluster | Self::Health | Self::Activity)
     }
 }
 
@@ -151,6 +153,9 @@ methods! {
     Leader Election Unary "/v3electionpb.Election/Leader" "election/leader";
     Observe Election ServerStream "/v3electionpb.Election/Observe" "election/observe";
     Resign Election Unary "/v3electionpb.Election/Resign" "election/resign";
+    Versions History Unary "/folkmootpb.History/Versions" "folkmoot/versions";
+    RevisionAt History Unary "/folkmootpb.History/RevisionAt" "folkmoot/revision-at";
+    Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
 }
 
 impl Method {
@@ -171,12 +176,15 @@ impl Method {
 
     /// Returns whether a learner accepts the method. The `KV` service further restricts ranges to serializable ones.
     pub fn is_served_by_learners(self) -> bool {
-        matches!(self, Self::Status | Self::Snapshot | Self::Range)
+        matches!(self, Self::Status | Self::Snapshot | Self::Range | Self::Top)
     }
 
     /// Returns whether the method's metrics are exported before its first call, as in etcd.
     pub fn is_always_listed(self) -> bool {
-        !matches!(self.service(), ServiceName::Lock | ServiceName::Election)
+        !matches!(
+            self.service(),
+            ServiceName::Lock | ServiceName::Election | ServiceName::History | ServiceName::Activity
+        )
     }
 }
 
