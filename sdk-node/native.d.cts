@@ -73,13 +73,26 @@ export declare class Client {
   registry(namespace: string, zone: string): Registry
   lock(name: string, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
   campaign(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
+  configs(cancel?: number | undefined | null): Promise<Array<string>>
+  locks(prefix: string, cancel?: number | undefined | null): Promise<Array<LockStatus>>
+  history(key: Buffer, limit: number, cancel?: number | undefined | null): Promise<Array<KeyVersion>>
+  top(endpoint: string, duration: number, cancel?: number | undefined | null): Promise<Activity>
 }
 
 export declare class Config {
   get(path: string, cancel?: number | undefined | null): Promise<Buffer | undefined | null>
   items(cancel?: number | undefined | null): Promise<Items>
-  publish(items: Array<Item>, basedOn?: bigint | undefined | null, cancel?: number | undefined | null): Promise<bigint>
+  publish(items: Array<Item>, options: PublishOptions, cancel?: number | undefined | null): Promise<bigint>
   open(options: ConfigOptions, check: (arg: CheckRequest) => void, cancel?: number | undefined | null): Promise<ConfigReader>
+  history(cancel?: number | undefined | null): Promise<Array<Release>>
+  diff(before: number | undefined | null, after: number | undefined | null, showSecrets: boolean, cancel?: number | undefined | null): Promise<Array<ItemChange>>
+  rollback(to: number | undefined | null, message: string, cancel?: number | undefined | null): Promise<Release>
+  promote(message: string, cancel?: number | undefined | null): Promise<Release>
+  abort(message: string, cancel?: number | undefined | null): Promise<Release>
+  setSchema(schema?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
+  schema(cancel?: number | undefined | null): Promise<string | undefined | null>
+  readers(cancel?: number | undefined | null): Promise<Array<ReaderStatus>>
+  waitForReaders(revision: bigint, timeout: number, rollbackOnReject: boolean, cancel?: number | undefined | null): Promise<Array<ReaderStatus>>
 }
 
 export declare class ConfigReader {
@@ -229,6 +242,11 @@ export interface AcquireIn {
   timeoutMs?: number
 }
 
+export interface Activity {
+  clients: Array<ClientActivity>
+  prefixes: Array<PrefixActivity>
+}
+
 export interface Alarm {
   memberId: bigint
   /** `no-space` or `corrupt`. */
@@ -255,6 +273,16 @@ export interface CheckRequest {
   number: number
   document: Document
   old?: Document
+}
+
+export interface ClientActivity {
+  address: string
+  user: string
+  calls: number
+  receivedBytes: number
+  sentBytes: number
+  connections: number
+  watches: number
 }
 
 export interface CompareIn {
@@ -284,6 +312,8 @@ export interface ConfigOptions {
   cacheDir?: string
   initialTimeoutMs?: number
   debounceMs?: number
+  id?: string
+  labels: Record<string, string>
 }
 
 export interface ConfigState {
@@ -395,6 +425,12 @@ export interface Item {
   value?: Buffer
 }
 
+export interface ItemChange {
+  path: string
+  before?: string
+  after?: string
+}
+
 export interface Items {
   items: Array<Item>
   revision: bigint
@@ -414,6 +450,15 @@ export interface KeyValue {
   modRevision: bigint
   version: bigint
   lease: bigint
+}
+
+export interface KeyVersion {
+  revision: bigint
+  value?: Buffer
+  lease: bigint
+  timeMs?: number
+  user: string
+  address: string
 }
 
 export interface Leader {
@@ -439,6 +484,13 @@ export interface LeaseTtl {
   grantedMs: number
   remainingMs: number
   keys: Array<Buffer>
+}
+
+export interface LockStatus {
+  name: string
+  holder: Contender
+  sinceMs?: number
+  waiters: Array<Contender>
 }
 
 export interface Member {
@@ -488,6 +540,22 @@ export interface Permission {
   rangeEnd: Buffer
 }
 
+export interface PrefixActivity {
+  prefix: string
+  reads: number
+  writes: number
+  writtenBytes: number
+}
+
+export interface PublishOptions {
+  basedOn?: bigint
+  message: string
+  replace: boolean
+  labels: Record<string, string>
+  percent?: number
+  keep?: number
+}
+
 export interface PutIn {
   key: Buffer
   value: Buffer
@@ -514,6 +582,15 @@ export interface PutsDone {
   errors: Array<string>
 }
 
+export interface ReaderStatus {
+  id: string
+  process: string
+  labels: Record<string, string>
+  release: number
+  state: 'current' | 'lagging' | 'rejected' | 'gone'
+  reason: string
+}
+
 export interface RegisterIn {
   service: string
   id: string
@@ -536,6 +613,17 @@ export interface RegistrationEvent {
   kind: string
   /** Number of the session, which grows with each new one; 0 in a conflict. */
   epoch: number
+}
+
+export interface Release {
+  number: number
+  kind: 'publish' | 'rollback' | 'rollout' | 'promote' | 'abort' | 'schema' | 'outside'
+  target: string
+  timeMs?: number
+  author: string
+  message: string
+  paths: Array<string>
+  revision: bigint
 }
 
 export interface ServiceEvent {

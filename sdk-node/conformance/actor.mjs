@@ -151,6 +151,7 @@ const opens = {
   'config.open': async (args, signal) => {
     const reader = await client.config(text(args.namespace)).typed(settings, {
       extends: args.extends ?? [],
+      labels: args.attrs,
       initialTimeoutMs: (args.initial_timeout ?? 5) * 1000,
       cacheDir: args.cache ? folder : undefined,
       validate: args.validate
@@ -276,10 +277,24 @@ const operations = {
     return item === undefined ? null : `${item}`
   },
   'config.publish': async (args, signal) => {
-    const basedOn = args.based_on ?? undefined
-    const revision = await client.config(text(args.namespace)).publish(args.items ?? {}, { basedOn, signal })
+    const options = { basedOn: args.based_on ?? undefined, message: args.message, labels: args.attrs, signal }
+    const revision = await client.config(text(args.namespace)).publish(args.items ?? {}, options)
     return { revision: Number(revision) }
   },
+  'config.history': async (args) => (await client.config(args.namespace).history()).map(release),
+  'config.diff': (args) => client.config(args.namespace).diff(),
+  'config.rollback': (args) => client.config(args.namespace).rollback({ to: args.to }).then(release),
+  'config.promote': (args) => client.config(args.namespace).promote().then(release),
+  'config.abort': (args) => client.config(args.namespace).abort().then(release),
+  'config.set_schema': async (args) => {
+    await client.config(args.namespace).setSchema(args.value)
+    return client.config(args.namespace).schema()
+  },
+  'config.readers': (args) => client.config(args.namespace).readers(),
+  'config.wait': (args) =>
+    client.config(args.namespace).waitForReaders(args.revision, 60_000, { rollbackOnReject: true }),
+  'client.configs': () => client.configs(),
+  'client.locks': async () => (await client.locks()).map(lock),
   'config.current': async (args) => opened(args, 'config').reader.current,
   'stream.next': async (args, signal) => {
     const it = opened(args, 'stream', 'registration', 'config')
@@ -288,6 +303,9 @@ const operations = {
   },
   'stream.close': async (args) => taken(args, 'stream', 'registration', 'config').close() ?? {},
 }
+
+const release = (one) => ({ ...one, revision: Number(one.revision) })
+const lock = ({ name, holder, waiters }) => ({ name, owner: `${holder.owner}`, waiters: waiters.length })
 
 const running = new Map()
 

@@ -147,6 +147,10 @@ pub fn bytes(buffer: &Buffer) -> folkmoot_bridge::Bytes {
     folkmoot_bridge::Bytes::copy_from_slice(buffer)
 }
 
+pub fn each<T, O: From<T>>(list: Vec<T>) -> Vec<O> {
+    list.into_iter().map(O::from).collect()
+}
+
 pub fn buffer(bytes: &folkmoot_bridge::Bytes) -> Buffer {
     Buffer::from(bytes.to_vec())
 }

@@ -1,5 +1,6 @@
 //! Typed configuration. TypeScript builds the typed value from a JSON document, and stores it under the document's id.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use folkmoot_bridge as bridge;
@@ -147,10 +148,22 @@ pub struct ConfigOptions {
     pub cache_dir: Option<String>,
     pub initial_timeout_ms: Option<f64>,
     pub debounce_ms: Option<f64>,
+    pub id: Option<String>,
+    pub labels: BTreeMap<String, String>,
+}
+
+#[napi(object)]
+pub struct PublishOptions {
+    pub based_on: Option<BigInt>,
+    pub message: String,
+    pub replace: bool,
+    pub labels: BTreeMap<String, String>,
+    pub percent: Option<i64>,
+    pub keep: Option<i64>,
 }
 
 #[napi]
-pub struct Config(bridge::Config);
+pub struct Config(pub(crate) bridge::Config);
 
 #[napi]
 impl Client {
@@ -188,13 +201,15 @@ impl Config {
         &self,
         env: &'e Env,
         items: Vec<Item>,
-        based_on: Option<BigInt>,
+        options: PublishOptions,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, BigInt>> {
         let items = items.into_iter().map(|item| (item.path, item.value.as_ref().map(bytes))).collect();
+        let PublishOptions { based_on, message, replace, labels, percent, keep } = options;
         let based_on = based_on.as_ref().map(signed).transpose()?;
+        let options = bridge::PublishOptions { based_on, message, replace, labels, percent, keep };
         let config = self.0.clone();
-        call(env, cancel, async move { config.publish(items, based_on).await }, BigInt::from)
+        call(env, cancel, async move { config.publish(items, options).await }, BigInt::from)
     }
 
     #[napi]
@@ -210,6 +225,8 @@ impl Config {
             cache_dir: options.cache_dir.map(Into::into),
             initial_timeout: maybe_millis(options.initial_timeout_ms)?,
             debounce: maybe_millis(options.debounce_ms)?,
+            id: options.id,
+            labels: options.labels,
         };
         let check: Arc<dyn bridge::ConfigCheck> = Arc::new(Check(weak(&check)?));
         let config = self.0.clone();

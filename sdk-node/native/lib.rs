@@ -22,6 +22,7 @@ mod kv;
 mod puts;
 mod registry;
 mod session;
+mod status;
 mod stream;
 
 pub use call::{cancel_drop, cancel_fire, cancel_new, on_warning};

@@ -5,7 +5,7 @@ use napi::bindgen_prelude::*;
 use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
 
-use super::call::{buffer, bytes, call, fail, in_millis, maybe_millis, millis, text, weak};
+use super::call::{buffer, bytes, call, each, fail, in_millis, maybe_millis, millis, text, weak};
 use super::client::Client;
 use super::kv::{Token, TxnIn, TxnOut};
 use super::stream::stream;
@@ -98,6 +98,17 @@ pub struct Contender {
     pub revision: BigInt,
 }
 
+impl From<bridge::Contender> for Contender {
+    fn from(one: bridge::Contender) -> Self {
+        Self {
+            key: buffer(&one.key),
+            owner: buffer(&one.owner),
+            lease: one.lease.into(),
+            revision: one.revision.into(),
+        }
+    }
+}
+
 #[napi]
 pub struct Mutex(bridge::Mutex);
 
@@ -127,17 +138,8 @@ impl Mutex {
         env: &'e Env,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Vec<Contender>>> {
-        fn contenders(found: Vec<bridge::Contender>) -> Vec<Contender> {
-            let contender = |one: bridge::Contender| Contender {
-                key: buffer(&one.key),
-                owner: buffer(&one.owner),
-                lease: one.lease.into(),
-                revision: one.revision.into(),
-            };
-            found.into_iter().map(contender).collect()
-        }
         let mutex = self.0.clone();
-        call(env, cancel, async move { mutex.contenders().await }, contenders)
+        call(env, cancel, async move { mutex.contenders().await }, each)
     }
 }
 

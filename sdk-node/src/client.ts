@@ -13,6 +13,7 @@ import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
 import { put as plainPut } from './puts.js'
 import { Registry } from './registry.js'
 import { Session } from './session.js'
+import type { Activity, KeyVersion, LockStatus } from './status.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
 
 /**
@@ -307,6 +308,33 @@ export class Client implements AsyncDisposable {
     const won = () =>
       call(options, (cancel) => this.#native.campaign(check.text('name', name), given, cancel))
     return untilDone(async () => new Leadership(keep(await won())), work, options?.signal)
+  }
+  /** Returns the names of the configuration namespaces. */
+  async configs(options?: CallOptions): Promise<string[]> {
+    return call(options, (cancel) => this.#native.configs(cancel))
+  }
+  /** Returns the held locks and the elections whose names begin with `prefix`. */
+  async locks(options?: CallOptions & { prefix?: string | undefined }): Promise<LockStatus[]> {
+    check.known('options of locks', options, ['prefix', 'signal'])
+    const checked = check.text('prefix', options?.prefix ?? '')
+    return call(options, (cancel) => this.#native.locks(checked, cancel))
+  }
+  /**
+   * Returns the versions of a key with time and author, newest first. A `limit` of 0 means all. Not available
+   * on etcd.
+   */
+  async history(key: Bytes, options?: CallOptions & { limit?: number | undefined }): Promise<KeyVersion[]> {
+    check.known('options of history', options, ['limit', 'signal'])
+    const args = [check.bytes('key', key), check.whole('limit', options?.limit ?? 0, 0, 2 ** 32 - 1)] as const
+    return call(options, (cancel) => this.#native.history(...args, cancel))
+  }
+  /**
+   * Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role `root`. Not
+   * available on etcd.
+   */
+  async top(endpoint: string, durationMs: number, options?: CallOptions): Promise<Activity> {
+    const args = [check.text('endpoint', endpoint), check.millis('durationMs', durationMs)] as const
+    return call(options, (cancel) => this.#native.top(...args, cancel))
   }
   /** Returns the leader of the election with this name. */
   async leader(name: string, options?: CallOptions): Promise<Leader | undefined> {

@@ -6,6 +6,7 @@ import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
 import { parseJson } from './json.js'
+import type { ItemChange, ReaderStatus, Release } from './status.js'
 import { Stream, type StreamOptions } from './stream.js'
 
 /**
@@ -24,6 +25,10 @@ export interface ConfigOptions<T> extends CallOptions {
   initialTimeoutMs?: number | undefined
   /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
   debounceMs?: number | undefined
+  /** Id in reports and in rollouts to a percentage; `FOLKMOOT_READER_ID` or the host name by default. */
+  id?: string | undefined
+  /** Labels by which a rollout can select this reader. */
+  labels?: Record<string, string> | undefined
   /** Validates a new configuration, and throws or returns `false` to reject it. Its timeout is 5 s. */
   validate?: ((old: T | undefined, candidate: T) => unknown) | undefined
 }
@@ -78,6 +83,42 @@ function itemOf(path: string, value: unknown): Buffer {
   return Buffer.from(JSON.stringify(value, exact))
 }
 
+function labelsOf(labels: unknown = {}): Record<string, string> {
+  const pairs = Object.entries(check.record('labels', labels))
+  return Object.fromEntries(pairs.map(([name, value]) => [name, check.text(`labels.${name}`, value)]))
+}
+
+/** A model of the Standard JSON Schema interface, which zod implements. */
+interface Model {
+  '~standard'?: { jsonSchema?: { input(options: { target: string }): object } }
+}
+
+function schemaText(schema: unknown): string | undefined {
+  if (schema === null || typeof schema === 'string') return schema ?? undefined
+  if (kind(schema) === 'Object' && !Object.keys(schema as object).includes('~standard'))
+    return JSON.stringify(schema)
+  const converter = (schema as Model | undefined)?.['~standard']?.jsonSchema
+  // The input of a model may omit the fields that have defaults.
+  if (converter) return JSON.stringify(converter.input({ target: 'draft-2020-12' }))
+  throw new TypeError(`schema must be JSON Schema, or a model of zod 4.2 or newer; got ${kind(schema)}`)
+}
+
+/** Options of a publication. */
+export interface PublishOptions extends CallOptions {
+  /** Revision of `items()` after which no item may have changed. */
+  basedOn?: Int64 | undefined
+  /** Description of the release in the history. */
+  message?: string | undefined
+  /** Removes all other items. */
+  replace?: boolean | undefined
+  /** Publishes only to the readers with these labels, until `promote` or `abort`. */
+  labels?: Record<string, string> | undefined
+  /** Publishes only to this percentage of the readers, until `promote` or `abort`. */
+  percent?: number | undefined
+  /** Number of releases that the namespace keeps from now on; 100 at first. */
+  keep?: number | undefined
+}
+
 /** A configuration item, as stored. */
 export interface ConfigItem {
   path: string
@@ -104,28 +145,118 @@ export class Config {
     return { items: items.map(({ path, value }) => ({ path, value: value ?? Buffer.alloc(0) })), revision }
   }
   /** Sets one item, and returns the revision. */
-  set(
-    path: string,
-    value: ItemValue,
-    options?: CallOptions & { basedOn?: Int64 | undefined },
-  ): Promise<bigint> {
+  set(path: string, value: ItemValue, options?: PublishOptions): Promise<bigint> {
     return this.publish({ [check.text('path', path)]: itemOf(path, value) }, options)
   }
   /**
    * Changes several items in one transaction, and returns the revision. `null` deletes an item. Rejects with
    * `CONFLICT` if one of the items was changed after the revision `basedOn`.
    */
-  async publish(
-    items: Record<string, ItemValue | null>,
-    options?: CallOptions & { basedOn?: Int64 | undefined },
-  ): Promise<bigint> {
-    check.known('options of publish', options, ['basedOn', 'signal'])
+  async publish(items: Record<string, ItemValue | null>, options?: PublishOptions): Promise<bigint> {
+    check.known('options of publish', options, [
+      'basedOn',
+      'message',
+      'replace',
+      'labels',
+      'percent',
+      'keep',
+      'signal',
+    ])
     const changes = Object.entries(check.record('items', items)).map(([path, value]) => ({
       path,
       value: value === null ? undefined : itemOf(path, value),
     }))
-    const basedOn = check.maybe(options?.basedOn, (revision) => check.int64('basedOn', revision))
-    return call(options, (cancel) => this.#native.publish(changes, basedOn, cancel))
+    const settings: native.PublishOptions = {
+      basedOn: check.maybe(options?.basedOn, (revision) => check.int64('basedOn', revision)),
+      message: check.text('message', options?.message ?? ''),
+      replace: check.truth('replace', options?.replace ?? false),
+      labels: labelsOf(options?.labels),
+      percent: check.maybe(options?.percent, (percent) => check.whole('percent', percent, 1, 100)),
+      keep: check.maybe(options?.keep, (keep) => check.whole('keep', keep, 2, 1000)),
+    }
+    return call(options, (cancel) => this.#native.publish(changes, settings, cancel))
+  }
+  /** Returns the kept releases, newest first. */
+  async history(options?: CallOptions): Promise<Release[]> {
+    return call(options, (cancel) => this.#native.history(cancel))
+  }
+  /**
+   * Returns the items that differ between two releases. By default, these are the changes of the newest one,
+   * without secrets.
+   */
+  async diff(
+    options?: CallOptions & {
+      before?: number | undefined
+      after?: number | undefined
+      showSecrets?: boolean | undefined
+    },
+  ): Promise<ItemChange[]> {
+    check.known('options of diff', options, ['before', 'after', 'showSecrets', 'signal'])
+    const args = [
+      check.maybe(options?.before, (number) => check.whole('before', number, 0, 2 ** 32)),
+      check.maybe(options?.after, (number) => check.whole('after', number, 0, 2 ** 32)),
+      check.truth('showSecrets', options?.showSecrets ?? false),
+    ] as const
+    return call(options, (cancel) => this.#native.diff(...args, cancel))
+  }
+  /**
+   * Publishes the items of the release `to` again. By default, this aborts the rollout, or else takes the
+   * last change back.
+   */
+  async rollback(
+    options?: CallOptions & { to?: number | undefined; message?: string | undefined },
+  ): Promise<Release> {
+    check.known('options of rollback', options, ['to', 'message', 'signal'])
+    const args = [
+      check.maybe(options?.to, (number) => check.whole('to', number, 0, 2 ** 32)),
+      check.text('message', options?.message ?? ''),
+    ] as const
+    return call(options, (cancel) => this.#native.rollback(...args, cancel))
+  }
+  /** Publishes the values of the rollout to all readers. */
+  async promote(options?: CallOptions & { message?: string | undefined }): Promise<Release> {
+    check.known('options of promote', options, ['message', 'signal'])
+    const checked = check.text('message', options?.message ?? '')
+    return call(options, (cancel) => this.#native.promote(checked, cancel))
+  }
+  /** Ends the rollout. Its readers return to the items of all others. */
+  async abort(options?: CallOptions & { message?: string | undefined }): Promise<Release> {
+    check.known('options of abort', options, ['message', 'signal'])
+    const checked = check.text('message', options?.message ?? '')
+    return call(options, (cancel) => this.#native.abort(checked, cancel))
+  }
+  /**
+   * Stores the JSON Schema that each publication must match. `null` removes it. Pass a model of zod 4.2 or
+   * newer, a plain object or JSON text.
+   */
+  async setSchema(schema: string | object | null, options?: CallOptions): Promise<void> {
+    const checked = schemaText(schema)
+    return call(options, (cancel) => this.#native.setSchema(checked, cancel))
+  }
+  /** Returns the text of the JSON Schema. */
+  async schema(options?: CallOptions): Promise<string | undefined> {
+    return (await call(options, (cancel) => this.#native.schema(cancel))) ?? undefined
+  }
+  /** Returns the readers that report, with the release that each one runs. */
+  async readers(options?: CallOptions): Promise<ReaderStatus[]> {
+    return call(options, (cancel) => this.#native.readers(cancel))
+  }
+  /**
+   * Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED`
+   * name the readers that refuse it or lag.
+   */
+  async waitForReaders(
+    revision: Int64,
+    timeoutMs: number,
+    options?: CallOptions & { rollbackOnReject?: boolean | undefined },
+  ): Promise<ReaderStatus[]> {
+    check.known('options of waitForReaders', options, ['rollbackOnReject', 'signal'])
+    const args = [
+      check.int64('revision', revision),
+      check.millis('timeoutMs', timeoutMs),
+      check.truth('rollbackOnReject', options?.rollbackOnReject ?? false),
+    ] as const
+    return call(options, (cancel) => this.#native.waitForReaders(...args, cancel))
   }
 
   /**
@@ -143,6 +274,8 @@ export class Config {
       'initialTimeoutMs',
       'debounceMs',
       'validate',
+      'id',
+      'labels',
       'signal',
     ])
     const values = new Values(parser)
@@ -155,6 +288,8 @@ export class Config {
         check.millis('initialTimeoutMs', time),
       ),
       debounceMs: check.maybe(options?.debounceMs, (time) => check.millis('debounceMs', time)),
+      id: check.maybe(options?.id, (id) => check.text('id', id)),
+      labels: labelsOf(options?.labels),
     }
     const onRequest = (request: native.CheckRequest) => void checkCandidate(request, values, validate)
     const reader = await call(options, (cancel) => this.#native.open(settings, onRequest, cancel))

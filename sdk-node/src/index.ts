@@ -23,6 +23,7 @@ export type {
   ConfigSource,
   ItemValue,
   Parser,
+  PublishOptions,
 } from './config.js'
 export { type Election, type Leader, type LeaderEvent, Leadership, type LeadOptions } from './election.js'
 export {
@@ -88,4 +89,16 @@ export type {
   ServiceEvent,
 } from './registry.js'
 export { Session, type SessionEvents, type SessionState } from './session.js'
+export type {
+  Activity,
+  ClientActivity,
+  ItemChange,
+  KeyVersion,
+  LockStatus,
+  PrefixActivity,
+  ReaderState,
+  ReaderStatus,
+  Release,
+  ReleaseKind,
+} from './status.js'
 export { Stream, type StreamOptions } from './stream.js'

@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { type Client, ConfigError, ConflictError } from 'folkmoot'
+import { z } from 'zod'
 import { ETCD, FOLKMOOT, Store } from './support.js'
 
 interface Gateway {
@@ -225,4 +226,15 @@ test('objects and tokens are published as JSON, or rejected', async () => {
   })) {
     await assert.rejects(config.publish({ [path]: value }), TypeError)
   }
+})
+
+test('a zod model is a schema, and the store records each version', async () => {
+  const config = client.config('zod')
+  await config.setSchema(
+    z.object({ rps: z.int().default(1), owner: z.email(), pin: z.string().meta({ secret: true }) }),
+  )
+  await assert.rejects(config.publish({ owner: 'ann', pin: '1' }), /path="owner"/)
+  await config.publish({ owner: 'ann@example.com', pin: '1234' })
+  assert.deepEqual((await config.diff())[1], { path: 'pin', after: '***' })
+  assert.equal((await client.history('config/zod/items/owner'))[0]?.address, '127.0.0.1')
 })

@@ -10,7 +10,7 @@ import asyncio
 import json
 import sys
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from show import (
@@ -165,6 +165,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
         config = await client.config(a.get("namespace", "")).typed(
             Settings,
             extends=a.get("extends", []),
+            labels=a.get("attrs"),
             initial_timeout=float(a.get("initial_timeout", 5)),
             cache_dir=actor.folder if a.get("cache") else None,
             validate=sensible if a.get("validate") else None,
@@ -311,7 +312,14 @@ async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
         return None if item is None else text(item)
     if op == "config.publish":
         config = client.config(a.get("namespace", ""))
-        return {"revision": await config.publish(a.get("items", {}), based_on=a.get("based_on"))}
+        return {
+            "revision": await config.publish(
+                a.get("items", {}),
+                based_on=a.get("based_on"),
+                message=a.get("message", ""),
+                labels=a.get("attrs"),
+            )
+        }
     if op == "config.current":
         return actor.opened(a, "config").it.current.shown()
     if op == "stream.next":
@@ -327,6 +335,30 @@ async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     raise Fault(f"there is no operation {op}")
 
 
+async def released(client: folkmoot.Client, op: str, a: Args) -> Any:
+    """Execute an operation on releases, or list the store's contents. Return ``None`` for all others."""
+    config = client.config(a.get("namespace") or "unused")
+    calls: dict[str, Callable[[], Awaitable[Any]]] = {
+        "config.history": config.history,
+        "config.diff": config.diff,
+        "config.rollback": lambda: config.rollback(a.get("to")),
+        "config.promote": config.promote,
+        "config.abort": config.abort,
+        "config.readers": config.readers,
+        "config.wait": lambda: config.wait_for_readers(a["revision"], 60, rollback_on_reject=True),
+        "client.configs": client.configs,
+    }
+    if op == "config.set_schema":
+        await config.set_schema(a["value"])
+        return await config.schema()
+    if op == "client.locks":
+        return [
+            {"name": one.name, "owner": text(one.holder.owner), "waiters": len(one.waiters)}
+            for one in await client.locks()
+        ]
+    return json.loads(json.dumps(await calls[op](), default=asdict)) if op in calls else None
+
+
 async def perform(actor: Actor, op: str, a: Args, save: str | None) -> Any:
     if op in ("hello", "bye"):
         return await (hello if op == "hello" else bye)(actor, a)
@@ -337,6 +369,8 @@ async def perform(actor: Actor, op: str, a: Args, save: str | None) -> Any:
         thing, result = opened
         actor.things[save or op] = thing
         return result
+    if (listed := await released(actor.client, op, a)) is not None:
+        return listed
     table: Callable[..., Awaitable[Any]] = found
     if op.startswith(("kv.", "lease.")):
         table = keyed

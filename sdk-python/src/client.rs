@@ -57,6 +57,10 @@ calls! { Client {
     compact(revision: i64, physical: bool);
     lock(name: String, options: AcquireTuple => acquire_options(options)?, caller: i64);
     campaign(name: String, options: AcquireTuple => acquire_options(options)?);
+    configs();
+    locks(prefix: String);
+    history(key: Vec<u8> => key.into(), limit: u32);
+    top(endpoint: String, seconds: f64 => duration(seconds)?);
     leader(name: String);
     observe(name: String);
     lease_grant(ttl: f64 => duration(ttl)?, id: Option<i64>);

@@ -1,5 +1,6 @@
 //! Typed configuration. Python code converts and validates the values.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use folkmoot_bridge as bridge;
@@ -7,11 +8,13 @@ use pyo3::prelude::*;
 
 use crate::callback::Callback;
 use crate::client::calls;
-use crate::convert::{ToPy as _, durations};
+use crate::convert::{ToPy as _, duration, durations};
 use crate::error::Raise as _;
 use crate::pending::{Pending, start};
 use crate::recipes::class;
 use crate::stream::Stream;
+
+type PublishTuple = (Option<i64>, String, bool, BTreeMap<String, String>, Option<i64>, Option<i64>);
 
 class! { Config ConfigReader }
 
@@ -56,16 +59,27 @@ impl Candidate {
 calls! { Config {
     get(path: String);
     items();
+    history();
+    diff(before: Option<i64>, after: Option<i64>, show_secrets: bool);
+    rollback(to: Option<i64>, message: String);
+    promote(message: String);
+    abort(message: String);
+    set_schema(schema: Option<String>);
+    schema();
+    readers();
+    wait_for_readers(revision: i64, seconds: f64 => duration(seconds)?, rollback_on_reject: bool);
 } and {
     fn publish(
         &self,
         py: Python<'_>,
         items: Vec<(String, Option<Vec<u8>>)>,
-        based_on: Option<i64>,
+        options: PublishTuple,
     ) -> PyResult<Pending> {
+        let (based_on, message, replace, labels, percent, keep) = options;
+        let options = bridge::PublishOptions { based_on, message, replace, labels, percent, keep };
         let items = items.into_iter().map(|(path, value)| (path, value.map(bridge::Bytes::from))).collect();
         let config = self.0.clone();
-        start(py, async move { config.publish(items, based_on).await })
+        start(py, async move { config.publish(items, options).await })
     }
 
     fn open(
@@ -74,14 +88,17 @@ calls! { Config {
         check: Py<PyAny>,
         extends: Vec<String>,
         cache_dir: Option<String>,
-        initial_timeout: Option<f64>,
-        debounce: Option<f64>,
+        times: (Option<f64>, Option<f64>),
+        identity: (Option<String>, BTreeMap<String, String>),
     ) -> PyResult<Pending> {
+        let ((initial_timeout, debounce), (id, labels)) = (times, identity);
         let options = bridge::ConfigOptions {
             extends,
             cache_dir: cache_dir.map(Into::into),
             initial_timeout: durations(initial_timeout)?,
             debounce: durations(debounce)?,
+            id,
+            labels,
         };
         let config = self.0.clone();
         start(py, async move { config.open(options, Some(Arc::new(Callback(check)))).await })

@@ -1,5 +1,6 @@
 //! Converts `folkmoot-bridge` records to tuples, and tuples to records. Python code creates the dataclasses.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folkmoot_bridge as bridge;
@@ -28,7 +29,7 @@ macro_rules! plain {
         })*
     };
 }
-plain! { bool i64 u64 u32 u16 f64 String }
+plain! { bool i64 u64 u32 u16 f64 String BTreeMap<String, String> }
 
 impl ToPy for () {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -105,7 +106,6 @@ record! {
         raft_applied_index, errors, is_learner
     }
     HashKv { header, hash, compact_revision }
-    Contender { key, owner, lease, revision }
     Leader { key, value, token, revision }
 }
 
@@ -149,12 +149,41 @@ fn frozen<const N: usize>(
 
 /// Converts a record to an object of this class in `folkmoot._types`, with these fields.
 macro_rules! object {
-    ($py:expr, $class:literal, $record:expr, { $($field:ident),* }) => {{
+    ($py:expr, $class:expr, $record:expr, { $($field:ident),* }) => {{
         static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         let (py, record) = ($py, $record);
         let class = CLASS.import(py, "folkmoot._types", $class)?;
         frozen(class, [$((intern!(py, stringify!($field)), record.$field.to_py(py)?)),*])
     }};
+}
+
+/// Converts records to the dataclasses of the same names, and enums to their names in lower case.
+macro_rules! dataclasses {
+    ($($enum:ident),*; $($type:ident $fields:tt)*) => {
+        $(impl ToPy for bridge::$enum {
+            fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+                format!("{self:?}").to_lowercase().to_py(py)
+            }
+        })*
+        $(impl ToPy for bridge::$type {
+            fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+                object!(py, stringify!($type), self, $fields)
+            }
+        })*
+    };
+}
+
+dataclasses! {
+    ReleaseKind, ReaderState;
+    Contender { key, owner, lease, revision }
+    Release { number, kind, target, time_ms, author, message, paths, revision }
+    ItemChange { path, before, after }
+    ReaderStatus { id, process, labels, release, state, reason }
+    KeyVersion { revision, value, lease, time_ms, user, address }
+    LockStatus { name, holder, since_ms, waiters }
+    ClientActivity { address, user, calls, received_bytes, sent_bytes, connections, watches }
+    PrefixActivity { prefix, reads, writes, written_bytes }
+    Activity { clients, prefixes }
 }
 
 /// The response to a put, which is converted directly to the public dataclass.

@@ -267,3 +267,24 @@ async def test_an_invalid_configuration_is_rejected_before_it_is_published(clien
     with pytest.raises(InvalidConfig) as caught:
         await config.typed(Settings)
     assert "odd.json" in caught.value.message
+
+
+async def test_cf_15_cf_16_a_pydantic_model_is_a_schema(client: Client) -> None:
+    class Shop(BaseModel):
+        limits: Limits | None = None
+        pin: SecretStr
+
+    config = client.config("pydantic")
+    await config.set_schema(Shop)
+    with pytest.raises(InvalidConfig, match='path="limits/rate"'):
+        await config.publish({"pin": "1234", "limits/rate": "many"})
+    await config.publish({"pin": "1234"})
+    assert await config.diff() == (folkmoot.ItemChange("pin", None, "***"),)
+
+
+async def test_time_author_and_activity_are_reported(folkmoot_server: Store) -> None:
+    async with Client(folkmoot_server.endpoint) as client:
+        await client.put("stamped", "v")
+        (version,) = await client.history("stamped")
+        assert (version.value, version.address) == (b"v", "127.0.0.1")
+        assert (await client.top(folkmoot_server.endpoint, 0)).clients[0].calls > 0

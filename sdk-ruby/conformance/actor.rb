@@ -27,6 +27,7 @@ module Show
     when Event then { event: one.kind, key: one.kv.key, value: one.kv.value, prev: one.prev }
     when FencingToken, Contender then { **one.to_h, token: one.revision }
     when Instance then { **one.to_h.slice(:id, :weight, :zone), addr: one.addr, health: one.health.upcase }
+    when Release then one.to_h
     when ConfigEvent then { **one.to_h, event: one.kind, code: one.error&.code }
     else one.to_h.transform_keys(kind: :event)
     end
@@ -89,7 +90,13 @@ class Actor
     when "balancer.instances" then handle.instances
     when "balancer.pick" then handle.pick(a[:key]).tap { _1.done(_1.instance.id != a[:failing]) }.instance
     when "config.get" then config(a).get(a[:path])
-    when "config.publish" then { revision: config(a).publish(a[:items] || {}, **a.slice(:based_on)) }
+    when "config.publish"
+      { revision: config(a).publish(a[:items] || {}, labels: a[:attrs] || {}, **a.slice(:based_on, :message)) }
+    when /config\.(history|diff|rollback|promote|abort|readers)/ then config(a).public_send($1, **a.slice(:to))
+    when "config.set_schema" then config(a).tap { _1.set_schema(a[:value]) }.schema
+    when "config.wait" then config(a).wait_for_readers(a[:revision], 60, rollback_on_reject: true)
+    when "client.configs" then @client.configs
+    when "client.locks" then @client.locks.map { { name: _1.name, owner: _1.holder.owner, waiters: _1.waiters.size } }
     when "config.current" then handle.current
     when "stream.next" then @streams.fetch(a[:handle]).pop.then { _1.is_a?(Symbol) ? { state: _1 } : _1 }
     else {}.tap { perform_without_result(op, a, save, handle) }
@@ -161,7 +168,8 @@ class Actor
 
   def open_config(a)
     validate = ->(_old, new) { raise "min is above max" if new[:limits][:min] > new[:limits][:max] } if a[:validate]
-    config(a).typed(SETTINGS, validate:, cache_dir: (@folder if a[:cache]), **a.slice(:extends, :initial_timeout))
+    config(a).typed(SETTINGS, validate:, cache_dir: (@folder if a[:cache]), labels: a[:attrs] || {},
+                              **a.slice(:extends, :initial_timeout))
   end
 
   # Puts a key, and returns when another client deletes it.

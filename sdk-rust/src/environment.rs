@@ -9,6 +9,33 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("FOLKMOOT_{name}")).ok().filter(|text| !text.is_empty())
 }
 
+/// Returns the name of this machine.
+#[doc(hidden)]
+pub fn host() -> String {
+    #[cfg(unix)]
+    let name = {
+        let mut name = [0u8; 256];
+        // SAFETY: the call writes at most the given length, which leaves the last zero.
+        unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
+        std::ffi::CStr::from_bytes_until_nul(&name).ok().map(|name| name.to_string_lossy().into_owned())
+    };
+    #[cfg(not(unix))]
+    let name = std::env::var("COMPUTERNAME").ok();
+    name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned())
+}
+
+/// Returns `host:pid`.
+pub(crate) fn process() -> String {
+    format!("{}:{}", host(), crate::runtime::pid())
+}
+
+/// Returns the author of a release. `user` is the login at the store.
+#[cfg(feature = "config")]
+pub(crate) fn author(user: Option<String>) -> String {
+    let user = user.or_else(|| ["USER", "USERNAME"].iter().find_map(|name| std::env::var(name).ok()));
+    variable("AUTHOR").unwrap_or_else(|| user.map_or_else(host, |user| format!("{user}@{}", host())))
+}
+
 pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>> {
     let is_required = matches!(
         variable("INSECURE_TRANSPORT").as_deref(),

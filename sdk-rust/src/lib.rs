@@ -36,6 +36,7 @@
 //! Keepalives, watches and other background work run on two threads owned by this crate. The crate's futures may be
 //! awaited on any async runtime, or without one.
 
+mod activity;
 mod auth;
 mod backoff;
 mod client;
@@ -45,6 +46,7 @@ mod environment;
 mod error;
 #[cfg(feature = "uniffi")]
 mod ffi_types;
+mod history;
 pub mod kv;
 mod lease;
 mod maintenance;
@@ -63,10 +65,12 @@ mod view;
 mod virtual_time;
 pub mod watch;
 
+pub use activity::{Activity, ClientActivity, PrefixActivity};
 pub use auth::{Access, Auth, Permission};
 pub use client::{Client, ClientBuilder};
 pub use cluster::Member;
 pub use error::{Error, ErrorKind, Result};
+pub use history::{KeyVersion, RevisionAt};
 pub use kv::{
     Compare, Delete, DeleteResponse, Event, EventKind, Get, GetResponse, Header, Is, KeyValue, Keys, Op,
     OpResponse, Order, Put, PutResponse, SortBy, Txn, TxnResponse,
@@ -76,13 +80,17 @@ pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
+pub use recipes::locks::LockStatus;
 pub use recipes::mutex::{Contender, Guard, Mutex};
 pub use runtime::private as runtime;
 pub use session::{LostReason, Session, SessionBuilder, SessionState};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
-pub use {recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView, view::ViewEvent};
+pub use {
+    environment::host, recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView,
+    view::ViewEvent,
+};
 
 #[cfg(feature = "uniffi")]
 uniffi::setup_scaffolding!("folkmoot_records");

@@ -83,7 +83,7 @@ pub struct HashKv {
 #[derive(Clone, Debug)]
 pub struct Messages(Client);
 
-fn index_of(connections: &Connections, endpoint: &str) -> Result<usize> {
+pub(crate) fn index_of(connections: &Connections, endpoint: &str) -> Result<usize> {
     let tls = connections.options.tls.is_some();
     let url = crate::transport::endpoint::normalize(endpoint, tls)?;
     connections
@@ -107,22 +107,6 @@ impl Messages {
         let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
         let rpc = |channel, request| async move { stub(channel).status(request).await };
         connections.unary(call, pb::StatusRequest {}, rpc).await
-    }
-
-    /// Returns a member's busiest clients as a JSON array, or `None` if the server is etcd, which does not track them.
-    pub async fn busiest_clients(&self, endpoint: &str) -> Result<Option<Bytes>> {
-        const CLIENTS: &str = "folkmoot-clients-bin";
-        let connections = self.connections()?;
-        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
-        let clients = &std::sync::OnceLock::new();
-        let rpc = |channel, mut request: tonic::Request<_>| async move {
-            request.metadata_mut().insert_bin(CLIENTS, tonic::metadata::MetadataValue::from_bytes(b"1"));
-            let response = stub(channel).status(request).await?;
-            clients.get_or_init(|| response.metadata().get_bin(CLIENTS)?.to_bytes().ok());
-            Ok(response)
-        };
-        connections.unary(call, pb::StatusRequest {}, rpc).await?;
-        Ok(clients.get().cloned().flatten())
     }
 
     /// See [`Client::alarms`] and [`Client::alarm_disarm`].

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Event, EventKind, Get, KeyValue, Keys};
+use crate::kv::{Event, EventKind, KeyValue, Keys};
 use crate::runtime;
 use crate::watch::{Delivery, Watcher};
 
@@ -89,7 +89,7 @@ impl Table {
 #[doc(hidden)]
 pub struct PrefixView {
     client: Client,
-    prefix: String,
+    keys: Keys,
     table: Table,
     revision: i64,
     watcher: Option<Watcher>,
@@ -100,9 +100,14 @@ pub struct PrefixView {
 impl PrefixView {
     /// Reads the prefix and starts to watch it.
     pub async fn open(client: &Client, prefix: impl Into<String>) -> Result<Self> {
+        Self::of_keys(client, Keys::prefix(prefix.into())).await
+    }
+
+    /// Reads any range and starts to watch it.
+    pub async fn of_keys(client: &Client, keys: Keys) -> Result<Self> {
         let mut view = Self {
             client: client.clone(),
-            prefix: prefix.into(),
+            keys,
             table: Table::default(),
             revision: 0,
             watcher: None,
@@ -123,13 +128,17 @@ impl PrefixView {
         self.stale
     }
 
+    pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
+        self.table.map.get(key)
+    }
+
     pub fn values(&self) -> impl Iterator<Item = &KeyValue> {
         self.table.map.values()
     }
 
     async fn snapshot(&mut self) -> Result<Change> {
-        let response = self.client.get(Get::prefix(&self.prefix)).await?;
-        let keys = Keys::prefix(&self.prefix);
+        let response = self.client.get(self.keys.clone()).await?;
+        let keys = self.keys.clone();
         let watcher = self.client.watch(keys).report_connection().open_at(response.header.revision + 1)?;
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);

@@ -55,8 +55,18 @@ arguments:
     balancer.instances: {handle: name!}
     balancer.pick: {handle: name!, times: integer, key: text, failing: text}
     config.get: {namespace: text!, path: text!}
-    config.publish: {namespace: text!, items: items!, based_on: saved_integer}
-    config.open: {namespace: text!, extends: texts, validate: flag, cache: flag, initial_timeout: seconds}
+    config.publish: {namespace: text!, items: items!, based_on: saved_integer, message: text, attrs: attrs}
+    config.history: {namespace: text!}
+    config.diff: {namespace: text!}
+    config.rollback: {namespace: text!, to: integer}
+    config.promote: {namespace: text!}
+    config.abort: {namespace: text!}
+    config.set_schema: {namespace: text!, value: text!}
+    config.readers: {namespace: text!}
+    config.wait: {namespace: text!, revision: saved_integer!}
+    client.configs: {}
+    client.locks: {}
+    config.open: {namespace: text!, extends: texts, validate: flag, cache: flag, initial_timeout: seconds, attrs: attrs}
     config.current: {handle: name!}
     client.lock: {name: text!, timeout: seconds}
     client.with_lock: {name: text!, key: text!, nested: flag}

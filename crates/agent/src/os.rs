@@ -1,6 +1,5 @@
 //! Interfaces of the operating system.
 
-use std::ffi::CStr;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
@@ -8,13 +7,6 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-
-pub fn host_name() -> String {
-    let mut name = [0u8; 256];
-    // SAFETY: the call writes at most the given length, which leaves the last zero in place.
-    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
-    CStr::from_bytes_until_nul(&name).unwrap_or_default().to_string_lossy().into_owned()
-}
 
 /// Returns the address from which this host would reach `target`. Sends no packet.
 fn source_address(target: IpAddr) -> Option<IpAddr> {

@@ -69,6 +69,30 @@ impl Client {
         ffi_future(async { Ok(client.lease_keep_alive_once(id).await?) }).await
     }
 
+    /// See [`sdk::Client::configs`].
+    pub async fn configs(&self) -> Result<Vec<String>, BridgeError> {
+        let client = self.sdk()?;
+        ffi_future(async { Ok(client.configs().await?) }).await
+    }
+
+    /// See [`sdk::Client::locks`].
+    pub async fn locks(&self, prefix: String) -> Result<Vec<sdk::LockStatus>, BridgeError> {
+        let client = self.sdk()?;
+        ffi_future(async { Ok(client.locks(&prefix).await?) }).await
+    }
+
+    /// See [`sdk::Client::history`].
+    pub async fn history(&self, key: Bytes, limit: u32) -> Result<Vec<sdk::KeyVersion>, BridgeError> {
+        let client = self.sdk()?;
+        ffi_future(async { Ok(client.history(key, limit).await?) }).await
+    }
+
+    /// See [`sdk::Client::top`].
+    pub async fn top(&self, endpoint: String, duration: Duration) -> Result<sdk::Activity, BridgeError> {
+        let client = self.sdk()?;
+        ffi_future(async { Ok(client.top(&endpoint, duration).await?) }).await
+    }
+
     /// Returns the ids of all leases.
     pub async fn leases(&self) -> Result<Vec<i64>, BridgeError> {
         let client = self.sdk()?;

@@ -277,23 +277,84 @@ impl Config {
     pub async fn publish(
         &self,
         items: Vec<(String, Option<Bytes>)>,
-        based_on: Option<i64>,
+        options: recipe::PublishOptions,
     ) -> Result<i64, BridgeError> {
         let config = self.sdk()?;
         ffi_future(async {
-            let mut publish = config.publish();
+            let mut publish = config.publish().options(options);
             for (path, value) in items {
                 publish = match value {
                     Some(value) => publish.set(path, value),
                     None => publish.remove(path),
                 };
             }
-            if let Some(revision) = based_on {
-                publish = publish.based_on(revision);
-            }
             Ok(publish.commit().await?)
         })
         .await
+    }
+
+    /// See [`recipe::Config::history`].
+    pub async fn history(&self) -> Result<Vec<recipe::Release>, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.history().await?) }).await
+    }
+
+    /// See [`recipe::Config::diff`].
+    pub async fn diff(
+        &self,
+        before: Option<i64>,
+        after: Option<i64>,
+        show_secrets: bool,
+    ) -> Result<Vec<recipe::ItemChange>, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.diff(before, after, show_secrets).await?) }).await
+    }
+
+    /// See [`recipe::Config::rollback`].
+    pub async fn rollback(&self, to: Option<i64>, message: String) -> Result<recipe::Release, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.rollback(to, &message).await?) }).await
+    }
+
+    /// See [`recipe::Config::promote`].
+    pub async fn promote(&self, message: String) -> Result<recipe::Release, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.promote(&message).await?) }).await
+    }
+
+    /// See [`recipe::Config::abort`].
+    pub async fn abort(&self, message: String) -> Result<recipe::Release, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.abort(&message).await?) }).await
+    }
+
+    /// See [`recipe::Config::set_schema`].
+    pub async fn set_schema(&self, schema: Option<String>) -> Result<(), BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.set_schema(schema.as_deref()).await?) }).await
+    }
+
+    /// See [`recipe::Config::schema`].
+    pub async fn schema(&self) -> Result<Option<String>, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.schema().await?) }).await
+    }
+
+    /// See [`recipe::Config::readers`].
+    pub async fn readers(&self) -> Result<Vec<recipe::ReaderStatus>, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.readers().await?) }).await
+    }
+
+    /// See [`recipe::Config::wait_for_readers`].
+    pub async fn wait_for_readers(
+        &self,
+        revision: i64,
+        timeout: Duration,
+        rollback_on_reject: bool,
+    ) -> Result<Vec<recipe::ReaderStatus>, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async { Ok(config.wait_for_readers(revision, timeout, rollback_on_reject).await?) }).await
     }
 
     /// Reads the configuration, and starts to follow it. Without a check, every configuration that can be parsed is

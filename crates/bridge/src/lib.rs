@@ -81,7 +81,10 @@ pub use election::{Election, LeaderStream};
 pub use error::BridgeError;
 pub use ffi_guard::{detached, runtime};
 pub use folkmoot_client::kv::{GetOptions, PutOptions};
-pub use folkmoot_client::recipes::config::{ConfigOptions, Source as ConfigSource};
+pub use folkmoot_client::recipes::config::{
+    ConfigOptions, ItemChange, PublishOptions, ReaderState, ReaderStatus, Release, ReleaseKind,
+    Source as ConfigSource,
+};
 pub use folkmoot_client::recipes::mutex::MutexOptions;
 pub use folkmoot_client::recipes::registry::{
     Filter, Health, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
@@ -89,10 +92,11 @@ pub use folkmoot_client::recipes::registry::{
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
 pub use folkmoot_client::{
-    Access, AcquireOptions, Alarm, AlarmKind, Compare, Contender, Delete, DeleteResponse, Event, EventKind,
-    FencingToken, Get, GetResponse, HashKv, Header, Is, KeyValue, Keys, Leader, LeaderEvent, Lease, LeaseTtl,
-    LostReason, Member, MemberStatus, Op, OpResponse, Permission, Put, PutResponse, SessionState, SortBy,
-    Txn, TxnResponse, WatchBatch,
+    Access, AcquireOptions, Activity, Alarm, AlarmKind, ClientActivity, Compare, Contender, Delete,
+    DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, KeyValue,
+    KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockStatus, LostReason, Member, MemberStatus, Op,
+    OpResponse, Permission, PrefixActivity, Put, PutResponse, SessionState, SortBy, Txn, TxnResponse,
+    WatchBatch,
 };
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};

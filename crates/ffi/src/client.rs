@@ -152,6 +152,22 @@ impl NativeClient {
         start_call!(call, self.0 => campaign(name, options));
     }
 
+    pub fn configs(&self, call: i64) {
+        start_call!(call, self.0 => configs());
+    }
+
+    pub fn locks(&self, call: i64, prefix: String) {
+        start_call!(call, self.0 => locks(prefix));
+    }
+
+    pub fn history(&self, call: i64, key: Bytes, limit: i64) {
+        start_call!(call, self.0 => history(key, limit.try_into().unwrap_or(u32::MAX)));
+    }
+
+    pub fn top(&self, call: i64, endpoint: String, duration: Duration) {
+        start_call!(call, self.0 => top(endpoint, duration));
+    }
+
     pub fn leader(&self, call: i64, name: String) {
         start_call!(call, self.0 => leader(name));
     }

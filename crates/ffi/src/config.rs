@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use folkmoot_bridge::{self as bridge, Bytes};
 
@@ -110,8 +111,44 @@ impl NativeConfig {
         start_call!(call, self.0 => items());
     }
 
-    pub fn publish(&self, call: i64, items: HashMap<String, Option<Bytes>>, based_on: Option<i64>) {
-        start_call!(call, self.0 => publish(items.into_iter().collect(), based_on));
+    pub fn publish(&self, call: i64, items: HashMap<String, Option<Bytes>>, options: bridge::PublishOptions) {
+        start_call!(call, self.0 => publish(items.into_iter().collect(), options));
+    }
+
+    pub fn history(&self, call: i64) {
+        start_call!(call, self.0 => history());
+    }
+
+    pub fn diff(&self, call: i64, before: Option<i64>, after: Option<i64>, show_secrets: bool) {
+        start_call!(call, self.0 => diff(before, after, show_secrets));
+    }
+
+    pub fn rollback(&self, call: i64, to: Option<i64>, message: String) {
+        start_call!(call, self.0 => rollback(to, message));
+    }
+
+    pub fn promote(&self, call: i64, message: String) {
+        start_call!(call, self.0 => promote(message));
+    }
+
+    pub fn abort(&self, call: i64, message: String) {
+        start_call!(call, self.0 => abort(message));
+    }
+
+    pub fn set_schema(&self, call: i64, schema: Option<String>) {
+        start_call!(call, self.0 => set_schema(schema));
+    }
+
+    pub fn schema(&self, call: i64) {
+        start_call!(call, self.0 => schema());
+    }
+
+    pub fn readers(&self, call: i64) {
+        start_call!(call, self.0 => readers());
+    }
+
+    pub fn wait_for_readers(&self, call: i64, revision: i64, timeout: Duration, rollback_on_reject: bool) {
+        start_call!(call, self.0 => wait_for_readers(revision, timeout, rollback_on_reject));
     }
 
     /// `check` is the id of a callback, which receives `Reply::CheckConfig`.

@@ -72,6 +72,14 @@ replies! {
         Alarms: Vec<bridge::Alarm>,
         Hashed: bridge::HashKv,
         Permissions: Vec<bridge::Permission>,
+        Schema: String,
+        Released: bridge::Release,
+        Releases: Vec<bridge::Release>,
+        ItemChanges: Vec<bridge::ItemChange>,
+        Readers: Vec<bridge::ReaderStatus>,
+        Versions: Vec<bridge::KeyVersion>,
+        Locks: Vec<bridge::LockStatus>,
+        Measured: bridge::Activity,
     }
     objects {
         Session: NativeSession = Session,

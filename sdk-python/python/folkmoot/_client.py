@@ -19,14 +19,17 @@ from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
 from ._txn import Txn
 from ._types import (
+    Activity,
     Alarm,
     DeleteResult,
     HashKv,
     Header,
     KeyValue,
+    KeyVersion,
     Leader,
     Lease,
     LeaseTtl,
+    LockStatus,
     Member,
     MemberStatus,
     Permission,
@@ -297,6 +300,30 @@ class Client(ClientBase):
     def config(self, namespace: str) -> Config:
         """Return the configuration of a namespace."""
         return Config(self._native.config(enc.text(namespace, "namespace")), namespace)
+
+    async def configs(self) -> tuple[str, ...]:
+        """Return the names of the configuration namespaces."""
+        return await settle(self._native.configs())
+
+    async def locks(self, prefix: str = "") -> tuple[LockStatus, ...]:
+        """Return the held locks and the elections whose names begin with ``prefix``."""
+        return await settle(self._native.locks(enc.text(prefix, "prefix", empty=True)))
+
+    async def history(self, key: Text, *, limit: int = 0) -> tuple[KeyVersion, ...]:
+        """Return the versions of a key with time and author, newest first.
+
+        A ``limit`` of 0 means all. Not available on etcd.
+        """
+        return await settle(self._native.history(enc.key(key), enc.integer(limit, "limit", 0, 2**32 - 1)))
+
+    async def top(self, endpoint: str, duration: float) -> Activity:
+        """Measure the busiest clients and prefixes of one endpoint, for up to a minute.
+
+        Needs the role ``root``. Not available on etcd.
+        """
+        return await settle(
+            self._native.top(enc.text(endpoint, "endpoint"), enc.seconds(duration, "duration"))
+        )
 
     async def lease_grant(self, ttl: float, *, id: int | None = None) -> Lease:  # noqa: A002
         """Grant a lease with this TTL in seconds. It is not renewed automatically; use a session for that."""

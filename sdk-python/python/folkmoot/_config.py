@@ -11,12 +11,21 @@ from typing import Any, Generic, TypeVar, Union, cast
 from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
-from ._call import Call, run, same
+from ._call import Call, run, same, settle
 from ._requests import publication
 from ._scope import Acquire, Held, MaybeAwaitable, callback_loop
 from ._stream import Stream
-from ._typed import READERS, checker
-from ._types import ConfigChange, ConfigHeard, ConfigItems, ConfigRejected, ConfigSource
+from ._typed import READERS, checker, schema_text
+from ._types import (
+    ConfigChange,
+    ConfigHeard,
+    ConfigItems,
+    ConfigRejected,
+    ConfigSource,
+    ItemChange,
+    ReaderStatus,
+    Release,
+)
 
 T = TypeVar("T")
 
@@ -134,16 +143,103 @@ class Config:
         """Delete one item, and return the revision."""
         return await self.publish({path: None})
 
-    async def publish(self, changes: Mapping[str, object], *, based_on: int | None = None) -> int:
+    async def publish(
+        self,
+        changes: Mapping[str, object],
+        *,
+        based_on: int | None = None,
+        message: str = "",
+        replace: bool = False,
+        labels: Mapping[str, str] | None = None,
+        percent: int | None = None,
+        keep: int | None = None,
+    ) -> int:
         """Change several items in one transaction, and return the revision. ``None`` deletes an item.
 
         A text that does not parse is rejected. Numbers and booleans are written as JSON. So are dictionaries,
         lists, dataclasses and pydantic models, whose path must end with ``.json``.
 
         Pass the revision of ``items()`` as ``based_on`` to get ``Conflict`` if an item was changed after it.
+
+        The change is one release, which ``message`` describes. ``replace`` removes all other items.
+        ``labels`` and ``percent`` limit it to some readers, until ``promote`` or ``abort``. ``keep`` sets how
+        many releases the namespace keeps.
         """
-        revision = None if based_on is None else enc.count(based_on, "based_on")
-        return await run(Call(self._native.publish(publication(changes), revision), same))
+        options = (
+            enc.optional_count(based_on, "based_on"),
+            enc.text(message, "message", empty=True),
+            enc.flag(replace, "replace"),
+            enc.labels(labels),
+            enc.optional_count(percent, "percent"),
+            enc.optional_count(keep, "keep"),
+        )
+        return await run(Call(self._native.publish(publication(changes), options), same))
+
+    async def history(self) -> tuple[Release, ...]:
+        """Return the kept releases, newest first."""
+        return await settle(self._native.history())
+
+    async def diff(
+        self, before: int | None = None, after: int | None = None, *, show_secrets: bool = False
+    ) -> tuple[ItemChange, ...]:
+        """Return the items that differ between two releases.
+
+        By default, these are the changes of the newest one, without secrets.
+        """
+        return await settle(
+            self._native.diff(
+                enc.optional_count(before, "before"),
+                enc.optional_count(after, "after"),
+                enc.flag(show_secrets, "show_secrets"),
+            )
+        )
+
+    async def rollback(self, to: int | None = None, *, message: str = "") -> Release:
+        """Publish the items of the release ``to`` again.
+
+        By default, this aborts the rollout, or else takes the last change back.
+        """
+        return await settle(
+            self._native.rollback(enc.optional_count(to, "to"), enc.text(message, "message", empty=True))
+        )
+
+    async def promote(self, *, message: str = "") -> Release:
+        """Publish the values of the rollout to all readers."""
+        return await settle(self._native.promote(enc.text(message, "message", empty=True)))
+
+    async def abort(self, *, message: str = "") -> Release:
+        """End the rollout. Its readers return to the items of all others."""
+        return await settle(self._native.abort(enc.text(message, "message", empty=True)))
+
+    async def set_schema(self, schema: object) -> None:
+        """Store the JSON Schema that each publication must match.
+
+        ``None`` removes it. Pass a pydantic model, a dictionary or JSON text.
+        """
+        await settle(self._native.set_schema(schema_text(schema)))
+
+    async def schema(self) -> str | None:
+        """Return the text of the JSON Schema."""
+        return await settle(self._native.schema())
+
+    async def readers(self) -> tuple[ReaderStatus, ...]:
+        """Return the readers that report, with the release that each one runs."""
+        return await settle(self._native.readers())
+
+    async def wait_for_readers(
+        self, revision: int, timeout: float, *, rollback_on_reject: bool = False
+    ) -> tuple[ReaderStatus, ...]:
+        """Wait until all readers run the publication at ``revision``.
+
+        The errors ``Rejected`` and ``DeadlineExceeded`` name the readers that refuse it or lag.
+        """
+        return await settle(
+            self._native.wait_for_readers(
+                enc.count(revision, "revision"),
+                enc.seconds(timeout, "timeout"),
+                enc.flag(rollback_on_reject, "rollback_on_reject"),
+            )
+        )
 
     def typed(
         self,
@@ -154,6 +250,8 @@ class Config:
         cache_dir: str | os.PathLike[str] | None = None,
         initial_timeout: float | None = None,
         debounce: float | None = None,
+        id: str | None = None,  # noqa: A002
+        labels: Mapping[str, str] | None = None,
     ) -> Acquire[TypedConfig[T]]:
         """Read the namespace as a typed value, kept up to date: ``settings = await config.typed(Settings)``.
 
@@ -165,17 +263,20 @@ class Config:
         ``cache_dir`` is a directory for the last valid configuration, which is used if the store does not
         respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
         ``debounce``, 0.05 s by default.
+
+        Rollouts select the reader by its ``labels`` and its ``id``, which is the host name by default.
         """
         below = enc.texts(extends, "extends")
         folder = enc.folder(cache_dir, "cache_dir")
         patience = enc.optional_seconds(initial_timeout, "initial_timeout", zero=False)
         pause = enc.optional_seconds(debounce, "debounce")
+        identity = enc.optional_text(id, "id"), enc.labels(labels)
         checker(model, validate, _NO_LOOP)
 
         async def acquire() -> TypedConfig[T]:
             check = checker(model, validate, callback_loop())
             return TypedConfig(
-                await run(Call(self._native.open(check, below, folder, patience, pause), same))
+                await run(Call(self._native.open(check, below, folder, (patience, pause), identity), same))
             )
 
         return Acquire(acquire)

@@ -11,7 +11,6 @@ from ._types import (
     ConfigHeard,
     ConfigItems,
     ConfigRejected,
-    Contender,
     DeleteResult,
     Event,
     FencingToken,
@@ -141,11 +140,6 @@ def hash_kv(answer: n.HashTuple) -> HashKv:
 def permissions(answer: tuple[n.PermissionTuple, ...]) -> tuple[Permission, ...]:
     """Convert permissions."""
     return tuple([Permission(*item) for item in answer])
-
-
-def contenders(answer: tuple[n.ContenderTuple, ...]) -> tuple[Contender, ...]:
-    """Convert the contenders for a lock."""
-    return tuple([Contender(*item) for item in answer])
 
 
 def leader(answer: n.LeaderTuple | None) -> Leader | None:

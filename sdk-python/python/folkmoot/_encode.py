@@ -84,6 +84,17 @@ def count(value: object, argument: str) -> int:
     return integer(value, argument, 0)
 
 
+def optional_count(value: object, argument: str) -> int | None:
+    """Check an integer that is not negative, or ``None``."""
+    return None if value is None else count(value, argument)
+
+
+def labels(value: object) -> dict[str, str]:
+    """Check the labels of a reader or a rollout."""
+    pairs = () if value is None else mapping(value, "labels").items()
+    return {text(name, "labels"): text(one, "labels", empty=True) for name, one in pairs}
+
+
 def identifier(value: object, argument: str) -> int:
     """Validate a member id."""
     return integer(value, argument, 0, 2**64 - 1)

@@ -78,7 +78,7 @@ class Mutex:
 
     async def contenders(self) -> tuple[Contender, ...]:
         """Return the holder and the waiters, in the order of the queue."""
-        return await run(Call(self._native.contenders(), conv.contenders))
+        return await run(Call(self._native.contenders(), same))
 
 
 class Leadership(Exclusive):

@@ -50,6 +50,17 @@ def parser(model: object) -> Callable[[str], Any]:
     )
 
 
+def schema_text(schema: Any) -> str | None:
+    """Return the JSON Schema of a pydantic model or a dictionary as text."""
+    if schema is None or isinstance(schema, str):
+        return schema
+    if isinstance(schema, dict):
+        return json.dumps(schema)
+    if hasattr(schema, "model_json_schema"):
+        return json.dumps(schema.model_json_schema())
+    raise TypeError(f"schema must be a pydantic model, a dict or a str, not {type(schema).__name__}")
+
+
 READERS: WeakSet[Any] = WeakSet()
 """The typed configurations of this process."""
 

@@ -188,7 +188,7 @@ class Contender:
 
     key: bytes
     owner: bytes
-    """The text that the contender passed as ``owner``."""
+    """The text that the contender passed as ``owner``, or else ``host:pid``."""
     lease: int
     revision: int
     """Position in the queue; for the holder, the fencing token."""
@@ -409,3 +409,128 @@ class ConfigHeard:
     """Whether the store is reachable. If not, the last configuration stays in use and may be stale."""
 
     heard: bool
+
+
+ReleaseKind = Literal["publish", "rollback", "rollout", "promote", "abort", "schema", "outside"]
+"""The cause of a release. Plain puts and deletions of items are ``outside``."""
+
+
+ReaderState = Literal["current", "lagging", "rejected", "gone"]
+"""A reader's response to the newest configuration."""
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """One numbered change of a configuration."""
+
+    number: int
+    """Position in the history of the namespace, from 1."""
+    kind: ReleaseKind
+    target: str
+    """The readers of a rollout, such as ``zone=eu 10%``, or the release that a rollback restored; else
+    empty."""
+    time_ms: int | None
+    """Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd."""
+    author: str
+    """``FOLKMOOT_AUTHOR`` of the publisher, or else ``user@host``. The store does not verify it."""
+    message: str
+    """The publisher's description."""
+    paths: tuple[str, ...]
+    """Paths of the changed items."""
+    revision: int
+    """Revision of the store that contains the release."""
+
+
+@dataclass(frozen=True, slots=True)
+class ItemChange:
+    """An item that differs between two releases. If only hidden parts differ, both texts are equal."""
+
+    path: str
+    before: str | None
+    """The earlier text; ``None`` if the item was added."""
+    after: str | None
+    """The later text; ``None`` if the item was removed."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReaderStatus:
+    """The report of a reader."""
+
+    id: str
+    process: str
+    """Host name and process id, as ``host:pid``."""
+    labels: Mapping[str, str]
+    release: int
+    """The release that it runs; 0 for none, and for its disk cache."""
+    state: ReaderState
+    """Its response to the newest configuration."""
+    reason: str
+    """Reason for a rejection; else empty."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyVersion:
+    """One change of a key."""
+
+    revision: int
+    value: bytes | None
+    """The value; ``None`` for a deletion."""
+    lease: int
+    """Lease of the key, or of the deleted key; 0 for none."""
+    time_ms: int | None
+    """Time on the leader, in milliseconds since 1970; ``None`` if time and author were not recorded."""
+    user: str
+    """The authenticated user; empty without authentication."""
+    address: str
+    """IP address of the client; empty for the expiry of a lease, and for a Unix socket."""
+
+
+@dataclass(frozen=True, slots=True)
+class LockStatus:
+    """A held lock, or an election with a leader. The store does not distinguish them."""
+
+    name: str
+    """Name of the lock or election."""
+    holder: Contender
+    since_ms: int | None
+    """Time at which it became first in the queue, in milliseconds since 1970; ``None`` on etcd. If that part
+    of the history is compacted, this is the time at which it joined the queue."""
+    waiters: tuple[Contender, ...]
+    """The other contenders, in the order of the queue."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientActivity:
+    """The connections from one address with one user."""
+
+    address: str
+    """IP address; empty for a Unix socket."""
+    user: str
+    """The authenticated user, or empty."""
+    calls: int
+    received_bytes: int
+    sent_bytes: int
+    connections: int
+    """Connections that are open at the end."""
+    watches: int
+    """Watches that are open at the end."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrefixActivity:
+    """The requests to one prefix. A transaction counts for its first key."""
+
+    prefix: str
+    """Up to two leading directories, or a key without any. Empty for the prefixes beyond the first 4,096."""
+    reads: int
+    writes: int
+    written_bytes: int
+    """Size of the write requests."""
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """The load on a member: up to 100 clients and prefixes, busiest first."""
+
+    clients: tuple[ClientActivity, ...]
+    prefixes: tuple[PrefixActivity, ...]

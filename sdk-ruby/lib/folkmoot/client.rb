@@ -120,6 +120,23 @@ module Folkmoot
       Calls.until_done(block, Leadership) { Calls.await { @handle.campaign(_1, Arg.text(name, :name), options) } }
     end
 
+    # Returns the names of the configuration namespaces.
+    def configs = Calls.await { @handle.configs(_1) }
+
+    # Returns the held locks and the elections whose names begin with +prefix+.
+    def locks(prefix: "") = Calls.await { @handle.locks(_1, Arg.text(prefix, :prefix)) }
+
+    # Returns the versions of a key with time and author, newest first. A +limit+ of 0 means all. Not available on etcd.
+    def history(key, limit: 0)
+      Calls.await { @handle.history(_1, Arg.bytes(key, :key), Arg.integer(limit, :limit, 0...2**32)) }
+    end
+
+    # Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role +root+. Not
+    # available on etcd.
+    def top(endpoint, duration)
+      Calls.await { @handle.top(_1, Arg.text(endpoint, :endpoint), Arg.seconds(duration, :duration)) }
+    end
+
     # Returns the leader of an election, or nil.
     def leader(name) = Calls.await { @handle.leader(_1, Arg.text(name, :name)) }
 

@@ -12,9 +12,55 @@ module Folkmoot
     # Updates items atomically, and returns the revision: <tt>publish({ "limits/max" => "7", "old" => nil })</tt>.
     # Values other than strings are written as JSON. The path of a Hash, Array or Struct must end with +.json+.
     # Raises {Conflict} if an item was set after the revision +based_on+.
-    def publish(items, based_on: nil)
+    #
+    # The change is one release, which +message+ describes. +replace+ removes all other items. +labels+ and +percent+
+    # limit it to some readers, until +promote+ or +abort+. +keep+ sets how many releases the namespace keeps.
+    def publish(items, based_on: nil, message: "", replace: false, labels: {}, percent: nil, keep: nil)
       items = Arg.table(items, :items, &:itself).to_h { |path, value| [path, encode(path, value)] }
-      Calls.await { @handle.publish(_1, items, Arg.optional(:integer, based_on, :based_on)) }
+      numbers = { based_on:, percent:, keep: }.each { |name, value| Arg.optional(:integer, value, name) }
+      options = Raw::PublishOptions.new(message: Arg.text(message, :message), labels: labels_of(labels),
+                                        **numbers, **Arg.flags(replace:))
+      Calls.await { @handle.publish(_1, items, options) }
+    end
+
+    # Returns the kept releases, newest first.
+    def history = Calls.await { @handle.history(_1) }
+
+    # Returns the items that differ between two releases. By default, these are the changes of the newest one, without
+    # secrets.
+    def diff(before: nil, after: nil, show_secrets: false)
+      before = Arg.optional(:integer, before, :before)
+      after = Arg.optional(:integer, after, :after)
+      Calls.await { @handle.diff(_1, before, after, Arg.flag(show_secrets, :show_secrets)) }
+    end
+
+    # Publishes the items of the release +to+ again. By default, this aborts the rollout, or else takes the last change
+    # back.
+    def rollback(to: nil, message: "")
+      Calls.await { @handle.rollback(_1, Arg.optional(:integer, to, :to), Arg.text(message, :message)) }
+    end
+
+    # Publishes the values of the rollout to all readers.
+    def promote(message: "") = Calls.await { @handle.promote(_1, Arg.text(message, :message)) }
+
+    # Ends the rollout. Its readers return to the items of all others.
+    def abort(message: "") = Calls.await { @handle.abort(_1, Arg.text(message, :message)) }
+
+    # Stores the JSON Schema that each publication must match. +nil+ removes it.
+    def set_schema(schema) = Calls.await { @handle.set_schema(_1, Arg.optional(:text, schema, :schema)) }
+
+    # Returns the text of the JSON Schema.
+    def schema = Calls.await { @handle.schema(_1) }
+
+    # Returns the readers that report, with the release that each one runs.
+    def readers = Calls.await { @handle.readers(_1) }
+
+    # Waits until all readers run the publication at +revision+. The errors +REJECTED+ and +DEADLINE_EXCEEDED+ name the
+    # readers that refuse it or lag.
+    def wait_for_readers(revision, timeout, rollback_on_reject: false)
+      revision = Arg.integer(revision, :revision)
+      timeout = Arg.seconds(timeout, :timeout)
+      Calls.await { @handle.wait_for_readers(_1, revision, timeout, Arg.flag(rollback_on_reject, :rollback_on_reject)) }
     end
 
     # Yields a {ConfigEvent} for the current configuration and for each valid change. See {#typed} for the arguments.
@@ -35,9 +81,13 @@ module Folkmoot
     # @param cache_dir folder for the last valid configuration, so that the program can start without the store
     # @param initial_timeout how long to wait for the store before falling back to the cache
     # @param debounce changes are batched until none has arrived for this long
-    def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil, &block)
+    # @param id id in reports and in rollouts to a percentage; the host name by default
+    # @param labels labels by which a rollout can select this reader
+    def typed(type = nil, extends: [], validate: nil, cache_dir: nil, initial_timeout: nil, debounce: nil,
+              id: nil, labels: {}, &block)
       options = Raw::ConfigOptions.new(extends: Arg.texts(extends, :extends), **Arg.times(initial_timeout:, debounce:),
-                                       cache_dir: Arg.optional(:path, cache_dir, :cache_dir))
+                                       cache_dir: Arg.optional(:path, cache_dir, :cache_dir),
+                                       id: Arg.optional(:text, id, :id), labels: labels_of(labels))
       decode = decoder(type)
       Arg.optional(:callable, validate, :validate)
       Calls.scoped(block) do
@@ -46,6 +96,8 @@ module Folkmoot
     end
 
     private
+
+    def labels_of(labels) = Arg.table(labels, :labels) { Arg.text(_1, :labels) }
 
     def encode(path, value)
       return value&.b if value.nil? || value.is_a?(String)

@@ -59,6 +59,23 @@ module Folkmoot
   # +kind+ is +:changed+, +:rejected+ with an +error+, +:stale+ or +:fresh+. +source+ is +:live+ or +:disk_cache+.
   ConfigEvent = record(%i[kind old new changed_paths revision source error])
   ConfigItems = record(%i[items revision])
+  # One numbered change of a configuration. +kind+ is one of +:publish+, +:rollback+, +:rollout+, +:promote+, +:abort+,
+  # +:schema+, +:outside+.
+  Release = record(%i[number kind target time_ms author message paths revision])
+  # An item that differs between two releases. If only hidden parts differ, both texts are equal.
+  ItemChange = record(%i[path before after])
+  # The report of a reader. +state+ is one of +:current+, +:lagging+, +:rejected+, +:gone+.
+  ReaderStatus = record(%i[id process labels release state reason])
+  # One change of a key.
+  KeyVersion = record(%i[revision value lease time_ms user address])
+  # A held lock, or an election with a leader. The store does not distinguish them.
+  LockStatus = record(%i[name holder since_ms waiters])
+  # The connections from one address with one user.
+  ClientActivity = record(%i[address user calls received_bytes sent_bytes connections watches])
+  # The requests to one prefix. A transaction counts for its first key.
+  PrefixActivity = record(%i[prefix reads writes written_bytes])
+  # The load on a member: up to 100 clients and prefixes, busiest first.
+  Activity = record(%i[clients prefixes])
   Member = record(%i[id name peer_urls client_urls is_learner])
   MemberStatus = record(%i[header version db_size_bytes db_size_in_use_bytes leader raft_index raft_term
                            raft_applied_index errors is_learner])
@@ -73,7 +90,8 @@ module Folkmoot
     # Enum fields. The bindings return them as numbers, but the public API uses symbols.
     ENUMS = {
       Event => { kind: Raw::EventKind }, Instance => { health: Raw::Health }, ConfigEvent => { source: Raw::Source },
-      Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access }
+      Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access },
+      Release => { kind: Raw::ReleaseKind }, ReaderStatus => { state: Raw::ReaderState }
     }.freeze
     # Maps each generated class to the public record of the same name.
     TYPES = Folkmoot.constants.filter_map do |name|

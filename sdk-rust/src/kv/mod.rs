@@ -126,6 +126,30 @@ impl Client {
         Ok(response.header.into())
     }
 
+    /// Returns each `name` for which a key begins with `<prefix><name>/`.
+    #[doc(hidden)]
+    pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
+        let (mut names, mut keys) = (std::collections::BTreeSet::new(), Keys::prefix(prefix));
+        let folder_end = |key: &[u8]| {
+            key[prefix.len()..].iter().position(|byte| *byte == b'/').map(|at| prefix.len() + at)
+        };
+        loop {
+            let page = self.get(Get::new(keys.clone()).keys_only().limit(500)).await?;
+            let folders = page
+                .kvs
+                .iter()
+                .filter_map(|kv| std::str::from_utf8(&kv.key[prefix.len()..folder_end(&kv.key)?]).ok());
+            names.extend(folders.map(str::to_owned));
+            let Some(last) = page.kvs.last().filter(|_| page.more) else {
+                return Ok(names.into_iter().collect());
+            };
+            keys.key = match folder_end(&last.key) {
+                Some(slash) => crate::namespace::prefix_end(&last.key[..=slash]),
+                None => [&last.key[..], b"\0"].concat().into(),
+            };
+        }
+    }
+
     /// Returns the current revision of the store, using a read that transfers no keys.
     pub(crate) async fn revision(&self, keys: &Keys) -> Result<i64> {
         // Use the caller's own keys, because its role might not be allowed to read any others.

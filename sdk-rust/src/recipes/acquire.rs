@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::election::{Leadership, Tenure};
 use super::fence::FencingToken;
 use super::keys::check_name;
-use super::mutex::Guard;
+use super::mutex::{Guard, owner_or_default};
 use super::queue::{self, HeldLock, WITHDRAWAL_MAX, WaiterOptions};
 use super::retry::is_outage;
 use crate::backoff::Backoff;
@@ -23,7 +23,7 @@ use crate::session::{Session, SessionOptions};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct AcquireOptions {
-    /// The description of a lock's owner, or the value that a leader publishes.
+    /// The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
     pub value: Bytes,
     /// How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
     pub ttl: Option<Duration>,
@@ -49,6 +49,7 @@ impl Client {
     /// As [`Client::lock`], with options. Fails with [`DeadlineExceeded`](ErrorKind::DeadlineExceeded) after the
     /// timeout.
     pub async fn lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
+        let options = AcquireOptions { value: owner_or_default(options.value), ..options };
         self.acquire(name, options, "lock not acquired").await.map(Guard)
     }
 

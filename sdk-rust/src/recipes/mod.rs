@@ -6,6 +6,7 @@ pub mod config;
 pub mod election;
 pub(crate) mod fence;
 pub(crate) mod keys;
+pub(crate) mod locks;
 pub mod mutex;
 pub(crate) mod orphan_cleanup;
 pub(crate) mod queue;

@@ -15,7 +15,7 @@
 //! fencing token.
 //!
 //! # Keys
-//! Each waiter creates the key `<name>/<lease in hex>` with an empty value. Go's `concurrency.Mutex` and `etcdctl lock`
+//! Each waiter creates the key `<name>/<lease in hex>` with its owner as the value. Go's `concurrency.Mutex` and `etcdctl lock`
 //! use the same layout, so they share the queue. Every key under `<name>/` counts as a waiter, including the keys of
 //! another lock named `<name>/…`.
 
@@ -30,8 +30,9 @@ pub use super::queue::WaiterOptions as MutexOptions;
 use super::queue::{self, HeldLock};
 use super::waiter::Waiter;
 use super::{keys, orphan_cleanup, retry};
+use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Get, Is, Keys, Order, Put, SortBy, Txn};
+use crate::kv::{Compare, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
 use crate::session::Session;
 
 /// A handle to a named lock. Creating it sends no request.
@@ -57,10 +58,21 @@ pub struct Contender {
     pub revision: i64,
 }
 
+impl From<KeyValue> for Contender {
+    fn from(kv: KeyValue) -> Self {
+        Self { key: kv.key, owner: kv.value, lease: kv.lease, revision: kv.create_revision }
+    }
+}
+
+pub(super) fn owner_or_default(owner: Bytes) -> Bytes {
+    if owner.is_empty() { environment::process().into() } else { owner }
+}
+
 impl Session {
     /// Returns the lock with this name, which must not be empty or end with a slash.
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
         Mutex { session: self.clone(), name: name.into(), options: MutexOptions::default() }
+            .owner(environment::process())
     }
 }
 
@@ -68,11 +80,11 @@ impl Mutex {
     /// Replaces all options.
     #[doc(hidden)]
     pub fn options(mut self, options: MutexOptions) -> Self {
-        self.options = options;
+        self.options = MutexOptions { value: owner_or_default(options.value), ..options };
         self
     }
 
-    /// Sets a description of this client, which [`Mutex::contenders`] returns.
+    /// Sets a description of this client, which [`Mutex::contenders`] returns; `host:pid` by default.
     pub fn owner(mut self, owner: impl AsRef<[u8]>) -> Self {
         self.options.value = Bytes::copy_from_slice(owner.as_ref());
         self
@@ -200,13 +212,7 @@ impl Mutex {
         self.withdrawn().await;
         let all = Get::prefix(keys::prefix(&self.name)).sort(SortBy::Create, Order::Ascending);
         let response = self.session.client().get(all).await?;
-        let contender = |kv: crate::kv::KeyValue| Contender {
-            key: kv.key,
-            owner: kv.value,
-            lease: kv.lease,
-            revision: kv.create_revision,
-        };
-        Ok(response.kvs.into_iter().map(contender).collect())
+        Ok(response.kvs.into_iter().map(Contender::from).collect())
     }
 
     async fn withdrawn(&self) {

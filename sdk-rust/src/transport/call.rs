@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::{etcdserverpb as pb, folkmootpb};
 
 use super::revision_tracker::Consistency;
 
@@ -59,8 +59,8 @@ pub(crate) trait HasHeader {
 }
 
 macro_rules! headed {
-    ($($message:ident)*) => {
-        $(impl HasHeader for pb::$message {
+    ($package:ident: $($message:ident)*) => {
+        $(impl HasHeader for $package::$message {
             fn header(&self) -> Option<&pb::ResponseHeader> {
                 self.header.as_ref()
             }
@@ -68,7 +68,10 @@ macro_rules! headed {
     };
 }
 
+headed! { folkmootpb: VersionsResponse RevisionAtResponse TopResponse }
+
 headed! {
+    pb:
     RangeResponse PutResponse DeleteRangeResponse TxnResponse CompactionResponse
     LeaseGrantResponse LeaseRevokeResponse LeaseTimeToLiveResponse LeaseLeasesResponse
     MemberAddResponse MemberRemoveResponse MemberUpdateResponse MemberListResponse MemberPromoteResponse

@@ -14,6 +14,7 @@ mod locks;
 mod login;
 mod promises;
 mod registry;
+mod releases;
 mod session;
 mod tls;
 mod watch;

@@ -139,6 +139,14 @@ extension Reply {
         case .checkHealth(let value): value
         case .checkConfig(let value): value
         case .items(let value): value
+        case .schema(let value): value
+        case .released(let value): value
+        case .releases(let value): value
+        case .itemChanges(let value): value
+        case .readers(let value): value
+        case .versions(let value): value
+        case .locks(let value): value
+        case .measured(let value): value
         case .configChanged(let value): value
         case .flag(let value): value
         case .revision(let value): value

@@ -159,6 +159,29 @@ public struct Client: Sendable {
         }
     }
 
+    /// Returns the names of the configuration namespaces.
+    public func configs() async throws -> [String] {
+        try await call { handle.configs(call: $0) }
+    }
+
+    /// Returns the held locks and the elections whose names begin with `prefix`.
+    public func locks(prefix: String = "") async throws -> [LockStatus] {
+        try await call { handle.locks(call: $0, prefix: prefix) }
+    }
+
+    /// Returns the versions of a key with time and author, newest first. A `limit` of 0 means all. Not available on
+    /// etcd.
+    public func history(_ key: some DataConvertible, limit: UInt32 = 0) async throws -> [KeyVersion] {
+        try await call { handle.history(call: $0, key: key.folkmootData, limit: Int64(limit)) }
+    }
+
+    /// Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role `root`. Not
+    /// available on etcd.
+    public func top(_ endpoint: String, duration: Duration) async throws -> Activity {
+        let duration = try duration.interval("duration")
+        return try await call { handle.top(call: $0, endpoint: endpoint, duration: duration) }
+    }
+
     /// Returns the leader of an election.
     public func leader(_ name: String) async throws -> Leader? {
         try await call { handle.leader(call: $0, name: name) }

@@ -19,10 +19,77 @@ public struct Config: Sendable {
 
     /// Updates items atomically, and returns the revision. A nil value removes its item. Fails with `conflict` if an
     /// item was set after the revision `basedOn`.
+    ///
+    /// The change is one release, which `message` describes. `replace` removes all other items. `labels` and `percent`
+    /// limit it to some readers, until `promote` or `abort`. `keep` sets how many releases the namespace keeps.
     @discardableResult
-    public func publish(_ items: [String: String?], basedOn: Int64? = nil) async throws -> Int64 {
+    public func publish(
+        _ items: [String: String?], basedOn: Int64? = nil, message: String = "", replace: Bool = false,
+        labels: [String: String] = [:], percent: Int64? = nil, keep: Int64? = nil
+    ) async throws -> Int64 {
+        let options = PublishOptions(
+            basedOn: basedOn, message: message, replace: replace, labels: labels, percent: percent, keep: keep)
         let encoded = items.mapValues { $0?.folkmootData }
-        return try await call { handle.publish(call: $0, items: encoded, basedOn: basedOn) }
+        return try await call { handle.publish(call: $0, items: encoded, options: options) }
+    }
+
+    /// Returns the kept releases, newest first.
+    public func history() async throws -> [Release] {
+        try await call { handle.history(call: $0) }
+    }
+
+    /// Returns the items that differ between two releases. By default, these are the changes of the newest one, without
+    /// secrets.
+    public func diff(
+        before: Int64? = nil, after: Int64? = nil, showSecrets: Bool = false
+    ) async throws -> [ItemChange] {
+        try await call { handle.diff(call: $0, before: before, after: after, showSecrets: showSecrets) }
+    }
+
+    /// Publishes the items of the release `to` again. By default, this aborts the rollout, or else takes the last
+    /// change back.
+    @discardableResult
+    public func rollback(to: Int64? = nil, message: String = "") async throws -> Release {
+        try await call { handle.rollback(call: $0, to: to, message: message) }
+    }
+
+    /// Publishes the values of the rollout to all readers.
+    @discardableResult
+    public func promote(message: String = "") async throws -> Release {
+        try await call { handle.promote(call: $0, message: message) }
+    }
+
+    /// Ends the rollout. Its readers return to the items of all others.
+    @discardableResult
+    public func abort(message: String = "") async throws -> Release {
+        try await call { handle.abort(call: $0, message: message) }
+    }
+
+    /// Stores the JSON Schema that each publication must match. Nil removes it.
+    public func setSchema(_ schema: String?) async throws {
+        try await perform { handle.setSchema(call: $0, schema: schema) }
+    }
+
+    /// Returns the text of the JSON Schema.
+    public func schema() async throws -> String? {
+        try await call { handle.schema(call: $0) }
+    }
+
+    /// Returns the readers that report, with the release that each one runs.
+    public func readers() async throws -> [ReaderStatus] {
+        try await call { handle.readers(call: $0) }
+    }
+
+    /// Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED` name
+    /// the readers that refuse it or lag.
+    @discardableResult
+    public func waitForReaders(
+        _ revision: Int64, timeout: Duration, rollbackOnReject: Bool = false
+    ) async throws -> [ReaderStatus] {
+        let timeout = try timeout.interval("timeout")
+        return try await call {
+            handle.waitForReaders(call: $0, revision: revision, timeout: timeout, rollbackOnReject: rollbackOnReject)
+        }
     }
 
     /// Watches the items, decoded into one object. Invalid configurations are logged and skipped.
@@ -39,14 +106,17 @@ public struct Config: Sendable {
     ///   - cacheDir: folder for the last valid configuration, so that the program can start without the store
     ///   - initialTimeout: how long to wait for the store before falling back to the cache
     ///   - debounce: changes are batched until none has arrived for this long
+    ///   - id: id in reports and in rollouts to a percentage; the host name by default
+    ///   - labels: labels by which a rollout can select this reader
     ///   - validate: throws to reject a configuration
     public func typed<T: Decodable & Sendable>(
         _ type: T.Type, extends: [String] = [], cacheDir: String? = nil, initialTimeout: Duration? = nil,
-        debounce: Duration? = nil, validate: (@Sendable (_ old: T?, _ new: T) throws -> Void)? = nil
+        debounce: Duration? = nil, id: String? = nil, labels: [String: String] = [:],
+        validate: (@Sendable (_ old: T?, _ new: T) throws -> Void)? = nil
     ) async throws -> ConfigWatch<T> {
         let options = try ConfigOptions(
             extends: extends, cacheDir: cacheDir, initialTimeout: initialTimeout?.interval("initialTimeout"),
-            debounce: debounce?.interval("debounce"))
+            debounce: debounce?.interval("debounce"), id: id, labels: labels)
         @Sendable func check(_ reply: Reply) {
             guard case .checkConfig(let candidate) = reply else { return }
             var refuse = candidate.misfit

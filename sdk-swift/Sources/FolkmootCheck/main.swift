@@ -93,6 +93,23 @@ try await test("filters, and a number in a field for text") { client in
     expect(try await client.config("c").typed([String: String].self).current == ["password": "123456"])
 }
 
+try await test("releases, readers and the history of a key") { client in
+    let config = client.config("staged")
+    try await config.setSchema(#"{"properties": {"max": {"type": "integer"}}}"#)
+    await expect(.invalidConfig) { try await config.publish(["max": "many"]) }
+    try await config.publish(["max": "7"], message: "first")
+    let reader = try await config.typed(Limits.self, id: "one")
+    let revision = try await config.publish(["max": "8"], labels: ["id": "one"])
+    expect(try await config.waitForReaders(revision, timeout: .seconds(60)).map(\.state) == [.current])
+    expect(try reader.current.max == 8)
+    try await config.promote()
+    expect(try await config.rollback().kind == .rollback)
+    expect(try await config.diff().first?.after == "7")
+    expect(try await client.history("config/staged/items/max").count == 3)
+    expect(try await client.locks(prefix: "none").isEmpty)
+    reader.close()
+}
+
 try await test("random cancellations leak nothing") { client in
     let session = try await client.session(ttl: .seconds(300))
     let calls: [@Sendable () async throws -> Void] = [

@@ -65,7 +65,7 @@ impl LocalServices {
         }
         let namespace = catalog.default_namespace().clone();
         Ok(Arc::new(Self {
-            node: config.node.clone().unwrap_or_else(os::host_name),
+            node: config.node.clone().unwrap_or_else(folkmoot_client::host),
             address: address.unwrap_or_default(),
             id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
             unsaved: Mutex::default(),

@@ -13,14 +13,17 @@ from .._encode import Text
 from .._ops import Keys
 from .._requests import AuthBase, ClientBase, acquire_options
 from .._types import (
+    Activity,
     Alarm,
     DeleteResult,
     HashKv,
     Header,
     KeyValue,
+    KeyVersion,
     Leader,
     Lease,
     LeaseTtl,
+    LockStatus,
     Member,
     MemberStatus,
     Permission,
@@ -293,6 +296,28 @@ class Client(ClientBase):
     def config(self, namespace: str) -> Config:
         """Return the configuration of a namespace."""
         return Config(self._native.config(enc.text(namespace, "namespace")), namespace)
+
+    def configs(self) -> tuple[str, ...]:
+        """Return the names of the configuration namespaces."""
+        return settle(self._native.configs())
+
+    def locks(self, prefix: str = "") -> tuple[LockStatus, ...]:
+        """Return the held locks and the elections whose names begin with ``prefix``."""
+        return settle(self._native.locks(enc.text(prefix, "prefix", empty=True)))
+
+    def history(self, key: Text, *, limit: int = 0) -> tuple[KeyVersion, ...]:
+        """Return the versions of a key with time and author, newest first.
+
+        A ``limit`` of 0 means all. Not available on etcd.
+        """
+        return settle(self._native.history(enc.key(key), enc.integer(limit, "limit", 0, 2**32 - 1)))
+
+    def top(self, endpoint: str, duration: float) -> Activity:
+        """Measure the busiest clients and prefixes of one endpoint, for up to a minute.
+
+        Needs the role ``root``. Not available on etcd.
+        """
+        return settle(self._native.top(enc.text(endpoint, "endpoint"), enc.seconds(duration, "duration")))
 
     def lease_grant(self, ttl: float, *, id: int | None = None) -> Lease:  # noqa: A002
         """Grant a lease with this TTL in seconds. It is not renewed automatically; use a session for that."""

@@ -79,7 +79,7 @@ class Mutex:
 
     def contenders(self) -> tuple[Contender, ...]:
         """Return the holder and the waiters, in the order of the queue."""
-        return run(Call(self._native.contenders(), conv.contenders))
+        return run(Call(self._native.contenders(), same))
 
 
 class Leadership(Exclusive):

@@ -514,6 +514,38 @@ end
         RustBuffer.check_lower_SequenceTypePermission(v.value)
       return
     end
+    if v.schema?
+
+      return
+    end
+    if v.released?
+        RustBuffer.check_lower_TypeRelease(v.value)
+      return
+    end
+    if v.releases?
+        RustBuffer.check_lower_SequenceTypeRelease(v.value)
+      return
+    end
+    if v.item_changes?
+        RustBuffer.check_lower_SequenceTypeItemChange(v.value)
+      return
+    end
+    if v.readers?
+        RustBuffer.check_lower_SequenceTypeReaderStatus(v.value)
+      return
+    end
+    if v.versions?
+        RustBuffer.check_lower_SequenceTypeKeyVersion(v.value)
+      return
+    end
+    if v.locks?
+        RustBuffer.check_lower_SequenceTypeLockStatus(v.value)
+      return
+    end
+    if v.measured?
+        RustBuffer.check_lower_TypeActivity(v.value)
+      return
+    end
     if v.session?
         (NativeSession.uniffi_check_lower v.value)
       return
@@ -826,6 +858,69 @@ end
     end
   end
 
+  # The Sequence<T> type for TypeItemChange.
+
+  def self.check_lower_SequenceTypeItemChange(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeItemChange(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeItemChange(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeItemChange(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeItemChange
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeItemChange(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypeKeyVersion.
+
+  def self.check_lower_SequenceTypeKeyVersion(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeKeyVersion(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeKeyVersion(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeKeyVersion(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeKeyVersion
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeKeyVersion(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypeLockStatus.
+
+  def self.check_lower_SequenceTypeLockStatus(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeLockStatus(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeLockStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeLockStatus(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeLockStatus
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeLockStatus(stream)
+    end
+  end
+
   # The Sequence<T> type for TypeMember.
 
   def self.check_lower_SequenceTypeMember(v)
@@ -886,6 +981,48 @@ end
   def consume_into_SequenceTypePut
     consumeWithStream do |stream|
       return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypePut(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypeReaderStatus.
+
+  def self.check_lower_SequenceTypeReaderStatus(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeReaderStatus(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeReaderStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeReaderStatus(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeReaderStatus
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeReaderStatus(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypeRelease.
+
+  def self.check_lower_SequenceTypeRelease(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeRelease(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeRelease(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeRelease(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeRelease
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeRelease(stream)
     end
   end
 
@@ -974,6 +1111,29 @@ end
   # above.
   def self.check_lower_TypeAcquireOptions(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeAcquireOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeActivity(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeActivity(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeActivity(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeActivity(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -1253,6 +1413,52 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeItemChange(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeItemChange(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeItemChange
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeItemChange(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeItemChange(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeItemChange(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeKeyVersion(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyVersion(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeKeyVersion
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyVersion(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeKeyVersion(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeKeyVersion(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeKeys(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeys(builder, v)
@@ -1345,6 +1551,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeLockStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeLockStatus(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeLockStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeLockStatus(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeLockStatus(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeLockStatus(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeMember(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeMember(builder, v)
@@ -1414,6 +1643,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypePublishOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypePublishOptions(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypePublishOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypePublishOptions(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypePublishOptions(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypePublishOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypePut(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypePut(builder, v)
@@ -1460,6 +1712,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeReaderStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReaderStatus(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeReaderStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReaderStatus(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeReaderStatus(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeReaderStatus(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeRegisterOptions(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRegisterOptions(builder, v)
@@ -1480,6 +1755,29 @@ end
   # above.
   def self.check_lower_TypeRegisterOptions(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeRegisterOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeRelease(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRelease(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeRelease
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeRelease(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeRelease(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeRelease(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -2278,31 +2576,71 @@ module RustBufferStreamMixin
         )
     end
     if variant == 35
+        return Reply::SCHEMA.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_string(stream)
+        )
+    end
+    if variant == 36
+        return Reply::RELEASED.new(
+            value: ::FolkmootRecords::RustBufferStreamMixin.read_TypeRelease(stream)
+        )
+    end
+    if variant == 37
+        return Reply::RELEASES.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeRelease(stream)
+        )
+    end
+    if variant == 38
+        return Reply::ITEM_CHANGES.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeItemChange(stream)
+        )
+    end
+    if variant == 39
+        return Reply::READERS.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeReaderStatus(stream)
+        )
+    end
+    if variant == 40
+        return Reply::VERSIONS.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeKeyVersion(stream)
+        )
+    end
+    if variant == 41
+        return Reply::LOCKS.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_SequenceTypeLockStatus(stream)
+        )
+    end
+    if variant == 42
+        return Reply::MEASURED.new(
+            value: ::FolkmootRecords::RustBufferStreamMixin.read_TypeActivity(stream)
+        )
+    end
+    if variant == 43
         return Reply::SESSION.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeSession(stream)
         )
     end
-    if variant == 36
+    if variant == 44
         return Reply::HELD.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeHeld(stream)
         )
     end
-    if variant == 37
+    if variant == 45
         return Reply::STREAM.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeStream(stream)
         )
     end
-    if variant == 38
+    if variant == 46
         return Reply::REGISTRATION.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeRegistration(stream)
         )
     end
-    if variant == 39
+    if variant == 47
         return Reply::BALANCER.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeBalancer(stream)
         )
     end
-    if variant == 40
+    if variant == 48
         return Reply::CONFIG_READER.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeConfigReader(stream)
         )
@@ -2502,6 +2840,54 @@ module RustBufferStreamMixin
     items
   end
 
+  # The Sequence<T> type for TypeItemChange.
+
+  def self.read_SequenceTypeItemChange(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeItemChange(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypeKeyVersion.
+
+  def self.read_SequenceTypeKeyVersion(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyVersion(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypeLockStatus.
+
+  def self.read_SequenceTypeLockStatus(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeLockStatus(stream)
+    end
+
+    items
+  end
+
   # The Sequence<T> type for TypeMember.
 
   def self.read_SequenceTypeMember(stream)
@@ -2545,6 +2931,38 @@ module RustBufferStreamMixin
 
     count.times do
       items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypePut(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypeReaderStatus.
+
+  def self.read_SequenceTypeReaderStatus(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeReaderStatus(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypeRelease.
+
+  def self.read_SequenceTypeRelease(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeRelease(stream)
     end
 
     items
@@ -3025,28 +3443,60 @@ module RustBufferBuilderMixin
       builder.pack_into(4, 'l>', 34)
         ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypePermission(builder, v.value)
     end
-    if v.session?
+    if v.schema?
       builder.pack_into(4, 'l>', 35)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_string(builder, v.value)
+    end
+    if v.released?
+      builder.pack_into(4, 'l>', 36)
+        ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRelease(builder, v.value)
+    end
+    if v.releases?
+      builder.pack_into(4, 'l>', 37)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeRelease(builder, v.value)
+    end
+    if v.item_changes?
+      builder.pack_into(4, 'l>', 38)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeItemChange(builder, v.value)
+    end
+    if v.readers?
+      builder.pack_into(4, 'l>', 39)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeReaderStatus(builder, v.value)
+    end
+    if v.versions?
+      builder.pack_into(4, 'l>', 40)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeKeyVersion(builder, v.value)
+    end
+    if v.locks?
+      builder.pack_into(4, 'l>', 41)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_SequenceTypeLockStatus(builder, v.value)
+    end
+    if v.measured?
+      builder.pack_into(4, 'l>', 42)
+        ::FolkmootRecords::RustBufferBuilderMixin.write_TypeActivity(builder, v.value)
+    end
+    if v.session?
+      builder.pack_into(4, 'l>', 43)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeSession(builder, v.value)
     end
     if v.held?
-      builder.pack_into(4, 'l>', 36)
+      builder.pack_into(4, 'l>', 44)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeHeld(builder, v.value)
     end
     if v.stream?
-      builder.pack_into(4, 'l>', 37)
+      builder.pack_into(4, 'l>', 45)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeStream(builder, v.value)
     end
     if v.registration?
-      builder.pack_into(4, 'l>', 38)
+      builder.pack_into(4, 'l>', 46)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeRegistration(builder, v.value)
     end
     if v.balancer?
-      builder.pack_into(4, 'l>', 39)
+      builder.pack_into(4, 'l>', 47)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeBalancer(builder, v.value)
     end
     if v.config_reader?
-      builder.pack_into(4, 'l>', 40)
+      builder.pack_into(4, 'l>', 48)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeConfigReader(builder, v.value)
     end
  end
@@ -3189,6 +3639,36 @@ module RustBufferBuilderMixin
     end
   end
 
+  # The Sequence<T> type for TypeItemChange.
+
+  def self.write_SequenceTypeItemChange(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeItemChange(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeKeyVersion.
+
+  def self.write_SequenceTypeKeyVersion(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyVersion(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeLockStatus.
+
+  def self.write_SequenceTypeLockStatus(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeLockStatus(builder, item)
+    end
+  end
+
   # The Sequence<T> type for TypeMember.
 
   def self.write_SequenceTypeMember(builder, items)
@@ -3216,6 +3696,26 @@ module RustBufferBuilderMixin
 
     items.each do |item|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypePut(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeReaderStatus.
+
+  def self.write_SequenceTypeReaderStatus(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReaderStatus(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeRelease.
+
+  def self.write_SequenceTypeRelease(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRelease(builder, item)
     end
   end
 
@@ -3718,6 +4218,10 @@ module UniFFILib
     [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
     :uint64
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_configs,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_delete,
     [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
@@ -3728,6 +4232,10 @@ module UniFFILib
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_get,
     [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_history,
+    [:uint64, :int64, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_leader,
@@ -3758,6 +4266,10 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_locks,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_namespace,
     [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
     :uint64
@@ -3784,6 +4296,10 @@ module UniFFILib
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_stop,
     [:uint64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_top,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_verify,
@@ -3830,8 +4346,20 @@ module UniFFILib
     [:uint64, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_abort,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_diff,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, :int8, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_get,
     [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_history,
+    [:uint64, :int64, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_items,
@@ -3842,8 +4370,32 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_promote,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_publish,
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_readers,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_schema,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers,
+    [:uint64, :int64, :int64, RustBuffer.by_value, :int8, RustCallStatus.by_ref],
     :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_nativeconfigreader,
@@ -4542,6 +5094,10 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_configs,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_delete,
     [],
     :uint16
@@ -4551,6 +5107,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_get,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_history,
     [],
     :uint16
 
@@ -4582,6 +5142,10 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_locks,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace,
     [],
     :uint16
@@ -4607,6 +5171,10 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_stop,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_top,
     [],
     :uint16
 
@@ -4638,7 +5206,19 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_abort,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_diff,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_get,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_history,
     [],
     :uint16
 
@@ -4650,7 +5230,31 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_readers,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_rollback,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_schema,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers,
     [],
     :uint16
 
@@ -5221,6 +5825,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -5403,6 +6039,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -5583,6 +6251,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -5770,6 +6470,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -5950,6 +6682,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -6134,6 +6898,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6314,6 +7110,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -6498,6 +7326,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6678,6 +7538,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -6862,6 +7754,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7042,6 +7966,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -7226,6 +8182,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7406,6 +8394,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -7590,6 +8610,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7770,6 +8822,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -7954,6 +9038,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8134,6 +9250,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -8318,6 +9466,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8498,6 +9678,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -8682,6 +9894,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8862,6 +10106,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -9046,6 +10322,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9226,6 +10534,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -9410,6 +10750,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9590,6 +10962,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -9774,6 +11178,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9954,6 +11390,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -10138,6 +11606,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10318,6 +11818,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -10502,6 +12034,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10682,6 +12246,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -10866,6 +12462,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11046,6 +12674,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -11230,6 +12890,1750 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class SCHEMA < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::SCHEMA"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:schema?)
+      return false unless other.schema?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class RELEASED < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::RELEASED"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:released?)
+      return false unless other.released?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class RELEASES < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::RELEASES"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:releases?)
+      return false unless other.releases?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class ITEM_CHANGES < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::ITEM_CHANGES"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:item_changes?)
+      return false unless other.item_changes?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class READERS < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::READERS"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:readers?)
+      return false unless other.readers?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class VERSIONS < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::VERSIONS"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:versions?)
+      return false unless other.versions?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class LOCKS < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::LOCKS"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:locks?)
+      return false unless other.locks?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+  end
+  class MEASURED < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::MEASURED"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:measured?)
+      return false unless other.measured?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11410,6 +14814,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -11594,6 +15030,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11774,6 +15242,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -11958,6 +15458,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12140,6 +15672,38 @@ class Reply
       instance_of? Reply::PERMISSIONS
     end
 
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12320,6 +15884,38 @@ class Reply
 
     def permissions?
       instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
     end
 
     def session?
@@ -12985,6 +16581,12 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_config,uniffi_clone_handle(),RustBuffer.alloc_from_string(namespace))
     return NativeConfig.uniffi_lift(result)
   end
+  def configs(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_configs,uniffi_clone_handle(),call)
+  end
+
   def delete(call, request)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
@@ -13006,6 +16608,16 @@ end
         RustBuffer.check_lower_TypeGet(request)
 
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_get,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeGet(request))
+  end
+
+  def history(call, key, limit)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+        limit = ::FolkmootCalls::uniffi_in_range(limit, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_history,uniffi_clone_handle(),call,RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)),limit)
   end
 
   def leader(call, name)
@@ -13071,6 +16683,14 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_lock,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options),caller)
   end
 
+  def locks(call, prefix)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        prefix = ::FolkmootCalls::uniffi_utf8(prefix)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_locks,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(prefix))
+  end
+
   def namespace(prefix)
         prefix = prefix
         ::FolkmootRecords.uniffi_check_lower_TypeBytes(prefix)
@@ -13125,6 +16745,16 @@ end
   def stop()
 
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_stop,uniffi_clone_handle(),)
+  end
+
+  def top(call, endpoint, duration)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        endpoint = ::FolkmootCalls::uniffi_utf8(endpoint)
+
+        duration = duration
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_top,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(endpoint),RustBuffer.alloc_from_Duration(duration))
   end
 
   def verify(call)
@@ -13267,12 +16897,38 @@ end
     uniffi_allocate handle
   end
 
+  def abort(call, message)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        message = ::FolkmootCalls::uniffi_utf8(message)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_abort,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(message))
+  end
+
+  def diff(call, before, after, show_secrets)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        before = (before ? ::FolkmootCalls::uniffi_in_range(before, "i64", -2**63, 2**63) : nil)
+        RustBuffer.check_lower_Optionali64(before)
+        after = (after ? ::FolkmootCalls::uniffi_in_range(after, "i64", -2**63, 2**63) : nil)
+        RustBuffer.check_lower_Optionali64(after)
+        show_secrets = show_secrets ? true : false
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_diff,uniffi_clone_handle(),call,RustBuffer.alloc_from_Optionali64(before),RustBuffer.alloc_from_Optionali64(after),(show_secrets ? 1 : 0))
+  end
+
   def get(call, path)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         path = ::FolkmootCalls::uniffi_utf8(path)
 
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_get,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(path))
+  end
+
+  def history(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_history,uniffi_clone_handle(),call)
   end
 
   def items(call)
@@ -13291,15 +16947,66 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeConfigOptions(options),check)
   end
 
-  def publish(call, items, based_on)
+  def promote(call, message)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        message = ::FolkmootCalls::uniffi_utf8(message)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_promote,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(message))
+  end
+
+  def publish(call, items, options)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 
         items = items.each.with_object({}) { |(k, v), res| res[::FolkmootCalls::uniffi_utf8(k)] = (v ? v : nil) }
         RustBuffer.check_lower_MapStringOptionalTypeBytes(items)
-        based_on = (based_on ? ::FolkmootCalls::uniffi_in_range(based_on, "i64", -2**63, 2**63) : nil)
-        RustBuffer.check_lower_Optionali64(based_on)
+        options = options
+        RustBuffer.check_lower_TypePublishOptions(options)
 
-    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_publish,uniffi_clone_handle(),call,RustBuffer.alloc_from_MapStringOptionalTypeBytes(items),RustBuffer.alloc_from_Optionali64(based_on))
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_publish,uniffi_clone_handle(),call,RustBuffer.alloc_from_MapStringOptionalTypeBytes(items),RustBuffer.alloc_from_TypePublishOptions(options))
+  end
+
+  def readers(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_readers,uniffi_clone_handle(),call)
+  end
+
+  def rollback(call, to, message)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        to = (to ? ::FolkmootCalls::uniffi_in_range(to, "i64", -2**63, 2**63) : nil)
+        RustBuffer.check_lower_Optionali64(to)
+        message = ::FolkmootCalls::uniffi_utf8(message)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback,uniffi_clone_handle(),call,RustBuffer.alloc_from_Optionali64(to),RustBuffer.alloc_from_string(message))
+  end
+
+  def schema(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_schema,uniffi_clone_handle(),call)
+  end
+
+  def set_schema(call, schema)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        schema = (schema ? ::FolkmootCalls::uniffi_utf8(schema) : nil)
+        RustBuffer.check_lower_Optionalstring(schema)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema,uniffi_clone_handle(),call,RustBuffer.alloc_from_Optionalstring(schema))
+  end
+
+  def wait_for_readers(call, revision, timeout, rollback_on_reject)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        revision = ::FolkmootCalls::uniffi_in_range(revision, "i64", -2**63, 2**63)
+
+        timeout = timeout
+
+        rollback_on_reject = rollback_on_reject ? true : false
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers,uniffi_clone_handle(),call,revision,RustBuffer.alloc_from_Duration(timeout),(rollback_on_reject ? 1 : 0))
   end
 
 end

@@ -205,6 +205,26 @@ end
     end
   end
 
+  # The Record type Activity.
+
+  def self.check_lower_TypeActivity(v)
+    RustBuffer.check_lower_SequenceTypeClientActivity(v.clients)
+    RustBuffer.check_lower_SequenceTypePrefixActivity(v.prefixes)
+  end
+
+  def self.alloc_from_TypeActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeActivity(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeActivity(stream)
+    end
+  end
+
   # The Record type Alarm.
 
   def self.check_lower_TypeAlarm(v)
@@ -245,6 +265,25 @@ end
     end
   end
 
+  # The Record type ClientActivity.
+
+  def self.check_lower_TypeClientActivity(v)
+
+  end
+
+  def self.alloc_from_TypeClientActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeClientActivity(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeClientActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeClientActivity(stream)
+    end
+  end
+
   # The Record type Compare.
 
   def self.check_lower_TypeCompare(v)
@@ -273,6 +312,8 @@ end
     RustBuffer.check_lower_OptionalTypePathBuf(v.cache_dir)
     RustBuffer.check_lower_OptionalDuration(v.initial_timeout)
     RustBuffer.check_lower_OptionalDuration(v.debounce)
+    RustBuffer.check_lower_Optionalstring(v.id)
+    RustBuffer.check_lower_MapStringString(v.labels)
   end
 
   def self.alloc_from_TypeConfigOptions(v)
@@ -538,6 +579,27 @@ end
     end
   end
 
+  # The Record type ItemChange.
+
+  def self.check_lower_TypeItemChange(v)
+
+    RustBuffer.check_lower_Optionalstring(v.before)
+    RustBuffer.check_lower_Optionalstring(v.after)
+  end
+
+  def self.alloc_from_TypeItemChange(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeItemChange(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeItemChange
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeItemChange(stream)
+    end
+  end
+
   # The Record type KeyValue.
 
   def self.check_lower_TypeKeyValue(v)
@@ -554,6 +616,29 @@ end
   def consume_into_TypeKeyValue
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyValue(stream)
+    end
+  end
+
+  # The Record type KeyVersion.
+
+  def self.check_lower_TypeKeyVersion(v)
+
+    RustBuffer.check_lower_OptionalTypeBytes(v.value)
+
+    RustBuffer.check_lower_Optionali64(v.time_ms)
+
+  end
+
+  def self.alloc_from_TypeKeyVersion(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyVersion(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeKeyVersion
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyVersion(stream)
     end
   end
 
@@ -635,6 +720,28 @@ end
     end
   end
 
+  # The Record type LockStatus.
+
+  def self.check_lower_TypeLockStatus(v)
+
+    RustBuffer.check_lower_TypeContender(v.holder)
+    RustBuffer.check_lower_Optionali64(v.since_ms)
+    RustBuffer.check_lower_SequenceTypeContender(v.waiters)
+  end
+
+  def self.alloc_from_TypeLockStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeLockStatus(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeLockStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeLockStatus(stream)
+    end
+  end
+
   # The Record type Member.
 
   def self.check_lower_TypeMember(v)
@@ -699,6 +806,48 @@ end
     end
   end
 
+  # The Record type PrefixActivity.
+
+  def self.check_lower_TypePrefixActivity(v)
+
+  end
+
+  def self.alloc_from_TypePrefixActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypePrefixActivity(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypePrefixActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypePrefixActivity(stream)
+    end
+  end
+
+  # The Record type PublishOptions.
+
+  def self.check_lower_TypePublishOptions(v)
+    RustBuffer.check_lower_Optionali64(v.based_on)
+
+    RustBuffer.check_lower_MapStringString(v.labels)
+    RustBuffer.check_lower_Optionali64(v.percent)
+    RustBuffer.check_lower_Optionali64(v.keep)
+  end
+
+  def self.alloc_from_TypePublishOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypePublishOptions(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypePublishOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypePublishOptions(stream)
+    end
+  end
+
   # The Record type Put.
 
   def self.check_lower_TypePut(v)
@@ -758,6 +907,29 @@ end
     end
   end
 
+  # The Record type ReaderStatus.
+
+  def self.check_lower_TypeReaderStatus(v)
+
+    RustBuffer.check_lower_MapStringString(v.labels)
+
+    RustBuffer.check_lower_TypeReaderState(v.state)
+
+  end
+
+  def self.alloc_from_TypeReaderStatus(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReaderStatus(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeReaderStatus
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReaderStatus(stream)
+    end
+  end
+
   # The Record type RegisterOptions.
 
   def self.check_lower_TypeRegisterOptions(v)
@@ -775,6 +947,31 @@ end
   def consume_into_TypeRegisterOptions
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeRegisterOptions(stream)
+    end
+  end
+
+  # The Record type Release.
+
+  def self.check_lower_TypeRelease(v)
+
+    RustBuffer.check_lower_TypeReleaseKind(v.kind)
+
+    RustBuffer.check_lower_Optionali64(v.time_ms)
+
+    RustBuffer.check_lower_Sequencestring(v.paths)
+
+  end
+
+  def self.alloc_from_TypeRelease(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRelease(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeRelease
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeRelease(stream)
     end
   end
 
@@ -1200,6 +1397,24 @@ end
     end
   end
 
+  # The Enum type ReaderState.
+
+  def self.check_lower_TypeReaderState(v)
+  end
+
+  def self.alloc_from_TypeReaderState(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReaderState(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeReaderState
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReaderState(stream)
+    end
+  end
+
   # The Enum type RegistrationEvent.
 
   def self.check_lower_TypeRegistrationEvent(v)
@@ -1222,6 +1437,24 @@ end
   def consume_into_TypeRegistrationEvent
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeRegistrationEvent(stream)
+    end
+  end
+
+  # The Enum type ReleaseKind.
+
+  def self.check_lower_TypeReleaseKind(v)
+  end
+
+  def self.alloc_from_TypeReleaseKind(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReleaseKind(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeReleaseKind
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReleaseKind(stream)
     end
   end
 
@@ -1454,6 +1687,27 @@ end
     end
   end
 
+  # The Optional<T> type for TypeBytes.
+
+  def self.check_lower_OptionalTypeBytes(v)
+    if !v.nil?
+
+    end
+  end
+
+  def self.alloc_from_OptionalTypeBytes(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalTypeBytes(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_OptionalTypeBytes
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_OptionalTypeBytes(stream)
+    end
+  end
+
   # The Optional<T> type for TypePathBuf.
 
   def self.check_lower_OptionalTypePathBuf(v)
@@ -1517,6 +1771,27 @@ end
     end
   end
 
+  # The Sequence<T> type for TypeClientActivity.
+
+  def self.check_lower_SequenceTypeClientActivity(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeClientActivity(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeClientActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeClientActivity(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeClientActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeClientActivity(stream)
+    end
+  end
+
   # The Sequence<T> type for TypeCompare.
 
   def self.check_lower_SequenceTypeCompare(v)
@@ -1535,6 +1810,27 @@ end
   def consume_into_SequenceTypeCompare
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeCompare(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypeContender.
+
+  def self.check_lower_SequenceTypeContender(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypeContender(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypeContender(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeContender(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypeContender
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeContender(stream)
     end
   end
 
@@ -1598,6 +1894,27 @@ end
   def consume_into_SequenceTypeKeyValue
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeKeyValue(stream)
+    end
+  end
+
+  # The Sequence<T> type for TypePrefixActivity.
+
+  def self.check_lower_SequenceTypePrefixActivity(v)
+    v.each do |item|
+      RustBuffer.check_lower_TypePrefixActivity(item)
+    end
+  end
+
+  def self.alloc_from_SequenceTypePrefixActivity(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypePrefixActivity(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_SequenceTypePrefixActivity
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypePrefixActivity(stream)
     end
   end
 
@@ -1797,6 +2114,15 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type Activity.
+
+  def self.read_TypeActivity(stream)
+    Activity.new(
+      clients: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeClientActivity(stream),
+      prefixes: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypePrefixActivity(stream)
+    )
+  end
+
   # The Record type Alarm.
 
   def self.read_TypeAlarm(stream)
@@ -1813,6 +2139,20 @@ module RustBufferStreamMixin
       id: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       name: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       status: ::FolkmootRecords::RustBufferStreamMixin.read_TypeHealth(stream)
+    )
+  end
+
+  # The Record type ClientActivity.
+
+  def self.read_TypeClientActivity(stream)
+    ClientActivity.new(
+      address: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      user: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      calls: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      received_bytes: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      sent_bytes: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      connections: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      watches: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream)
     )
   end
 
@@ -1833,7 +2173,9 @@ module RustBufferStreamMixin
       extends: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
       cache_dir: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalTypePathBuf(stream),
       initial_timeout: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
-      debounce: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream)
+      debounce: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
+      id: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream)
     )
   end
 
@@ -1981,6 +2323,16 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type ItemChange.
+
+  def self.read_TypeItemChange(stream)
+    ItemChange.new(
+      path: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      before: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      after: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream)
+    )
+  end
+
   # The Record type KeyValue.
 
   def self.read_TypeKeyValue(stream)
@@ -1991,6 +2343,19 @@ module RustBufferStreamMixin
       mod_revision: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
       version: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
       lease: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream)
+    )
+  end
+
+  # The Record type KeyVersion.
+
+  def self.read_TypeKeyVersion(stream)
+    KeyVersion.new(
+      revision: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      value: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalTypeBytes(stream),
+      lease: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      time_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
+      user: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      address: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream)
     )
   end
 
@@ -2034,6 +2399,17 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type LockStatus.
+
+  def self.read_TypeLockStatus(stream)
+    LockStatus.new(
+      name: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      holder: ::FolkmootRecords::RustBufferStreamMixin.read_TypeContender(stream),
+      since_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
+      waiters: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeContender(stream)
+    )
+  end
+
   # The Record type Member.
 
   def self.read_TypeMember(stream)
@@ -2073,6 +2449,30 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type PrefixActivity.
+
+  def self.read_TypePrefixActivity(stream)
+    PrefixActivity.new(
+      prefix: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      reads: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      writes: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      written_bytes: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream)
+    )
+  end
+
+  # The Record type PublishOptions.
+
+  def self.read_TypePublishOptions(stream)
+    PublishOptions.new(
+      based_on: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
+      message: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      replace: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
+      labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
+      percent: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
+      keep: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream)
+    )
+  end
+
   # The Record type Put.
 
   def self.read_TypePut(stream)
@@ -2103,12 +2503,40 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type ReaderStatus.
+
+  def self.read_TypeReaderStatus(stream)
+    ReaderStatus.new(
+      id: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      process: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      labels: ::FolkmootRecords::RustBufferStreamMixin.read_TypeAttributes(stream),
+      release: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      state: ::FolkmootRecords::RustBufferStreamMixin.read_TypeReaderState(stream),
+      reason: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream)
+    )
+  end
+
   # The Record type RegisterOptions.
 
   def self.read_TypeRegisterOptions(stream)
     RegisterOptions.new(
       ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream),
       on_conflict: ::FolkmootRecords::RustBufferStreamMixin.read_TypeOnConflict(stream)
+    )
+  end
+
+  # The Record type Release.
+
+  def self.read_TypeRelease(stream)
+    Release.new(
+      number: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      kind: ::FolkmootRecords::RustBufferStreamMixin.read_TypeReleaseKind(stream),
+      target: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      time_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
+      author: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      message: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      paths: ::FolkmootRecords::RustBufferStreamMixin.read_Sequencestring(stream),
+      revision: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream)
     )
   end
 
@@ -2448,6 +2876,27 @@ module RustBufferStreamMixin
     raise InternalError, 'Unexpected variant tag for TypePolicy'
   end
 
+  # The Enum type ReaderState.
+
+  def self.read_TypeReaderState(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+      return ReaderState::CURRENT
+    end
+    if variant == 2
+      return ReaderState::LAGGING
+    end
+    if variant == 3
+      return ReaderState::REJECTED
+    end
+    if variant == 4
+      return ReaderState::GONE
+    end
+
+    raise InternalError, 'Unexpected variant tag for TypeReaderState'
+  end
+
   # The Enum type RegistrationEvent.
 
   def self.read_TypeRegistrationEvent(stream)
@@ -2463,6 +2912,36 @@ module RustBufferStreamMixin
 
     end
     raise InternalError, 'Unexpected variant tag for TypeRegistrationEvent'
+  end
+
+  # The Enum type ReleaseKind.
+
+  def self.read_TypeReleaseKind(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+      return ReleaseKind::PUBLISH
+    end
+    if variant == 2
+      return ReleaseKind::ROLLBACK
+    end
+    if variant == 3
+      return ReleaseKind::ROLLOUT
+    end
+    if variant == 4
+      return ReleaseKind::PROMOTE
+    end
+    if variant == 5
+      return ReleaseKind::ABORT
+    end
+    if variant == 6
+      return ReleaseKind::SCHEMA
+    end
+    if variant == 7
+      return ReleaseKind::OUTSIDE
+    end
+
+    raise InternalError, 'Unexpected variant tag for TypeReleaseKind'
   end
 
   # The Enum type ServiceEvent.
@@ -2644,6 +3123,20 @@ module RustBufferStreamMixin
     end
   end
 
+  # The Optional<T> type for TypeBytes.
+
+  def self.read_OptionalTypeBytes(stream)
+    flag = stream.unpack_from 1, 'c'
+
+    if flag == 0
+      return nil
+    elsif flag == 1
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeBytes(stream)
+    else
+      raise InternalError, 'Unexpected flag byte for OptionalTypeBytes'
+    end
+  end
+
   # The Optional<T> type for TypePathBuf.
 
   def self.read_OptionalTypePathBuf(stream)
@@ -2690,6 +3183,22 @@ module RustBufferStreamMixin
     items
   end
 
+  # The Sequence<T> type for TypeClientActivity.
+
+  def self.read_SequenceTypeClientActivity(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeClientActivity(stream)
+    end
+
+    items
+  end
+
   # The Sequence<T> type for TypeCompare.
 
   def self.read_SequenceTypeCompare(stream)
@@ -2701,6 +3210,22 @@ module RustBufferStreamMixin
 
     count.times do
       items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeCompare(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypeContender.
+
+  def self.read_SequenceTypeContender(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeContender(stream)
     end
 
     items
@@ -2749,6 +3274,22 @@ module RustBufferStreamMixin
 
     count.times do
       items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyValue(stream)
+    end
+
+    items
+  end
+
+  # The Sequence<T> type for TypePrefixActivity.
+
+  def self.read_SequenceTypePrefixActivity(stream)
+    count = stream.unpack_from 4, 'l>'
+
+    raise InternalError, 'Unexpected negative sequence length' if count.negative?
+
+    items = []
+
+    count.times do
+      items.append ::FolkmootRecords::RustBufferStreamMixin.read_TypePrefixActivity(stream)
     end
 
     items
@@ -2963,6 +3504,13 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.timeout)
   end
 
+  # The Record type Activity.
+
+  def self.write_TypeActivity(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeClientActivity(builder, v.clients)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypePrefixActivity(builder, v.prefixes)
+  end
+
   # The Record type Alarm.
 
   def self.write_TypeAlarm(builder, v)
@@ -2976,6 +3524,18 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.id)
     ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.name)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeHealth(builder, v.status)
+  end
+
+  # The Record type ClientActivity.
+
+  def self.write_TypeClientActivity(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.address)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.user)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.calls)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.received_bytes)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.sent_bytes)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.connections)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.watches)
   end
 
   # The Record type Compare.
@@ -2993,6 +3553,8 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalTypePathBuf(builder, v.cache_dir)
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.initial_timeout)
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.debounce)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.id)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.labels)
   end
 
   # The Record type Contender.
@@ -3115,6 +3677,14 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeCheckStatus(builder, v.checks)
   end
 
+  # The Record type ItemChange.
+
+  def self.write_TypeItemChange(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.path)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.before)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.after)
+  end
+
   # The Record type KeyValue.
 
   def self.write_TypeKeyValue(builder, v)
@@ -3124,6 +3694,17 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.mod_revision)
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.version)
     ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.lease)
+  end
+
+  # The Record type KeyVersion.
+
+  def self.write_TypeKeyVersion(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.revision)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalTypeBytes(builder, v.value)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.lease)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.time_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.user)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.address)
   end
 
   # The Record type Keys.
@@ -3156,6 +3737,15 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_Duration(builder, v.granted)
     ::FolkmootRecords::RustBufferBuilderMixin.write_Duration(builder, v.remaining)
     ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeBytes(builder, v.keys)
+  end
+
+  # The Record type LockStatus.
+
+  def self.write_TypeLockStatus(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.name)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeContender(builder, v.holder)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.since_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeContender(builder, v.waiters)
   end
 
   # The Record type Member.
@@ -3191,6 +3781,26 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBytes(builder, v.range_end)
   end
 
+  # The Record type PrefixActivity.
+
+  def self.write_TypePrefixActivity(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.prefix)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.reads)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.writes)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.written_bytes)
+  end
+
+  # The Record type PublishOptions.
+
+  def self.write_TypePublishOptions(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.based_on)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.message)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.replace)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.labels)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.percent)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.keep)
+  end
+
   # The Record type Put.
 
   def self.write_TypePut(builder, v)
@@ -3215,11 +3825,35 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalTypeKeyValue(builder, v.prev)
   end
 
+  # The Record type ReaderStatus.
+
+  def self.write_TypeReaderStatus(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.id)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.process)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeAttributes(builder, v.labels)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.release)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReaderState(builder, v.state)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.reason)
+  end
+
   # The Record type RegisterOptions.
 
   def self.write_TypeRegisterOptions(builder, v)
     ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.ttl)
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeOnConflict(builder, v.on_conflict)
+  end
+
+  # The Record type Release.
+
+  def self.write_TypeRelease(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.number)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeReleaseKind(builder, v.kind)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.target)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.time_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.author)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.message)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Sequencestring(builder, v.paths)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.revision)
   end
 
   # The Record type SessionOptions.
@@ -3484,6 +4118,23 @@ module RustBufferBuilderMixin
     end
  end
 
+  # The Enum type ReaderState.
+
+  def self.write_TypeReaderState(builder, v)
+    if v == ReaderState::CURRENT
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v == ReaderState::LAGGING
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v == ReaderState::REJECTED
+      builder.pack_into(4, 'l>', 3)
+    end
+    if v == ReaderState::GONE
+      builder.pack_into(4, 'l>', 4)
+    end
+ end
+
   # The Enum type RegistrationEvent.
 
   def self.write_TypeRegistrationEvent(builder, v)
@@ -3493,6 +4144,32 @@ module RustBufferBuilderMixin
     end
     if v.conflict?
       builder.pack_into(4, 'l>', 2)
+    end
+ end
+
+  # The Enum type ReleaseKind.
+
+  def self.write_TypeReleaseKind(builder, v)
+    if v == ReleaseKind::PUBLISH
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v == ReleaseKind::ROLLBACK
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v == ReleaseKind::ROLLOUT
+      builder.pack_into(4, 'l>', 3)
+    end
+    if v == ReleaseKind::PROMOTE
+      builder.pack_into(4, 'l>', 4)
+    end
+    if v == ReleaseKind::ABORT
+      builder.pack_into(4, 'l>', 5)
+    end
+    if v == ReleaseKind::SCHEMA
+      builder.pack_into(4, 'l>', 6)
+    end
+    if v == ReleaseKind::OUTSIDE
+      builder.pack_into(4, 'l>', 7)
     end
  end
 
@@ -3635,6 +4312,17 @@ module RustBufferBuilderMixin
     end
   end
 
+  # The Optional<T> type for TypeBytes.
+
+  def self.write_OptionalTypeBytes(builder, v)
+    if v.nil?
+      builder.pack_into(1, 'c', 0)
+    else
+      builder.pack_into(1, 'c', 1)
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBytes(builder, v)
+    end
+  end
+
   # The Optional<T> type for TypePathBuf.
 
   def self.write_OptionalTypePathBuf(builder, v)
@@ -3666,6 +4354,16 @@ module RustBufferBuilderMixin
     end
   end
 
+  # The Sequence<T> type for TypeClientActivity.
+
+  def self.write_SequenceTypeClientActivity(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeClientActivity(builder, item)
+    end
+  end
+
   # The Sequence<T> type for TypeCompare.
 
   def self.write_SequenceTypeCompare(builder, items)
@@ -3673,6 +4371,16 @@ module RustBufferBuilderMixin
 
     items.each do |item|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeCompare(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypeContender.
+
+  def self.write_SequenceTypeContender(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeContender(builder, item)
     end
   end
 
@@ -3703,6 +4411,16 @@ module RustBufferBuilderMixin
 
     items.each do |item|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyValue(builder, item)
+    end
+  end
+
+  # The Sequence<T> type for TypePrefixActivity.
+
+  def self.write_SequenceTypePrefixActivity(builder, items)
+    builder.pack_into(4, 'l>', items.size)
+
+    items.each do |item|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypePrefixActivity(builder, item)
     end
   end
 
@@ -5031,6 +5749,25 @@ class AlarmKind
 
 end
 
+class ReleaseKind
+  PUBLISH = 0
+  ROLLBACK = 1
+  ROLLOUT = 2
+  PROMOTE = 3
+  ABORT = 4
+  SCHEMA = 5
+  OUTSIDE = 6
+
+end
+
+class ReaderState
+  CURRENT = 0
+  LAGGING = 1
+  REJECTED = 2
+  GONE = 3
+
+end
+
 class Source
   LIVE = 0
   DISK_CACHE = 1
@@ -5619,6 +6356,100 @@ class SessionState
 
 end
 
+  # Record type Activity
+class Activity
+  attr_reader :clients, :prefixes
+
+  def initialize(clients:, prefixes:)
+    @clients = clients
+    @prefixes = prefixes
+  end
+
+  def ==(other)
+    if @clients != other.clients
+      return false
+    end
+    if @prefixes != other.prefixes
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type ClientActivity
+class ClientActivity
+  attr_reader :address, :user, :calls, :received_bytes, :sent_bytes, :connections, :watches
+
+  def initialize(address:, user:, calls:, received_bytes:, sent_bytes:, connections:, watches:)
+    @address = address
+    @user = user
+    @calls = calls
+    @received_bytes = received_bytes
+    @sent_bytes = sent_bytes
+    @connections = connections
+    @watches = watches
+  end
+
+  def ==(other)
+    if @address != other.address
+      return false
+    end
+    if @user != other.user
+      return false
+    end
+    if @calls != other.calls
+      return false
+    end
+    if @received_bytes != other.received_bytes
+      return false
+    end
+    if @sent_bytes != other.sent_bytes
+      return false
+    end
+    if @connections != other.connections
+      return false
+    end
+    if @watches != other.watches
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type PrefixActivity
+class PrefixActivity
+  attr_reader :prefix, :reads, :writes, :written_bytes
+
+  def initialize(prefix:, reads:, writes:, written_bytes:)
+    @prefix = prefix
+    @reads = reads
+    @writes = writes
+    @written_bytes = written_bytes
+  end
+
+  def ==(other)
+    if @prefix != other.prefix
+      return false
+    end
+    if @reads != other.reads
+      return false
+    end
+    if @writes != other.writes
+      return false
+    end
+    if @written_bytes != other.written_bytes
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type Permission
 class Permission
   attr_reader :access, :key, :range_end
@@ -5693,6 +6524,44 @@ class WatchBuffer
       return false
     end
     if @bytes != other.bytes
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type KeyVersion
+class KeyVersion
+  attr_reader :revision, :value, :lease, :time_ms, :user, :address
+
+  def initialize(revision:, value:, lease:, time_ms:, user:, address:)
+    @revision = revision
+    @value = value
+    @lease = lease
+    @time_ms = time_ms
+    @user = user
+    @address = address
+  end
+
+  def ==(other)
+    if @revision != other.revision
+      return false
+    end
+    if @value != other.value
+      return false
+    end
+    if @lease != other.lease
+      return false
+    end
+    if @time_ms != other.time_ms
+      return false
+    end
+    if @user != other.user
+      return false
+    end
+    if @address != other.address
       return false
     end
 
@@ -6311,15 +7180,165 @@ class AcquireOptions
 
 end
 
+  # Record type ItemChange
+class ItemChange
+  attr_reader :path, :before, :after
+
+  def initialize(path:, before:, after:)
+    @path = path
+    @before = before
+    @after = after
+  end
+
+  def ==(other)
+    if @path != other.path
+      return false
+    end
+    if @before != other.before
+      return false
+    end
+    if @after != other.after
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type Release
+class Release
+  attr_reader :number, :kind, :target, :time_ms, :author, :message, :paths, :revision
+
+  def initialize(number:, kind:, target:, time_ms:, author:, message:, paths:, revision:)
+    @number = number
+    @kind = kind
+    @target = target
+    @time_ms = time_ms
+    @author = author
+    @message = message
+    @paths = paths
+    @revision = revision
+  end
+
+  def ==(other)
+    if @number != other.number
+      return false
+    end
+    if @kind != other.kind
+      return false
+    end
+    if @target != other.target
+      return false
+    end
+    if @time_ms != other.time_ms
+      return false
+    end
+    if @author != other.author
+      return false
+    end
+    if @message != other.message
+      return false
+    end
+    if @paths != other.paths
+      return false
+    end
+    if @revision != other.revision
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type PublishOptions
+class PublishOptions
+  attr_reader :based_on, :message, :replace, :labels, :percent, :keep
+
+  def initialize(based_on:, message:, replace:, labels:, percent:, keep:)
+    @based_on = based_on
+    @message = message
+    @replace = replace
+    @labels = labels
+    @percent = percent
+    @keep = keep
+  end
+
+  def ==(other)
+    if @based_on != other.based_on
+      return false
+    end
+    if @message != other.message
+      return false
+    end
+    if @replace != other.replace
+      return false
+    end
+    if @labels != other.labels
+      return false
+    end
+    if @percent != other.percent
+      return false
+    end
+    if @keep != other.keep
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type ReaderStatus
+class ReaderStatus
+  attr_reader :id, :process, :labels, :release, :state, :reason
+
+  def initialize(id:, process:, labels:, release:, state:, reason:)
+    @id = id
+    @process = process
+    @labels = labels
+    @release = release
+    @state = state
+    @reason = reason
+  end
+
+  def ==(other)
+    if @id != other.id
+      return false
+    end
+    if @process != other.process
+      return false
+    end
+    if @labels != other.labels
+      return false
+    end
+    if @release != other.release
+      return false
+    end
+    if @state != other.state
+      return false
+    end
+    if @reason != other.reason
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type ConfigOptions
 class ConfigOptions
-  attr_reader :extends, :cache_dir, :initial_timeout, :debounce
+  attr_reader :extends, :cache_dir, :initial_timeout, :debounce, :id, :labels
 
-  def initialize(extends:, cache_dir:, initial_timeout:, debounce:)
+  def initialize(extends:, cache_dir:, initial_timeout:, debounce:, id:, labels:)
     @extends = extends
     @cache_dir = cache_dir
     @initial_timeout = initial_timeout
     @debounce = debounce
+    @id = id
+    @labels = labels
   end
 
   def ==(other)
@@ -6333,6 +7352,12 @@ class ConfigOptions
       return false
     end
     if @debounce != other.debounce
+      return false
+    end
+    if @id != other.id
+      return false
+    end
+    if @labels != other.labels
       return false
     end
 
@@ -6389,6 +7414,36 @@ class FencingToken
       return false
     end
     if @key != other.key
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type LockStatus
+class LockStatus
+  attr_reader :name, :holder, :since_ms, :waiters
+
+  def initialize(name:, holder:, since_ms:, waiters:)
+    @name = name
+    @holder = holder
+    @since_ms = since_ms
+    @waiters = waiters
+  end
+
+  def ==(other)
+    if @name != other.name
+      return false
+    end
+    if @holder != other.holder
+      return false
+    end
+    if @since_ms != other.since_ms
+      return false
+    end
+    if @waiters != other.waiters
       return false
     end
 

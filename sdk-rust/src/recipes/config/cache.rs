@@ -55,7 +55,7 @@ struct Content {
     layers: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-fn digest(bytes: &[u8]) -> String {
+pub(super) fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -69,10 +69,10 @@ impl Cache {
     /// Returns the file name: the last namespace, plus a hash if there are other namespaces or a key prefix.
     fn file_name(&self) -> String {
         let name = self.namespaces.last().expect("there is at least one");
-        if self.prefix.is_empty() && self.namespaces.len() == 1 {
+        let (name, is_plain) = if super::is_plain(name) { ("keys", true) } else { (&**name, false) };
+        if self.prefix.is_empty() && self.namespaces.len() == 1 && !is_plain {
             return format!("{name}.json");
         }
-        // Namespaces contain no slashes, so different lists never join to the same string.
         let mut what = self.namespaces.join("/").into_bytes();
         what.push(b'/');
         what.extend_from_slice(&self.prefix);

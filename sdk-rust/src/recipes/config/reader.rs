@@ -1,4 +1,4 @@
-//! Read handle for a configuration that is kept in sync with the store by the task in [`super::watcher`].
+//! Read handle for a configuration that is kept in sync with the store by the task in [`super::task`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use futures_util::Stream;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::report::Progress;
 use super::tree::{self, Items};
 use super::watcher::{ConfigChange, ConfigEvent, Rejection, Source};
 use crate::error::{Error, Result};
@@ -34,6 +35,8 @@ pub(super) struct Follower<T> {
     pub pid: u32,
     pub states: watch::Receiver<State<T>>,
     pub task: tokio::task::AbortHandle,
+    /// The reporter ends with its last sender.
+    pub progress: watch::Sender<Progress>,
 }
 
 impl<T> Drop for Follower<T> {
@@ -42,7 +45,7 @@ impl<T> Drop for Follower<T> {
             self.task.abort();
         } else {
             // The last receiver would take a lock that a thread of the parent may have held during the fork.
-            std::mem::forget(self.states.clone());
+            std::mem::forget((self.states.clone(), self.progress.clone()));
         }
     }
 }
@@ -102,6 +105,33 @@ impl<T> ConfigWatch<T> {
     /// Returns whether the connection to the store is lost, in which case the configuration may be outdated.
     pub fn is_stale(&self) -> bool {
         self.follower().ok().is_none_or(|follower| follower.states.borrow().is_stale)
+    }
+
+    /// Reports whether the program has put the change at `revision` into effect, after
+    /// [`ConfigBuilder::confirm_manually`](super::ConfigBuilder::confirm_manually). Publishers see the error, so it must
+    /// not contain a secret.
+    pub fn confirm(&self, revision: i64, outcome: Result<(), String>) {
+        let confirmed = (Some(revision), outcome.err());
+        let Ok(follower) = self.follower() else { return };
+        follower.progress.send_if_modified(|progress| {
+            progress.awaited.is_some()
+                && std::mem::replace(&mut progress.confirmed, confirmed.clone()) != confirmed
+        });
+    }
+
+    /// Ends the reports of this reader and its clones, and waits until the last one is deleted. Call it before the
+    /// process exits: otherwise publishers wait up to 10 s for this reader.
+    pub async fn withdraw(&self) {
+        if let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) {
+            progress.send_modify(|progress| progress.is_withdrawn = true);
+            if let Ok(handle) = runtime::private() {
+                // If the store is unreachable, the lease expires.
+                let _ = runtime::within(&handle, async {
+                    tokio::time::timeout(crate::WITHDRAWAL_MAX, progress.closed()).await
+                })
+                .await;
+            }
+        }
     }
 
     /// Waits for the next event. The first one is the current configuration.

@@ -1,38 +1,28 @@
-//! The builder for a typed configuration, and the background task that keeps it in sync with the store.
+//! The builder for a typed configuration, and its events.
 
 use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tokio::sync::watch;
-use tokio::time::Instant;
 
-use super::cache::{Cache, Cached};
-use super::formats::Reading;
-use super::model::{self, Refusal, Validate};
-use super::reader::{ConfigWatch, Follower, Loaded, Shared, State};
-use super::tree::{self, Items};
-use super::{Config, items_prefix};
-use crate::backoff::Backoff;
+use super::cache::Cache;
+use super::model::{Refusal, Validate};
+use super::reader::{ConfigWatch, Shared};
+use super::report::Identity;
+use super::task::ConfigTask;
+use super::{Config, is_plain};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
 use crate::transport::endpoint::ConfiguredEndpoint;
-use crate::view::{PrefixView, ViewEvent};
 
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const DEBOUNCE: Duration = Duration::from_millis(50);
-
-/// Numbers the rejections. A forked child continues the sequence that its readers have seen.
-static REJECTIONS: AtomicU64 = AtomicU64::new(1);
+/// Longest wait for the first report of a reader that has its configuration.
+const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// Origin of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +84,10 @@ pub struct ConfigOptions {
     pub initial_timeout: Option<Duration>,
     /// Quiet period after which pending changes are applied together; 50 ms by default.
     pub debounce: Option<Duration>,
+    /// Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+    pub id: Option<String>,
+    /// Labels of the reader, in addition to `FOLKMOOT_LABELS`.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Options for reading a namespace as a typed configuration.
@@ -103,6 +97,8 @@ pub struct ConfigBuilder<T> {
     namespace: String,
     validate: Option<Validate<T>>,
     options: ConfigOptions,
+    is_passive: bool,
+    confirms_manually: bool,
 }
 
 impl<T> std::fmt::Debug for ConfigBuilder<T> {
@@ -127,6 +123,8 @@ impl Config {
             namespace: self.namespace.clone(),
             validate: None,
             options: ConfigOptions::default(),
+            is_passive: false,
+            confirms_manually: false,
         }
     }
 }
@@ -217,6 +215,31 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
+    /// Sets the id under which this reader reports, and by which a rollout to a percentage selects it. It should stay the
+    /// same across restarts. The default is `FOLKMOOT_READER_ID`, or else the host name.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.options.id = Some(id.into());
+        self
+    }
+
+    /// Adds a label by which a rollout can select this reader. `FOLKMOOT_LABELS` adds more, as in `zone=eu,tier=web`.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.options.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Neither reports nor takes part in rollouts, as suits a program that only displays the configuration.
+    pub fn passive(mut self) -> Self {
+        self.is_passive = true;
+        self
+    }
+
+    /// Reports each change only after [`ConfigWatch::confirm`], as suits a program whose reload can fail.
+    pub fn confirm_manually(mut self) -> Self {
+        self.confirms_manually = true;
+        self
+    }
+
     /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
@@ -228,7 +251,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn open(self) -> Result<ConfigWatch<T>> {
-        let ConfigOptions { extends, cache_dir, initial_timeout, debounce } = self.options;
+        let ConfigOptions { extends, cache_dir, initial_timeout, debounce, id, labels } = self.options;
         let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
         namespaces.push(self.namespace.clone());
         for namespace in &namespaces {
@@ -241,7 +264,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             prefix: self.client.keys().key(b""),
             endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
         });
+        let reports = !self.is_passive && !namespaces.iter().all(|name| is_plain(name));
         let mut driver = ConfigTask {
+            identity: reports.then(|| Identity::new(id, labels)).transpose()?,
+            confirms_manually: self.confirms_manually,
             client: self.client,
             namespaces,
             validate: self.validate,
@@ -274,8 +300,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let loaded = Arc::new(runtime::within(&connections.handle, first).await?);
         let current = Arc::new(ArcSwap::new(loaded));
         let (template, last) = (driver.without_views(), current.clone());
-        let restart = Box::new(move || template.without_views().spawn(last.clone()));
-        let follower = ArcSwap::from_pointee(driver.spawn(current.clone())?);
+        let restart = Box::new(move || Ok(template.without_views().spawn(last.clone())?.0));
+        let (follower, reported) = driver.spawn(current.clone())?;
+        // A publisher that waits for the readers must find this one from now on.
+        let _ = runtime::within(&connections.handle, async {
+            tokio::time::timeout(FIRST_REPORT_MAX, reported).await
+        })
+        .await;
+        let follower = ArcSwap::from_pointee(follower);
         Ok(ConfigWatch::new(Shared { current, follower, restart }))
     }
 }
@@ -284,245 +316,4 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 fn is_store_unavailable(kind: ErrorKind) -> bool {
     kind.is_retryable()
         || matches!(kind, ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected)
-}
-
-/// Notifies readers when the connection to the store is lost or restored.
-fn report_stale<T>(state: &watch::Sender<State<T>>, is_stale: bool) {
-    state.send_if_modified(|state| {
-        let has_changed = state.is_stale != is_stale;
-        if has_changed && is_stale {
-            tracing::warn!("store unreachable, configuration may be stale");
-        } else if has_changed {
-            tracing::info!("store reachable again");
-        }
-        state.is_stale = is_stale;
-        has_changed
-    });
-}
-
-/// The background task that watches the namespaces and rebuilds the configuration when they change.
-struct ConfigTask<T> {
-    client: Client,
-    /// Namespaces, ordered from lowest to highest precedence.
-    namespaces: Vec<String>,
-    validate: Option<Validate<T>>,
-    cache: Option<Cache>,
-    debounce: Duration,
-    views: Vec<PrefixView>,
-}
-
-impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
-    fn without_views(&self) -> Self {
-        Self {
-            client: self.client.clone(),
-            namespaces: self.namespaces.clone(),
-            validate: self.validate.clone(),
-            cache: self.cache.clone(),
-            debounce: self.debounce,
-            views: Vec::new(),
-        }
-    }
-
-    fn spawn(self, current: Arc<ArcSwap<Loaded<T>>>) -> Result<Follower<T>> {
-        let loaded = current.load_full();
-        let is_stale = loaded.source == Source::DiskCache || self.views.is_empty();
-        let (state, states) = watch::channel(State { loaded: loaded.clone(), rejected: None, is_stale });
-        let task = self.client.connections()?.handle.spawn(self.run(state, current, loaded));
-        Ok(Follower { pid: runtime::pid(), states, task: task.abort_handle() })
-    }
-
-    fn namespace(&self) -> &str {
-        self.namespaces.last().expect("there is at least one")
-    }
-
-    async fn connect(&mut self) -> Result<()> {
-        self.views.clear();
-        for namespace in &self.namespaces {
-            self.views.push(PrefixView::open(&self.client, items_prefix(namespace)).await?);
-        }
-        Ok(())
-    }
-
-    fn layers(&self) -> BTreeMap<String, Items> {
-        let items = |(namespace, view): (&String, &PrefixView)| {
-            let prefix = items_prefix(namespace);
-            let path = |key: &[u8]| Some(std::str::from_utf8(key).ok()?.strip_prefix(&prefix)?.to_owned());
-            let items = view.values().filter_map(|kv| Some((path(&kv.key)?, kv.value.clone()))).collect();
-            (namespace.clone(), items)
-        };
-        self.namespaces.iter().zip(&self.views).map(items).collect()
-    }
-
-    /// Builds the configuration from `views`, which holds a local copy of each namespace's keys.
-    async fn load(&self, old: Option<&Loaded<T>>) -> Result<Loaded<T>> {
-        let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
-        self.decode(self.layers(), revision, Source::Live, old).await
-    }
-
-    /// Builds the configuration from items. Errors name the namespace and the revision.
-    async fn decode(
-        &self,
-        layers: BTreeMap<String, Items>,
-        revision: i64,
-        source: Source,
-        old: Option<&Loaded<T>>,
-    ) -> Result<Loaded<T>> {
-        let locate = |error: Error, namespace: &str| {
-            let text = format!("{} namespace={namespace:?} revision={revision}", error.message());
-            Error::new(error.kind(), text)
-        };
-        let build = |reading| {
-            let mut tree = Value::Object(serde_json::Map::new());
-            for (namespace, items) in self.namespaces.iter().filter_map(|name| layers.get_key_value(name)) {
-                tree::overlay(
-                    &mut tree,
-                    tree::build(items, reading).map_err(|error| locate(error, namespace))?,
-                );
-            }
-            Ok::<_, Error>(tree)
-        };
-        for (namespace, items) in &layers {
-            if items.is_empty() && old.is_none_or(|old| old.layers.get(namespace) != Some(items)) {
-                tracing::warn!(namespace, "configuration namespace has no items, check its name");
-            }
-        }
-        let (mut tree, alternative) = (build(Reading::Default)?, build(Reading::Alternative)?);
-        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
-        let value = value.map_err(|error| locate(error, self.namespace()))?;
-        Ok(Loaded { value, tree, revision, source, layers })
-    }
-
-    async fn load_cached(&self) -> Option<Loaded<T>> {
-        let cached = self.cache.as_ref()?.read()?;
-        let known = self.client.cluster_id();
-        if known != 0 && known != cached.cluster_id {
-            return None;
-        }
-        self.decode(cached.layers, cached.revision, Source::DiskCache, None).await.ok()
-    }
-
-    fn store(&self, loaded: &Loaded<T>) {
-        let Some(cache) = &self.cache else { return };
-        let cluster_id = self.client.cluster_id();
-        if let Some(before) = cache.read()
-            && before.cluster_id == cluster_id
-            && before.revision > loaded.revision
-        {
-            tracing::warn!(
-                cached = before.revision,
-                live = loaded.revision,
-                "store is older than the cached configuration, it was restored from a backup"
-            );
-        }
-        let cached = Cached { cluster_id, revision: loaded.revision, layers: loaded.layers.clone() };
-        if let Err(error) = cache.write(&cached) {
-            tracing::warn!(%error, dir = %cache.dir.display(), "configuration could not be cached");
-        }
-    }
-
-    /// Waits until an item changes, or until the connection to the store is restored.
-    async fn change(&mut self, state: &watch::Sender<State<T>>) -> Result<()> {
-        let mut waiting: Vec<_> = self.views.iter_mut().map(|view| Box::pin(view.next())).collect();
-        loop {
-            let event = poll_fn(|cx| {
-                for view in &mut waiting {
-                    if let Poll::Ready(event) = view.as_mut().poll(cx) {
-                        return Poll::Ready(event);
-                    }
-                }
-                Poll::Pending
-            });
-            let event = event.await?;
-            if let ViewEvent::Change(_) = event {
-                return Ok(());
-            }
-            // A completed future must not be polled again.
-            drop(waiting);
-            // The configuration may have changed while disconnected, so reload it before reporting it as fresh.
-            match event {
-                ViewEvent::Stale => report_stale(state, true),
-                ViewEvent::Fresh if !self.views.iter().any(PrefixView::is_stale) => return Ok(()),
-                _ => {}
-            }
-            waiting = self.views.iter_mut().map(|view| Box::pin(view.next())).collect();
-        }
-    }
-
-    async fn run(
-        mut self,
-        state: watch::Sender<State<T>>,
-        current: Arc<ArcSwap<Loaded<T>>>,
-        mut loaded: Arc<Loaded<T>>,
-    ) {
-        let mut backoff = Backoff::default();
-        let mut refused: Option<BTreeMap<String, Items>> = None;
-        let mut begin = self.views.len() != self.namespaces.len() || loaded.source == Source::DiskCache;
-        loop {
-            if !std::mem::take(&mut begin) {
-                match self.change(&state).await {
-                    Ok(()) => self.settle(&state).await,
-                    Err(error) if error.kind() == ErrorKind::Closed => return,
-                    Err(error) => {
-                        tracing::warn!(%error, "configuration watch failed, reading the configuration again");
-                        self.views.clear();
-                    }
-                }
-            }
-            while self.views.len() != self.namespaces.len() {
-                match self.connect().await {
-                    Ok(()) => backoff.reset(),
-                    Err(error) if error.kind() == ErrorKind::Closed => return,
-                    Err(error) => {
-                        // Report the configuration as stale even if the store was reachable but rejected the request:
-                        // either way, the latest configuration is unknown.
-                        tracing::debug!(%error, "configuration could not be read, will retry");
-                        report_stale(&state, true);
-                        self.views.clear();
-                        backoff.wait().await;
-                    }
-                }
-            }
-            match self.load(Some(&loaded)).await {
-                Ok(fresh) => {
-                    refused = None;
-                    let has_changed = fresh.tree != loaded.tree || loaded.source != Source::Live;
-                    if has_changed {
-                        self.store(&fresh);
-                        loaded = Arc::new(fresh);
-                        current.store(loaded.clone());
-                    }
-                    state.send_if_modified(|state| {
-                        state.loaded = loaded.clone();
-                        state.rejected.take().is_some() || has_changed
-                    });
-                }
-                Err(error) => {
-                    let layers = self.layers();
-                    if refused.as_ref() != Some(&layers) {
-                        refused = Some(layers);
-                        tracing::warn!(%error, "configuration rejected, keeping the last valid one");
-                        let revision = self.views.iter().map(PrefixView::revision).max().unwrap_or(0);
-                        let rejection =
-                            (REJECTIONS.fetch_add(1, Ordering::Relaxed), Rejection { revision, error });
-                        state.send_modify(|state| state.rejected = Some(rejection));
-                    }
-                }
-            }
-            report_stale(&state, self.views.iter().any(PrefixView::is_stale));
-        }
-    }
-
-    /// Waits until no change has arrived for one debounce period, or until ten periods have passed.
-    async fn settle(&mut self, state: &watch::Sender<State<T>>) {
-        let until = Instant::now() + self.debounce * 10;
-        while Instant::now() < until {
-            let pause = self.debounce;
-            let change = pin!(self.change(state));
-            match tokio::time::timeout(pause, change).await {
-                Ok(Ok(())) => {}
-                // An error can be ignored here, because the next call to `change` reports it if the problem persists.
-                Ok(Err(_)) | Err(_) => return,
-            }
-        }
-    }
 }

@@ -438,6 +438,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_compact(uint64_t ptr, int64_t ca
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_config(uint64_t ptr, RustBuffer namespace, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CONFIGS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_CONFIGS
+void uniffi_folkmoot_ffi_fn_method_nativeclient_configs(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_DELETE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_DELETE
 void uniffi_folkmoot_ffi_fn_method_nativeclient_delete(uint64_t ptr, int64_t call, RustBuffer request, RustCallStatus *_Nonnull out_status
@@ -451,6 +456,11 @@ RustBuffer uniffi_folkmoot_ffi_fn_method_nativeclient_endpoints(uint64_t ptr, Ru
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_GET
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_GET
 void uniffi_folkmoot_ffi_fn_method_nativeclient_get(uint64_t ptr, int64_t call, RustBuffer request, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_HISTORY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_HISTORY
+void uniffi_folkmoot_ffi_fn_method_nativeclient_history(uint64_t ptr, int64_t call, RustBuffer key, int64_t limit, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LEADER
@@ -488,6 +498,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_leases(uint64_t ptr, int64_t cal
 void uniffi_folkmoot_ffi_fn_method_nativeclient_lock(uint64_t ptr, int64_t call, RustBuffer name, RustBuffer options, int64_t caller, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LOCKS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_LOCKS
+void uniffi_folkmoot_ffi_fn_method_nativeclient_locks(uint64_t ptr, int64_t call, RustBuffer prefix, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_NAMESPACE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_NAMESPACE
 uint64_t uniffi_folkmoot_ffi_fn_method_nativeclient_namespace(uint64_t ptr, RustBuffer prefix, RustCallStatus *_Nonnull out_status
@@ -521,6 +536,11 @@ void uniffi_folkmoot_ffi_fn_method_nativeclient_session(uint64_t ptr, int64_t ca
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_STOP
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_STOP
 void uniffi_folkmoot_ffi_fn_method_nativeclient_stop(uint64_t ptr, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_TOP
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_TOP
+void uniffi_folkmoot_ffi_fn_method_nativeclient_top(uint64_t ptr, int64_t call, RustBuffer endpoint, RustBuffer duration, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECLIENT_VERIFY
@@ -578,9 +598,24 @@ uint64_t uniffi_folkmoot_ffi_fn_clone_nativeconfig(uint64_t handle, RustCallStat
 void uniffi_folkmoot_ffi_fn_free_nativeconfig(uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_ABORT
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_ABORT
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_abort(uint64_t ptr, int64_t call, RustBuffer message, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_DIFF
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_DIFF
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_diff(uint64_t ptr, int64_t call, RustBuffer before, RustBuffer after, int8_t show_secrets, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_GET
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_GET
 void uniffi_folkmoot_ffi_fn_method_nativeconfig_get(uint64_t ptr, int64_t call, RustBuffer path, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_HISTORY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_HISTORY
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_history(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_ITEMS
@@ -593,9 +628,39 @@ void uniffi_folkmoot_ffi_fn_method_nativeconfig_items(uint64_t ptr, int64_t call
 void uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(uint64_t ptr, int64_t call, RustBuffer options, int64_t check, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_PROMOTE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_PROMOTE
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_promote(uint64_t ptr, int64_t call, RustBuffer message, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_PUBLISH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_PUBLISH
-void uniffi_folkmoot_ffi_fn_method_nativeconfig_publish(uint64_t ptr, int64_t call, RustBuffer items, RustBuffer based_on, RustCallStatus *_Nonnull out_status
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_publish(uint64_t ptr, int64_t call, RustBuffer items, RustBuffer options, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_READERS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_READERS
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_readers(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_ROLLBACK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_ROLLBACK
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback(uint64_t ptr, int64_t call, RustBuffer to, RustBuffer message, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_SCHEMA
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_SCHEMA
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_schema(uint64_t ptr, int64_t call, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_SET_SCHEMA
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_SET_SCHEMA
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(uint64_t ptr, int64_t call, RustBuffer schema, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_WAIT_FOR_READERS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_METHOD_NATIVECONFIG_WAIT_FOR_READERS
+void uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(uint64_t ptr, int64_t call, int64_t revision, RustBuffer timeout, int8_t rollback_on_reject, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_FN_CLONE_NATIVECONFIGREADER
@@ -1511,6 +1576,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_config(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CONFIGS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_CONFIGS
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_configs(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_DELETE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_DELETE
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_delete(void
@@ -1526,6 +1597,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_endpoints(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_GET
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_GET
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_get(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_HISTORY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_HISTORY
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_history(void
 
 );
 #endif
@@ -1571,6 +1648,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_lock(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LOCKS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_LOCKS
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_locks(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_NAMESPACE
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_NAMESPACE
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace(void
@@ -1610,6 +1693,12 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_session(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_STOP
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_STOP
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_stop(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_TOP
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECLIENT_TOP
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeclient_top(void
 
 );
 #endif
@@ -1655,9 +1744,27 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_candidate_reject(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_ABORT
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_ABORT
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_abort(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_DIFF
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_DIFF
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_diff(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_GET
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_GET
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_get(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_HISTORY
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_HISTORY
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_history(void
 
 );
 #endif
@@ -1673,9 +1780,45 @@ uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader(void
 
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_PROMOTE
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_PROMOTE
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote(void
+
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_PUBLISH
 #define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_PUBLISH
 uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_READERS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_READERS
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_readers(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_ROLLBACK
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_ROLLBACK
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_rollback(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_SCHEMA
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_SCHEMA
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_schema(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_SET_SCHEMA
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_SET_SCHEMA
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema(void
+
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_WAIT_FOR_READERS
+#define UNIFFI_FFIDEF_UNIFFI_FOLKMOOT_FFI_CHECKSUM_METHOD_NATIVECONFIG_WAIT_FOR_READERS
+uint16_t uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers(void
 
 );
 #endif

@@ -1259,11 +1259,15 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func config(namespace: String)  -> NativeConfig
 
+    func configs(call: Int64)
+
     func delete(call: Int64, request: Delete)
 
     func endpoints() throws  -> [String]
 
     func get(call: Int64, request: Get)
+
+    func history(call: Int64, key: Bytes, limit: Int64)
 
     func leader(call: Int64, name: String)
 
@@ -1278,6 +1282,8 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func leases(call: Int64)
 
     func lock(call: Int64, name: String, options: AcquireOptions, caller: Int64)
+
+    func locks(call: Int64, prefix: String)
 
     func namespace(prefix: Bytes) throws  -> NativeClient
 
@@ -1295,6 +1301,8 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func session(call: Int64, options: SessionOptions)
 
     func stop()
+
+    func top(call: Int64, endpoint: String, duration: TimeInterval)
 
     func verify(call: Int64)
 
@@ -1542,6 +1550,15 @@ open func config(namespace: String) -> NativeConfig  {
 })
 }
 
+open func configs(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_configs(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
 open func delete(call: Int64, request: Delete)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeclient_delete(
@@ -1567,6 +1584,17 @@ open func get(call: Int64, request: Get)  {try! rustCall() {
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterTypeGet_lower(request),uniffiCallStatus
+    )
+}
+}
+
+open func history(call: Int64, key: Bytes, limit: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_history(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterTypeBytes_lower(key),
+        FfiConverterInt64.lower(limit),uniffiCallStatus
     )
 }
 }
@@ -1644,6 +1672,16 @@ open func lock(call: Int64, name: String, options: AcquireOptions, caller: Int64
 }
 }
 
+open func locks(call: Int64, prefix: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_locks(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(prefix),uniffiCallStatus
+    )
+}
+}
+
 open func namespace(prefix: Bytes)throws  -> NativeClient  {
     return try  FfiConverterTypeNativeClient_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
         uniffiCallStatus in
@@ -1716,6 +1754,17 @@ open func stop()  {try! rustCall() {
 }
 }
 
+open func top(call: Int64, endpoint: String, duration: TimeInterval)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_top(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(endpoint),
+        FfiConverterDuration.lower(duration),uniffiCallStatus
+    )
+}
+}
+
 open func verify(call: Int64)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeclient_verify(
@@ -1779,7 +1828,13 @@ public func FfiConverterTypeNativeClient_lift(_ handle: UInt64) throws -> Native
 
 public protocol NativeConfigProtocol: AnyObject, Sendable {
 
+    func abort(call: Int64, message: String)
+
+    func diff(call: Int64, before: Int64?, after: Int64?, showSecrets: Bool)
+
     func get(call: Int64, path: String)
+
+    func history(call: Int64)
 
     func items(call: Int64)
 
@@ -1788,7 +1843,19 @@ public protocol NativeConfigProtocol: AnyObject, Sendable {
      */
     func openReader(call: Int64, options: ConfigOptions, check: Int64)
 
-    func publish(call: Int64, items: [String: Bytes?], basedOn: Int64?)
+    func promote(call: Int64, message: String)
+
+    func publish(call: Int64, items: [String: Bytes?], options: PublishOptions)
+
+    func readers(call: Int64)
+
+    func rollback(call: Int64, to: Int64?, message: String)
+
+    func schema(call: Int64)
+
+    func setSchema(call: Int64, schema: String?)
+
+    func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval, rollbackOnReject: Bool)
 
 }
 open class NativeConfig: NativeConfigProtocol, @unchecked Sendable {
@@ -1841,12 +1908,43 @@ open class NativeConfig: NativeConfigProtocol, @unchecked Sendable {
         try! rustCall { uniffi_folkmoot_ffi_fn_free_nativeconfig(handle, $0) }
     }
 
+open func abort(call: Int64, message: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_abort(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(message),uniffiCallStatus
+    )
+}
+}
+
+open func diff(call: Int64, before: Int64?, after: Int64?, showSecrets: Bool)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_diff(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterOptionInt64.lower(before),
+        FfiConverterOptionInt64.lower(after),
+        FfiConverterBool.lower(showSecrets),uniffiCallStatus
+    )
+}
+}
+
 open func get(call: Int64, path: String)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeconfig_get(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterString.lower(path),uniffiCallStatus
+    )
+}
+}
+
+open func history(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_history(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
     )
 }
 }
@@ -1874,13 +1972,74 @@ open func openReader(call: Int64, options: ConfigOptions, check: Int64)  {try! r
 }
 }
 
-open func publish(call: Int64, items: [String: Bytes?], basedOn: Int64?)  {try! rustCall() {
+open func promote(call: Int64, message: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_promote(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(message),uniffiCallStatus
+    )
+}
+}
+
+open func publish(call: Int64, items: [String: Bytes?], options: PublishOptions)  {try! rustCall() {
         uniffiCallStatus in
     uniffi_folkmoot_ffi_fn_method_nativeconfig_publish(
             self.uniffiCloneHandle(),
         FfiConverterInt64.lower(call),
         FfiConverterDictionaryStringOptionTypeBytes.lower(items),
-        FfiConverterOptionInt64.lower(basedOn),uniffiCallStatus
+        FfiConverterTypePublishOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
+open func readers(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_readers(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func rollback(call: Int64, to: Int64?, message: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterOptionInt64.lower(to),
+        FfiConverterString.lower(message),uniffiCallStatus
+    )
+}
+}
+
+open func schema(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_schema(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func setSchema(call: Int64, schema: String?)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterOptionString.lower(schema),uniffiCallStatus
+    )
+}
+}
+
+open func waitForReaders(call: Int64, revision: Int64, timeout: TimeInterval, rollbackOnReject: Bool)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterInt64.lower(revision),
+        FfiConverterDuration.lower(timeout),
+        FfiConverterBool.lower(rollbackOnReject),uniffiCallStatus
     )
 }
 }
@@ -4067,6 +4226,22 @@ public enum Reply {
     )
     case permissions(value: [Permission]
     )
+    case schema(value: String
+    )
+    case released(value: Release
+    )
+    case releases(value: [Release]
+    )
+    case itemChanges(value: [ItemChange]
+    )
+    case readers(value: [ReaderStatus]
+    )
+    case versions(value: [KeyVersion]
+    )
+    case locks(value: [LockStatus]
+    )
+    case measured(value: Activity
+    )
     case session(value: NativeSession
     )
     case held(value: NativeHeld
@@ -4197,22 +4372,46 @@ public struct FfiConverterTypeReply: FfiConverterRustBuffer {
         case 34: return .permissions(value: try FfiConverterSequenceTypePermission.read(from: &buf)
         )
 
-        case 35: return .session(value: try FfiConverterTypeNativeSession.read(from: &buf)
+        case 35: return .schema(value: try FfiConverterString.read(from: &buf)
         )
 
-        case 36: return .held(value: try FfiConverterTypeNativeHeld.read(from: &buf)
+        case 36: return .released(value: try FfiConverterTypeRelease.read(from: &buf)
         )
 
-        case 37: return .stream(value: try FfiConverterTypeNativeStream.read(from: &buf)
+        case 37: return .releases(value: try FfiConverterSequenceTypeRelease.read(from: &buf)
         )
 
-        case 38: return .registration(value: try FfiConverterTypeNativeRegistration.read(from: &buf)
+        case 38: return .itemChanges(value: try FfiConverterSequenceTypeItemChange.read(from: &buf)
         )
 
-        case 39: return .balancer(value: try FfiConverterTypeNativeBalancer.read(from: &buf)
+        case 39: return .readers(value: try FfiConverterSequenceTypeReaderStatus.read(from: &buf)
         )
 
-        case 40: return .configReader(value: try FfiConverterTypeNativeConfigReader.read(from: &buf)
+        case 40: return .versions(value: try FfiConverterSequenceTypeKeyVersion.read(from: &buf)
+        )
+
+        case 41: return .locks(value: try FfiConverterSequenceTypeLockStatus.read(from: &buf)
+        )
+
+        case 42: return .measured(value: try FfiConverterTypeActivity.read(from: &buf)
+        )
+
+        case 43: return .session(value: try FfiConverterTypeNativeSession.read(from: &buf)
+        )
+
+        case 44: return .held(value: try FfiConverterTypeNativeHeld.read(from: &buf)
+        )
+
+        case 45: return .stream(value: try FfiConverterTypeNativeStream.read(from: &buf)
+        )
+
+        case 46: return .registration(value: try FfiConverterTypeNativeRegistration.read(from: &buf)
+        )
+
+        case 47: return .balancer(value: try FfiConverterTypeNativeBalancer.read(from: &buf)
+        )
+
+        case 48: return .configReader(value: try FfiConverterTypeNativeConfigReader.read(from: &buf)
         )
 
         default: throw UniffiInternalError.unexpectedEnumCase
@@ -4358,28 +4557,60 @@ public struct FfiConverterTypeReply: FfiConverterRustBuffer {
             writeInt(&buf, Int32(34))
             FfiConverterSequenceTypePermission.write(value, into: &buf)
 
-        case let .session(value):
+        case let .schema(value):
             writeInt(&buf, Int32(35))
+            FfiConverterString.write(value, into: &buf)
+
+        case let .released(value):
+            writeInt(&buf, Int32(36))
+            FfiConverterTypeRelease.write(value, into: &buf)
+
+        case let .releases(value):
+            writeInt(&buf, Int32(37))
+            FfiConverterSequenceTypeRelease.write(value, into: &buf)
+
+        case let .itemChanges(value):
+            writeInt(&buf, Int32(38))
+            FfiConverterSequenceTypeItemChange.write(value, into: &buf)
+
+        case let .readers(value):
+            writeInt(&buf, Int32(39))
+            FfiConverterSequenceTypeReaderStatus.write(value, into: &buf)
+
+        case let .versions(value):
+            writeInt(&buf, Int32(40))
+            FfiConverterSequenceTypeKeyVersion.write(value, into: &buf)
+
+        case let .locks(value):
+            writeInt(&buf, Int32(41))
+            FfiConverterSequenceTypeLockStatus.write(value, into: &buf)
+
+        case let .measured(value):
+            writeInt(&buf, Int32(42))
+            FfiConverterTypeActivity.write(value, into: &buf)
+
+        case let .session(value):
+            writeInt(&buf, Int32(43))
             FfiConverterTypeNativeSession.write(value, into: &buf)
 
         case let .held(value):
-            writeInt(&buf, Int32(36))
+            writeInt(&buf, Int32(44))
             FfiConverterTypeNativeHeld.write(value, into: &buf)
 
         case let .stream(value):
-            writeInt(&buf, Int32(37))
+            writeInt(&buf, Int32(45))
             FfiConverterTypeNativeStream.write(value, into: &buf)
 
         case let .registration(value):
-            writeInt(&buf, Int32(38))
+            writeInt(&buf, Int32(46))
             FfiConverterTypeNativeRegistration.write(value, into: &buf)
 
         case let .balancer(value):
-            writeInt(&buf, Int32(39))
+            writeInt(&buf, Int32(47))
             FfiConverterTypeNativeBalancer.write(value, into: &buf)
 
         case let .configReader(value):
-            writeInt(&buf, Int32(40))
+            writeInt(&buf, Int32(48))
             FfiConverterTypeNativeConfigReader.write(value, into: &buf)
 
         }
@@ -4720,6 +4951,81 @@ fileprivate struct FfiConverterSequenceTypeInstance: FfiConverterRustBuffer {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterSequenceTypeItemChange: FfiConverterRustBuffer {
+    typealias SwiftType = [ItemChange]
+
+    public static func write(_ value: [ItemChange], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeItemChange.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [ItemChange] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [ItemChange]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeItemChange.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeKeyVersion: FfiConverterRustBuffer {
+    typealias SwiftType = [KeyVersion]
+
+    public static func write(_ value: [KeyVersion], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeKeyVersion.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [KeyVersion] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [KeyVersion]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeKeyVersion.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeLockStatus: FfiConverterRustBuffer {
+    typealias SwiftType = [LockStatus]
+
+    public static func write(_ value: [LockStatus], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeLockStatus.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [LockStatus] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [LockStatus]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeLockStatus.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterSequenceTypeMember: FfiConverterRustBuffer {
     typealias SwiftType = [Member]
 
@@ -4787,6 +5093,56 @@ fileprivate struct FfiConverterSequenceTypePut: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterTypePut.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeReaderStatus: FfiConverterRustBuffer {
+    typealias SwiftType = [ReaderStatus]
+
+    public static func write(_ value: [ReaderStatus], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeReaderStatus.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [ReaderStatus] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [ReaderStatus]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeReaderStatus.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeRelease: FfiConverterRustBuffer {
+    typealias SwiftType = [Release]
+
+    public static func write(_ value: [Release], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeRelease.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [Release] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [Release]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeRelease.read(from: &buf))
         }
         return seq
     }
@@ -5077,6 +5433,9 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_config() != 56055) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_configs() != 44215) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_delete() != 63955) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -5084,6 +5443,9 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_get() != 13246) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_history() != 42144) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_leader() != 13312) {
@@ -5107,6 +5469,9 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_lock() != 54027) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_locks() != 4989) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace() != 64054) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -5126,6 +5491,9 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_stop() != 47588) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_top() != 22105) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_verify() != 35144) {
@@ -5149,7 +5517,16 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_candidate_reject() != 21185) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_abort() != 57548) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_diff() != 50874) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_get() != 23012) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_history() != 63510) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_items() != 34867) {
@@ -5158,7 +5535,25 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() != 10503) {
         return InitializationResult.apiChecksumMismatch
     }
-    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish() != 42021) {
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote() != 31193) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish() != 18451) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_readers() != 58392) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_rollback() != 14214) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_schema() != 59473) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema() != 39226) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() != 12890) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_current() != 6159) {

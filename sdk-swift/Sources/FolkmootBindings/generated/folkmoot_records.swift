@@ -667,7 +667,7 @@ fileprivate struct FfiConverterDuration: FfiConverterRustBuffer {
  */
 public struct AcquireOptions: Equatable, Hashable {
     /**
-     * The description of a lock's owner, or the value that a leader publishes.
+     * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
      */
     public var value: Bytes
     /**
@@ -683,7 +683,7 @@ public struct AcquireOptions: Equatable, Hashable {
     // declare one manually.
     public init(
         /**
-         * The description of a lock's owner, or the value that a leader publishes.
+         * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
          */value: Bytes,
         /**
          * How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
@@ -734,6 +734,70 @@ public func FfiConverterTypeAcquireOptions_lift(_ buf: RustBuffer) throws -> Acq
 #endif
 @Sendable public func FfiConverterTypeAcquireOptions_lower(_ value: AcquireOptions) -> RustBuffer {
     return FfiConverterTypeAcquireOptions.lower(value)
+}
+
+/**
+ * The load on a member: up to 100 clients and prefixes, busiest first.
+ */
+public struct Activity: Equatable, Hashable {
+    /**
+     * The clients.
+     */
+    public var clients: [ClientActivity]
+    /**
+     * The prefixes.
+     */
+    public var prefixes: [PrefixActivity]
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * The clients.
+         */clients: [ClientActivity],
+        /**
+         * The prefixes.
+         */prefixes: [PrefixActivity]) {
+        self.clients = clients
+        self.prefixes = prefixes
+    }
+
+}
+
+#if compiler(>=6)
+extension Activity: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeActivity: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> Activity {
+        return
+            try Activity(
+                clients: FfiConverterSequenceTypeClientActivity.read(from: &buf),
+                prefixes: FfiConverterSequenceTypePrefixActivity.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: Activity, into buf: inout [UInt8]) {
+        FfiConverterSequenceTypeClientActivity.write(value.clients, into: &buf)
+        FfiConverterSequenceTypePrefixActivity.write(value.prefixes, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeActivity_lift(_ buf: RustBuffer) throws -> Activity {
+    return try FfiConverterTypeActivity.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeActivity_lower(_ value: Activity) -> RustBuffer {
+    return FfiConverterTypeActivity.lower(value)
 }
 
 /**
@@ -875,6 +939,120 @@ public func FfiConverterTypeCheckStatus_lift(_ buf: RustBuffer) throws -> CheckS
 }
 
 /**
+ * The connections from one address with one user.
+ */
+public struct ClientActivity: Equatable, Hashable {
+    /**
+     * IP address; empty for a Unix socket.
+     */
+    public var address: String
+    /**
+     * The authenticated user, or empty.
+     */
+    public var user: String
+    /**
+     * Calls.
+     */
+    public var calls: Int64
+    /**
+     * Bytes from the client.
+     */
+    public var receivedBytes: Int64
+    /**
+     * Bytes to the client.
+     */
+    public var sentBytes: Int64
+    /**
+     * Connections that are open at the end.
+     */
+    public var connections: Int64
+    /**
+     * Watches that are open at the end.
+     */
+    public var watches: Int64
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * IP address; empty for a Unix socket.
+         */address: String,
+        /**
+         * The authenticated user, or empty.
+         */user: String,
+        /**
+         * Calls.
+         */calls: Int64,
+        /**
+         * Bytes from the client.
+         */receivedBytes: Int64,
+        /**
+         * Bytes to the client.
+         */sentBytes: Int64,
+        /**
+         * Connections that are open at the end.
+         */connections: Int64,
+        /**
+         * Watches that are open at the end.
+         */watches: Int64) {
+        self.address = address
+        self.user = user
+        self.calls = calls
+        self.receivedBytes = receivedBytes
+        self.sentBytes = sentBytes
+        self.connections = connections
+        self.watches = watches
+    }
+
+}
+
+#if compiler(>=6)
+extension ClientActivity: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeClientActivity: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ClientActivity {
+        return
+            try ClientActivity(
+                address: FfiConverterString.read(from: &buf),
+                user: FfiConverterString.read(from: &buf),
+                calls: FfiConverterInt64.read(from: &buf),
+                receivedBytes: FfiConverterInt64.read(from: &buf),
+                sentBytes: FfiConverterInt64.read(from: &buf),
+                connections: FfiConverterInt64.read(from: &buf),
+                watches: FfiConverterInt64.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ClientActivity, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.address, into: &buf)
+        FfiConverterString.write(value.user, into: &buf)
+        FfiConverterInt64.write(value.calls, into: &buf)
+        FfiConverterInt64.write(value.receivedBytes, into: &buf)
+        FfiConverterInt64.write(value.sentBytes, into: &buf)
+        FfiConverterInt64.write(value.connections, into: &buf)
+        FfiConverterInt64.write(value.watches, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeClientActivity_lift(_ buf: RustBuffer) throws -> ClientActivity {
+    return try FfiConverterTypeClientActivity.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeClientActivity_lower(_ value: ClientActivity) -> RustBuffer {
+    return FfiConverterTypeClientActivity.lower(value)
+}
+
+/**
  * A condition of a transaction.
  *
  * If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
@@ -952,6 +1130,14 @@ public struct ConfigOptions: Equatable, Hashable {
      * Quiet period after which pending changes are applied together; 50 ms by default.
      */
     public var debounce: TimeInterval?
+    /**
+     * Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+     */
+    public var id: String?
+    /**
+     * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
+     */
+    public var labels: Attributes
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -967,11 +1153,19 @@ public struct ConfigOptions: Equatable, Hashable {
          */initialTimeout: TimeInterval?,
         /**
          * Quiet period after which pending changes are applied together; 50 ms by default.
-         */debounce: TimeInterval?) {
+         */debounce: TimeInterval?,
+        /**
+         * Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+         */id: String?,
+        /**
+         * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
+         */labels: Attributes) {
         self.extends = extends
         self.cacheDir = cacheDir
         self.initialTimeout = initialTimeout
         self.debounce = debounce
+        self.id = id
+        self.labels = labels
     }
 
 }
@@ -990,7 +1184,9 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
                 extends: FfiConverterSequenceString.read(from: &buf),
                 cacheDir: FfiConverterOptionTypePathBuf.read(from: &buf),
                 initialTimeout: FfiConverterOptionDuration.read(from: &buf),
-                debounce: FfiConverterOptionDuration.read(from: &buf)
+                debounce: FfiConverterOptionDuration.read(from: &buf),
+                id: FfiConverterOptionString.read(from: &buf),
+                labels: FfiConverterTypeAttributes.read(from: &buf)
         )
     }
 
@@ -999,6 +1195,8 @@ public struct FfiConverterTypeConfigOptions: FfiConverterRustBuffer {
         FfiConverterOptionTypePathBuf.write(value.cacheDir, into: &buf)
         FfiConverterOptionDuration.write(value.initialTimeout, into: &buf)
         FfiConverterOptionDuration.write(value.debounce, into: &buf)
+        FfiConverterOptionString.write(value.id, into: &buf)
+        FfiConverterTypeAttributes.write(value.labels, into: &buf)
     }
 }
 
@@ -2126,6 +2324,80 @@ public func FfiConverterTypeInstance_lift(_ buf: RustBuffer) throws -> Instance 
 }
 
 /**
+ * An item that differs between two releases. If only hidden parts differ, both texts are equal.
+ */
+public struct ItemChange: Equatable, Hashable {
+    /**
+     * Path of the item.
+     */
+    public var path: String
+    /**
+     * The earlier text; `None` if the item was added.
+     */
+    public var before: String?
+    /**
+     * The later text; `None` if the item was removed.
+     */
+    public var after: String?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Path of the item.
+         */path: String,
+        /**
+         * The earlier text; `None` if the item was added.
+         */before: String?,
+        /**
+         * The later text; `None` if the item was removed.
+         */after: String?) {
+        self.path = path
+        self.before = before
+        self.after = after
+    }
+
+}
+
+#if compiler(>=6)
+extension ItemChange: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeItemChange: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ItemChange {
+        return
+            try ItemChange(
+                path: FfiConverterString.read(from: &buf),
+                before: FfiConverterOptionString.read(from: &buf),
+                after: FfiConverterOptionString.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ItemChange, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.path, into: &buf)
+        FfiConverterOptionString.write(value.before, into: &buf)
+        FfiConverterOptionString.write(value.after, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeItemChange_lift(_ buf: RustBuffer) throws -> ItemChange {
+    return try FfiConverterTypeItemChange.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeItemChange_lower(_ value: ItemChange) -> RustBuffer {
+    return FfiConverterTypeItemChange.lower(value)
+}
+
+/**
  * A key with its value at a certain revision.
  */
 public struct KeyValue: Equatable, Hashable {
@@ -2227,6 +2499,110 @@ public func FfiConverterTypeKeyValue_lift(_ buf: RustBuffer) throws -> KeyValue 
 #endif
 @Sendable public func FfiConverterTypeKeyValue_lower(_ value: KeyValue) -> RustBuffer {
     return FfiConverterTypeKeyValue.lower(value)
+}
+
+/**
+ * One change of a key.
+ */
+public struct KeyVersion: Equatable, Hashable {
+    /**
+     * Revision of the change.
+     */
+    public var revision: Int64
+    /**
+     * The value; `None` for a deletion.
+     */
+    public var value: Bytes?
+    /**
+     * Lease of the key, or of the deleted key; 0 for none.
+     */
+    public var lease: Int64
+    /**
+     * Time on the leader, in milliseconds since 1970; `None` if time and author were not recorded.
+     */
+    public var timeMs: Int64?
+    /**
+     * The authenticated user; empty without authentication.
+     */
+    public var user: String
+    /**
+     * IP address of the client; empty for the expiry of a lease, and for a Unix socket.
+     */
+    public var address: String
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Revision of the change.
+         */revision: Int64,
+        /**
+         * The value; `None` for a deletion.
+         */value: Bytes?,
+        /**
+         * Lease of the key, or of the deleted key; 0 for none.
+         */lease: Int64,
+        /**
+         * Time on the leader, in milliseconds since 1970; `None` if time and author were not recorded.
+         */timeMs: Int64?,
+        /**
+         * The authenticated user; empty without authentication.
+         */user: String,
+        /**
+         * IP address of the client; empty for the expiry of a lease, and for a Unix socket.
+         */address: String) {
+        self.revision = revision
+        self.value = value
+        self.lease = lease
+        self.timeMs = timeMs
+        self.user = user
+        self.address = address
+    }
+
+}
+
+#if compiler(>=6)
+extension KeyVersion: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeKeyVersion: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> KeyVersion {
+        return
+            try KeyVersion(
+                revision: FfiConverterInt64.read(from: &buf),
+                value: FfiConverterOptionTypeBytes.read(from: &buf),
+                lease: FfiConverterInt64.read(from: &buf),
+                timeMs: FfiConverterOptionInt64.read(from: &buf),
+                user: FfiConverterString.read(from: &buf),
+                address: FfiConverterString.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: KeyVersion, into buf: inout [UInt8]) {
+        FfiConverterInt64.write(value.revision, into: &buf)
+        FfiConverterOptionTypeBytes.write(value.value, into: &buf)
+        FfiConverterInt64.write(value.lease, into: &buf)
+        FfiConverterOptionInt64.write(value.timeMs, into: &buf)
+        FfiConverterString.write(value.user, into: &buf)
+        FfiConverterString.write(value.address, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeKeyVersion_lift(_ buf: RustBuffer) throws -> KeyVersion {
+    return try FfiConverterTypeKeyVersion.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeKeyVersion_lower(_ value: KeyVersion) -> RustBuffer {
+    return FfiConverterTypeKeyVersion.lower(value)
 }
 
 /**
@@ -2517,6 +2893,92 @@ public func FfiConverterTypeLeaseTtl_lift(_ buf: RustBuffer) throws -> LeaseTtl 
 #endif
 @Sendable public func FfiConverterTypeLeaseTtl_lower(_ value: LeaseTtl) -> RustBuffer {
     return FfiConverterTypeLeaseTtl.lower(value)
+}
+
+/**
+ * A held lock, or an election with a leader. The store does not distinguish them.
+ */
+public struct LockStatus: Equatable, Hashable {
+    /**
+     * Name of the lock or election.
+     */
+    public var name: String
+    /**
+     * The holder or leader.
+     */
+    public var holder: Contender
+    /**
+     * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
+     * history is compacted, this is the time at which it joined the queue.
+     */
+    public var sinceMs: Int64?
+    /**
+     * The other contenders, in the order of the queue.
+     */
+    public var waiters: [Contender]
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Name of the lock or election.
+         */name: String,
+        /**
+         * The holder or leader.
+         */holder: Contender,
+        /**
+         * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
+         * history is compacted, this is the time at which it joined the queue.
+         */sinceMs: Int64?,
+        /**
+         * The other contenders, in the order of the queue.
+         */waiters: [Contender]) {
+        self.name = name
+        self.holder = holder
+        self.sinceMs = sinceMs
+        self.waiters = waiters
+    }
+
+}
+
+#if compiler(>=6)
+extension LockStatus: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeLockStatus: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> LockStatus {
+        return
+            try LockStatus(
+                name: FfiConverterString.read(from: &buf),
+                holder: FfiConverterTypeContender.read(from: &buf),
+                sinceMs: FfiConverterOptionInt64.read(from: &buf),
+                waiters: FfiConverterSequenceTypeContender.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: LockStatus, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.name, into: &buf)
+        FfiConverterTypeContender.write(value.holder, into: &buf)
+        FfiConverterOptionInt64.write(value.sinceMs, into: &buf)
+        FfiConverterSequenceTypeContender.write(value.waiters, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeLockStatus_lift(_ buf: RustBuffer) throws -> LockStatus {
+    return try FfiConverterTypeLockStatus.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeLockStatus_lower(_ value: LockStatus) -> RustBuffer {
+    return FfiConverterTypeLockStatus.lower(value)
 }
 
 /**
@@ -2832,6 +3294,158 @@ public func FfiConverterTypePermission_lift(_ buf: RustBuffer) throws -> Permiss
 }
 
 /**
+ * The requests to one prefix. A transaction counts for its first key.
+ */
+public struct PrefixActivity: Equatable, Hashable {
+    /**
+     * Up to two leading directories, or a key without any. Empty for the prefixes beyond the first 4,096.
+     */
+    public var prefix: String
+    /**
+     * Read requests.
+     */
+    public var reads: Int64
+    /**
+     * Write requests.
+     */
+    public var writes: Int64
+    /**
+     * Size of the write requests.
+     */
+    public var writtenBytes: Int64
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Up to two leading directories, or a key without any. Empty for the prefixes beyond the first 4,096.
+         */prefix: String,
+        /**
+         * Read requests.
+         */reads: Int64,
+        /**
+         * Write requests.
+         */writes: Int64,
+        /**
+         * Size of the write requests.
+         */writtenBytes: Int64) {
+        self.prefix = prefix
+        self.reads = reads
+        self.writes = writes
+        self.writtenBytes = writtenBytes
+    }
+
+}
+
+#if compiler(>=6)
+extension PrefixActivity: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypePrefixActivity: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> PrefixActivity {
+        return
+            try PrefixActivity(
+                prefix: FfiConverterString.read(from: &buf),
+                reads: FfiConverterInt64.read(from: &buf),
+                writes: FfiConverterInt64.read(from: &buf),
+                writtenBytes: FfiConverterInt64.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: PrefixActivity, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.prefix, into: &buf)
+        FfiConverterInt64.write(value.reads, into: &buf)
+        FfiConverterInt64.write(value.writes, into: &buf)
+        FfiConverterInt64.write(value.writtenBytes, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypePrefixActivity_lift(_ buf: RustBuffer) throws -> PrefixActivity {
+    return try FfiConverterTypePrefixActivity.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypePrefixActivity_lower(_ value: PrefixActivity) -> RustBuffer {
+    return FfiConverterTypePrefixActivity.lower(value)
+}
+
+/**
+ * Options of a publication as one record, for language bindings. [`Publish`] describes them.
+ */
+public struct PublishOptions: Equatable, Hashable {
+    public var basedOn: Int64?
+    public var message: String
+    public var replace: Bool
+    public var labels: Attributes
+    public var percent: Int64?
+    public var keep: Int64?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(basedOn: Int64?, message: String, replace: Bool, labels: Attributes, percent: Int64?, keep: Int64?) {
+        self.basedOn = basedOn
+        self.message = message
+        self.replace = replace
+        self.labels = labels
+        self.percent = percent
+        self.keep = keep
+    }
+
+}
+
+#if compiler(>=6)
+extension PublishOptions: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypePublishOptions: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> PublishOptions {
+        return
+            try PublishOptions(
+                basedOn: FfiConverterOptionInt64.read(from: &buf),
+                message: FfiConverterString.read(from: &buf),
+                replace: FfiConverterBool.read(from: &buf),
+                labels: FfiConverterTypeAttributes.read(from: &buf),
+                percent: FfiConverterOptionInt64.read(from: &buf),
+                keep: FfiConverterOptionInt64.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: PublishOptions, into buf: inout [UInt8]) {
+        FfiConverterOptionInt64.write(value.basedOn, into: &buf)
+        FfiConverterString.write(value.message, into: &buf)
+        FfiConverterBool.write(value.replace, into: &buf)
+        FfiConverterTypeAttributes.write(value.labels, into: &buf)
+        FfiConverterOptionInt64.write(value.percent, into: &buf)
+        FfiConverterOptionInt64.write(value.keep, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypePublishOptions_lift(_ buf: RustBuffer) throws -> PublishOptions {
+    return try FfiConverterTypePublishOptions.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypePublishOptions_lower(_ value: PublishOptions) -> RustBuffer {
+    return FfiConverterTypePublishOptions.lower(value)
+}
+
+/**
  * A put of one key.
  */
 public struct Put: Equatable, Hashable {
@@ -3036,6 +3650,110 @@ public func FfiConverterTypePutResponse_lift(_ buf: RustBuffer) throws -> PutRes
 }
 
 /**
+ * The report of a reader.
+ */
+public struct ReaderStatus: Equatable, Hashable {
+    /**
+     * See [`ConfigBuilder::id`](super::ConfigBuilder::id).
+     */
+    public var id: String
+    /**
+     * Host name and process id, as `host:pid`.
+     */
+    public var process: String
+    /**
+     * See [`ConfigBuilder::label`](super::ConfigBuilder::label).
+     */
+    public var labels: Attributes
+    /**
+     * The release that it runs; 0 for none, and for its disk cache.
+     */
+    public var release: Int64
+    /**
+     * Its response to the newest configuration.
+     */
+    public var state: ReaderState
+    /**
+     * Reason for a rejection; else empty.
+     */
+    public var reason: String
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * See [`ConfigBuilder::id`](super::ConfigBuilder::id).
+         */id: String,
+        /**
+         * Host name and process id, as `host:pid`.
+         */process: String,
+        /**
+         * See [`ConfigBuilder::label`](super::ConfigBuilder::label).
+         */labels: Attributes,
+        /**
+         * The release that it runs; 0 for none, and for its disk cache.
+         */release: Int64,
+        /**
+         * Its response to the newest configuration.
+         */state: ReaderState,
+        /**
+         * Reason for a rejection; else empty.
+         */reason: String) {
+        self.id = id
+        self.process = process
+        self.labels = labels
+        self.release = release
+        self.state = state
+        self.reason = reason
+    }
+
+}
+
+#if compiler(>=6)
+extension ReaderStatus: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeReaderStatus: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ReaderStatus {
+        return
+            try ReaderStatus(
+                id: FfiConverterString.read(from: &buf),
+                process: FfiConverterString.read(from: &buf),
+                labels: FfiConverterTypeAttributes.read(from: &buf),
+                release: FfiConverterInt64.read(from: &buf),
+                state: FfiConverterTypeReaderState.read(from: &buf),
+                reason: FfiConverterString.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ReaderStatus, into buf: inout [UInt8]) {
+        FfiConverterString.write(value.id, into: &buf)
+        FfiConverterString.write(value.process, into: &buf)
+        FfiConverterTypeAttributes.write(value.labels, into: &buf)
+        FfiConverterInt64.write(value.release, into: &buf)
+        FfiConverterTypeReaderState.write(value.state, into: &buf)
+        FfiConverterString.write(value.reason, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeReaderStatus_lift(_ buf: RustBuffer) throws -> ReaderStatus {
+    return try FfiConverterTypeReaderStatus.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeReaderStatus_lower(_ value: ReaderStatus) -> RustBuffer {
+    return FfiConverterTypeReaderStatus.lower(value)
+}
+
+/**
  * Options of a registration as one record, for language bindings.
  */
 public struct RegisterOptions: Equatable, Hashable {
@@ -3097,6 +3815,130 @@ public func FfiConverterTypeRegisterOptions_lift(_ buf: RustBuffer) throws -> Re
 #endif
 @Sendable public func FfiConverterTypeRegisterOptions_lower(_ value: RegisterOptions) -> RustBuffer {
     return FfiConverterTypeRegisterOptions.lower(value)
+}
+
+/**
+ * One numbered change of a configuration.
+ */
+public struct Release: Equatable, Hashable {
+    /**
+     * Position in the history of the namespace, from 1.
+     */
+    public var number: Int64
+    /**
+     * Cause of the release.
+     */
+    public var kind: ReleaseKind
+    /**
+     * The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty.
+     */
+    public var target: String
+    /**
+     * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+     */
+    public var timeMs: Int64?
+    /**
+     * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+     */
+    public var author: String
+    /**
+     * The publisher's description.
+     */
+    public var message: String
+    /**
+     * Paths of the changed items.
+     */
+    public var paths: [String]
+    /**
+     * Revision of the store that contains the release.
+     */
+    public var revision: Int64
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Position in the history of the namespace, from 1.
+         */number: Int64,
+        /**
+         * Cause of the release.
+         */kind: ReleaseKind,
+        /**
+         * The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty.
+         */target: String,
+        /**
+         * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+         */timeMs: Int64?,
+        /**
+         * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+         */author: String,
+        /**
+         * The publisher's description.
+         */message: String,
+        /**
+         * Paths of the changed items.
+         */paths: [String],
+        /**
+         * Revision of the store that contains the release.
+         */revision: Int64) {
+        self.number = number
+        self.kind = kind
+        self.target = target
+        self.timeMs = timeMs
+        self.author = author
+        self.message = message
+        self.paths = paths
+        self.revision = revision
+    }
+
+}
+
+#if compiler(>=6)
+extension Release: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeRelease: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> Release {
+        return
+            try Release(
+                number: FfiConverterInt64.read(from: &buf),
+                kind: FfiConverterTypeReleaseKind.read(from: &buf),
+                target: FfiConverterString.read(from: &buf),
+                timeMs: FfiConverterOptionInt64.read(from: &buf),
+                author: FfiConverterString.read(from: &buf),
+                message: FfiConverterString.read(from: &buf),
+                paths: FfiConverterSequenceString.read(from: &buf),
+                revision: FfiConverterInt64.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: Release, into buf: inout [UInt8]) {
+        FfiConverterInt64.write(value.number, into: &buf)
+        FfiConverterTypeReleaseKind.write(value.kind, into: &buf)
+        FfiConverterString.write(value.target, into: &buf)
+        FfiConverterOptionInt64.write(value.timeMs, into: &buf)
+        FfiConverterString.write(value.author, into: &buf)
+        FfiConverterString.write(value.message, into: &buf)
+        FfiConverterSequenceString.write(value.paths, into: &buf)
+        FfiConverterInt64.write(value.revision, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeRelease_lift(_ buf: RustBuffer) throws -> Release {
+    return try FfiConverterTypeRelease.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeRelease_lower(_ value: Release) -> RustBuffer {
+    return FfiConverterTypeRelease.lower(value)
 }
 
 /**
@@ -4610,6 +5452,90 @@ public func FfiConverterTypePolicy_lift(_ buf: RustBuffer) throws -> Policy {
 }
 
 /**
+ * A reader's response to the newest configuration.
+ */
+
+public enum ReaderState: Equatable, Hashable {
+
+    /**
+     * The reader runs it.
+     */
+    case current
+    /**
+     * The reader has not responded yet, or has died within the last 10 s.
+     */
+    case lagging
+    /**
+     * The reader has rejected it.
+     */
+    case rejected
+    /**
+     * The reader ended during [`Config::wait_for_readers`].
+     */
+    case gone
+
+}
+
+#if compiler(>=6)
+extension ReaderState: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeReaderState: FfiConverterRustBuffer {
+    typealias SwiftType = ReaderState
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ReaderState {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .current
+
+        case 2: return .lagging
+
+        case 3: return .rejected
+
+        case 4: return .gone
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: ReaderState, into buf: inout [UInt8]) {
+        switch value {
+
+        case .current:
+            writeInt(&buf, Int32(1))
+
+        case .lagging:
+            writeInt(&buf, Int32(2))
+
+        case .rejected:
+            writeInt(&buf, Int32(3))
+
+        case .gone:
+            writeInt(&buf, Int32(4))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeReaderState_lift(_ buf: RustBuffer) throws -> ReaderState {
+    return try FfiConverterTypeReaderState.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeReaderState_lower(_ value: ReaderState) -> RustBuffer {
+    return FfiConverterTypeReaderState.lower(value)
+}
+
+/**
  * Event of a registration.
  */
 
@@ -4679,6 +5605,117 @@ public func FfiConverterTypeRegistrationEvent_lift(_ buf: RustBuffer) throws -> 
 #endif
 @Sendable public func FfiConverterTypeRegistrationEvent_lower(_ value: RegistrationEvent) -> RustBuffer {
     return FfiConverterTypeRegistrationEvent.lower(value)
+}
+
+/**
+ * The cause of a [`Release`].
+ */
+
+public enum ReleaseKind: Equatable, Hashable {
+
+    /**
+     * A publication for all readers.
+     */
+    case publish
+    /**
+     * A return to the items of an earlier release.
+     */
+    case rollback
+    /**
+     * A publication for some readers.
+     */
+    case rollout
+    /**
+     * The end of a rollout, with its values for all readers.
+     */
+    case promote
+    /**
+     * The end of a rollout, without its values.
+     */
+    case abort
+    /**
+     * A change of the schema alone.
+     */
+    case schema
+    /**
+     * All plain puts and deletions of items between two other releases.
+     */
+    case outside
+
+}
+
+#if compiler(>=6)
+extension ReleaseKind: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeReleaseKind: FfiConverterRustBuffer {
+    typealias SwiftType = ReleaseKind
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ReleaseKind {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .publish
+
+        case 2: return .rollback
+
+        case 3: return .rollout
+
+        case 4: return .promote
+
+        case 5: return .abort
+
+        case 6: return .schema
+
+        case 7: return .outside
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: ReleaseKind, into buf: inout [UInt8]) {
+        switch value {
+
+        case .publish:
+            writeInt(&buf, Int32(1))
+
+        case .rollback:
+            writeInt(&buf, Int32(2))
+
+        case .rollout:
+            writeInt(&buf, Int32(3))
+
+        case .promote:
+            writeInt(&buf, Int32(4))
+
+        case .abort:
+            writeInt(&buf, Int32(5))
+
+        case .schema:
+            writeInt(&buf, Int32(6))
+
+        case .outside:
+            writeInt(&buf, Int32(7))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeReleaseKind_lift(_ buf: RustBuffer) throws -> ReleaseKind {
+    return try FfiConverterTypeReleaseKind.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeReleaseKind_lower(_ value: ReleaseKind) -> RustBuffer {
+    return FfiConverterTypeReleaseKind.lower(value)
 }
 
 /**
@@ -5192,6 +6229,30 @@ fileprivate struct FfiConverterOptionTypeBufferLimits: FfiConverterRustBuffer {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterOptionTypeBytes: FfiConverterRustBuffer {
+    typealias SwiftType = Bytes?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterTypeBytes.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterTypeBytes.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterOptionTypePathBuf: FfiConverterRustBuffer {
     typealias SwiftType = PathBuf?
 
@@ -5266,6 +6327,31 @@ fileprivate struct FfiConverterSequenceTypeCheckStatus: FfiConverterRustBuffer {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterSequenceTypeClientActivity: FfiConverterRustBuffer {
+    typealias SwiftType = [ClientActivity]
+
+    public static func write(_ value: [ClientActivity], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeClientActivity.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [ClientActivity] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [ClientActivity]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeClientActivity.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterSequenceTypeCompare: FfiConverterRustBuffer {
     typealias SwiftType = [Compare]
 
@@ -5283,6 +6369,31 @@ fileprivate struct FfiConverterSequenceTypeCompare: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterTypeCompare.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypeContender: FfiConverterRustBuffer {
+    typealias SwiftType = [Contender]
+
+    public static func write(_ value: [Contender], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypeContender.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [Contender] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [Contender]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypeContender.read(from: &buf))
         }
         return seq
     }
@@ -5358,6 +6469,31 @@ fileprivate struct FfiConverterSequenceTypeKeyValue: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterTypeKeyValue.read(from: &buf))
+        }
+        return seq
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceTypePrefixActivity: FfiConverterRustBuffer {
+    typealias SwiftType = [PrefixActivity]
+
+    public static func write(_ value: [PrefixActivity], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterTypePrefixActivity.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [PrefixActivity] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [PrefixActivity]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterTypePrefixActivity.read(from: &buf))
         }
         return seq
     }

@@ -267,9 +267,26 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
                 Some(value) => publish.set(path, value),
                 None => publish.remove(path),
             });
+            let publish = labels(a)
+                .fold(publish.message(a.text("message")), |all, (name, value)| all.label(name, value));
             let based_on = a.number("based_on").map(|revision| publish.clone().based_on(revision));
             json!({ "revision": based_on.unwrap_or(publish).commit().await? })
         }
+        "config.history" => json!(config.history().await?),
+        "config.diff" => json!(config.diff(None, None, false).await?),
+        "config.rollback" => json!(config.rollback(a.number("to"), "").await?),
+        "config.promote" => json!(config.promote("").await?),
+        "config.abort" => json!(config.abort("").await?),
+        "config.set_schema" => {
+            config.set_schema(Some(a.text("value"))).await?;
+            json!(config.schema().await?)
+        }
+        "config.readers" => json!(config.readers().await?),
+        "config.wait" => json!(
+            config.wait_for_readers(a.number("revision").unwrap_or(0), Duration::from_secs(60), true).await?
+        ),
+        "client.configs" => json!(client.configs().await?),
+        "client.locks" => client.locks("").await?.iter().map(show::lock).collect(),
         "config.current" => json!(&*as_a!(Config, &*actor.open(a)?).lock().await.current()),
         "stream.next" => next(&*actor.open(a)?).await?,
         "bye" => {
@@ -288,6 +305,10 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         }
         _ => return fault(format!("there is no operation {op}")),
     })
+}
+
+fn labels(a: Args<'_>) -> impl Iterator<Item = (&String, &str)> {
+    a.0["attrs"].as_object().into_iter().flatten().filter_map(|(name, value)| Some((name, value.as_str()?)))
 }
 
 async fn hello(actor: &Actor, a: Args<'_>) -> OpResult {
@@ -371,6 +392,7 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
                 .iter()
                 .filter_map(Value::as_str)
                 .fold(open, |open, base| open.extends(base));
+            open = labels(a).fold(open, |open, (name, value)| open.label(name, value));
             open = open.initial_timeout(a.seconds("initial_timeout", 5.0));
             open = if a.flag("validate") { open.validate(|_, new| new.validate()) } else { open };
             open = if a.flag("cache") { open.cache_dir(&*actor.folder.lock()) } else { open };

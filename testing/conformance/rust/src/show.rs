@@ -134,3 +134,7 @@ pub fn response(one: &OpResponse) -> Value {
         OpResponse::Txn(_) => json!({ "txn": {} }),
     }
 }
+
+pub fn lock(lock: &folkmoot_client::LockStatus) -> Value {
+    json!({ "name": lock.name, "owner": text(&lock.holder.owner), "waiters": lock.waiters.len() })
+}

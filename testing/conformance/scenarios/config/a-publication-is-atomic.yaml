@@ -2,6 +2,7 @@ schema: 1
 id: config/a-publication-is-atomic
 about: A reader receives all items of a publication or none, even under connection faults.
 clauses: [CF-2, W-3]
+leaves_leases: true
 actors:
   a: {}
   b: {}

@@ -3,6 +3,7 @@ id: config/a-reader-catches-up-after-a-partition
 about: A reader that cannot reach the leader follows changes through other members, and catches up after a partition.
 clauses: [CF-5, C-2, matrix]
 members: 3
+leaves_leases: true
 actors:
   a: {}
   b: {}

@@ -4,6 +4,7 @@ about: >-
   A configuration that does not parse, does not fit its type or fails the validator is reported, and the last valid one
   stays.
 clauses: [CF-3, CF-4]
+leaves_leases: true
 actors:
   a: {}
   b: {}

@@ -2,6 +2,7 @@ schema: 1
 id: config/a-replaced-store-is-followed
 about: When the store is replaced, readers keep the last valid configuration until the new store has a valid one.
 clauses: [C-5, CF-4, CF-5, matrix]
+leaves_leases: true
 actors:
   a: {}
   b: {}

@@ -2,6 +2,7 @@ schema: 1
 id: config/a-restored-store-is-followed
 about: After the store is restored from a backup, readers receive the restored configuration.
 clauses: [CF-5, C-5, matrix]
+leaves_leases: true
 actors:
   a: {}
   b: {}

@@ -3,6 +3,7 @@ id: config/a-start-without-the-store
 about: >-
   Without the store, a reader opens with the cached configuration and reports that source. Later it follows the store.
 clauses: [CF-6]
+leaves_leases: true
 actors:
   a: {}
   b: {late: true}

@@ -2,6 +2,7 @@ schema: 1
 id: config/an-invalid-first-configuration-is-an-error
 about: A reader does not open while the configuration is invalid.
 clauses: [CF-4]
+leaves_leases: true
 actors:
   a: {}
 steps:

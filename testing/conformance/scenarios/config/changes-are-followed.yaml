@@ -2,6 +2,7 @@ schema: 1
 id: config/changes-are-followed
 about: A reader receives the configuration as a typed value, and later each configuration that differs.
 clauses: [CF-3, CF-5]
+leaves_leases: true
 actors:
   a: {}
   b: {}

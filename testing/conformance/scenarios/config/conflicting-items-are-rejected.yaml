@@ -2,6 +2,7 @@ schema: 1
 id: config/conflicting-items-are-rejected
 about: An item that contradicts another one is rejected, because all items must form one tree.
 clauses: [CF-3]
+leaves_leases: true
 actors:
   a: {}
 steps:

@@ -2,6 +2,7 @@ schema: 1
 id: config/errors-repeat-no-secret
 about: Errors repeat neither a value that is rejected nor a password in the wrong place.
 clauses: [C-11]
+leaves_leases: true
 actors:
   a: {late: true}
 steps:

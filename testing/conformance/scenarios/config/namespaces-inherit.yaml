@@ -2,6 +2,7 @@ schema: 1
 id: config/namespaces-inherit
 about: A namespace overrides the ones that it extends, path by path, and its readers follow all of them.
 clauses: [CF-9]
+leaves_leases: true
 actors:
   a: {}
   b: {}

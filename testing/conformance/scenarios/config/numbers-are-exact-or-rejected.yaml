@@ -3,6 +3,7 @@ id: config/numbers-are-exact-or-rejected
 about: >-
   YAML integers may have leading zeros. Integers of more than 64 bits are rejected, and a byte order mark is skipped.
 clauses: [CF-3]
+leaves_leases: true
 actors:
   a: {}
 steps:

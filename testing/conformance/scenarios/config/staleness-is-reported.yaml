@@ -3,6 +3,7 @@ id: config/staleness-is-reported
 about: >-
   A disconnected reader reports that it is stale, and later receives the present configuration despite a compaction.
 clauses: [CF-5, W-6, matrix]
+leaves_leases: true
 actors:
   a: {}
   b: {}

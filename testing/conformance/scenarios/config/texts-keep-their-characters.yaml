@@ -2,6 +2,7 @@ schema: 1
 id: config/texts-keep-their-characters
 about: A plain item keeps its characters, properties become keys, and a foreign YAML tag is rejected.
 clauses: [CF-3, CF-11]
+leaves_leases: true
 actors:
   a: {}
 steps:

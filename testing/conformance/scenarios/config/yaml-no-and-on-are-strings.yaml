@@ -2,6 +2,7 @@ schema: 1
 id: config/yaml-no-and-on-are-strings
 about: In YAML, only true and false are booleans; no, on and y are strings in every language.
 clauses: [CF-3]
+leaves_leases: true
 actors:
   a: {}
 steps:

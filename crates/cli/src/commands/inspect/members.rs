@@ -1,8 +1,9 @@
 //! Queries each member directly for its status, key count, hash and clients.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
-use folkmoot_client::{Client, Get, Keys};
+use folkmoot_client::{Client, ClientActivity, Get, Keys};
 use folkmoot_proto::etcdserverpb::{HashKvRequest, HashKvResponse, Member, StatusResponse};
 use futures_util::future::join_all;
 
@@ -24,7 +25,7 @@ pub struct MemberReport {
     /// Hash of the history up to that revision. `None` if it was not requested.
     pub hash: Option<Finding<HashKvResponse>>,
     /// Its busiest clients. Empty if the member runs etcd, or if the user lacks the role `root`.
-    pub clients: Vec<serde_json::Value>,
+    pub clients: Vec<ClientActivity>,
 }
 
 /// A member that responds.
@@ -120,10 +121,9 @@ impl MemberReport {
             }
             Some(client.messages().hash_kv(endpoint, HashKvRequest { revision }).await)
         };
-        let clients =
-            async { serde_json::from_slice(&client.messages().busiest_clients(endpoint).await.ok()??).ok() };
+        let clients = client.top(endpoint, Duration::ZERO);
         let (keys, hash, clients) = tokio::join!(keys, hash, clients);
-        self.clients = clients.unwrap_or_default();
+        self.clients = clients.unwrap_or_default().clients;
         self.keys = keys.map_err(|error| reason(error.into()));
         self.hash = hash.map(|hash| hash.map_err(|error| reason(error.into())));
     }

@@ -73,9 +73,18 @@ impl Report {
     fn busiest_clients(&self, top: usize) -> Vec<Value> {
         let mut all = Vec::new();
         for member in &self.members {
-            for mut client in member.clients.iter().filter(|client| client.is_object()).cloned() {
-                client["member"] = member.label().into();
-                all.push(client);
+            for client in &member.clients {
+                let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+                all.push(serde_json::json!({
+                    "address": known(&client.address),
+                    "user": known(&client.user),
+                    "calls": client.calls,
+                    "receivedBytes": client.received_bytes,
+                    "sentBytes": client.sent_bytes,
+                    "connections": client.connections,
+                    "watches": client.watches,
+                    "member": member.label(),
+                }));
             }
         }
         all.sort_by_key(|client| std::cmp::Reverse(client["calls"].as_u64()));

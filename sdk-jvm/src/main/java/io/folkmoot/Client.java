@@ -249,6 +249,49 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.campaign(call, name, options.toNative()), Leadership::new);
     }
 
+    /** Returns the names of the configuration namespaces. */
+    public List<String> configs() {
+        return Calls.await(configsAsync());
+    }
+
+    public CompletableFuture<List<String>> configsAsync() {
+        return Calls.start(handle::configs);
+    }
+
+    /** Returns the held locks and the elections whose names begin with {@code prefix}. */
+    public List<LockStatus> locks(String prefix) {
+        return Calls.await(locksAsync(prefix));
+    }
+
+    public CompletableFuture<List<LockStatus>> locksAsync(String prefix) {
+        return Calls.start(call -> handle.locks(call, prefix));
+    }
+
+    /**
+     * Returns the versions of a key with time and author, newest first. A {@code limit} of 0 means all. Not available
+     * on etcd.
+     */
+    public List<KeyVersion> history(String key, int limit) {
+        return Calls.await(historyAsync(key, limit));
+    }
+
+    public CompletableFuture<List<KeyVersion>> historyAsync(String key, int limit) {
+        return Calls.start(
+                call -> handle.history(call, Bytes.of(key).array, Checks.range(limit, Integer.MAX_VALUE, "limit")));
+    }
+
+    /**
+     * Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role {@code root}. Not
+     * available on etcd.
+     */
+    public Activity top(String endpoint, Duration duration) {
+        return Calls.await(topAsync(endpoint, duration));
+    }
+
+    public CompletableFuture<Activity> topAsync(String endpoint, Duration duration) {
+        return Calls.start(call -> handle.top(call, endpoint, Checks.duration(duration, "duration")));
+    }
+
     /** Returns the leader of an election. */
     public Optional<Leader> leader(String name) {
         return Calls.await(leaderAsync(name));

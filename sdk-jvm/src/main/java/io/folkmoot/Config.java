@@ -1,7 +1,9 @@
 package io.folkmoot;
 
 import io.folkmoot.internal.calls.NativeConfig;
+import java.time.Duration;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -38,18 +40,108 @@ public final class Config {
     }
 
     public CompletableFuture<Long> publishAsync(Map<String, @Nullable String> items) {
-        return publishAsync(items, null);
+        return publishAsync(items, new PublishOptions());
     }
 
-    /** Fails with {@code Conflict} if an item was set after the revision {@code basedOn}. */
-    public long publish(Map<String, @Nullable String> items, @Nullable Long basedOn) {
-        return Calls.await(publishAsync(items, basedOn));
+    /** Publishes with a message, a condition, or to some readers only. */
+    public long publish(Map<String, @Nullable String> items, PublishOptions options) {
+        return Calls.await(publishAsync(items, options));
     }
 
-    public CompletableFuture<Long> publishAsync(Map<String, @Nullable String> items, @Nullable Long basedOn) {
+    public CompletableFuture<Long> publishAsync(Map<String, @Nullable String> items, PublishOptions options) {
         var encoded = new HashMap<String, byte[]>();
         items.forEach((path, value) -> encoded.put(path, value == null ? null : Bytes.of(value).array));
-        return Calls.start(call -> handle.publish(call, encoded, basedOn));
+        return Calls.start(call -> handle.publish(call, encoded, options.toNative()));
+    }
+
+    /** Returns the kept releases, newest first. */
+    public List<Release> history() {
+        return Calls.await(historyAsync());
+    }
+
+    public CompletableFuture<List<Release>> historyAsync() {
+        return Calls.start(handle::history);
+    }
+
+    /** Returns the items that differ between two releases. With null, these are the changes of the newest one. */
+    public List<ItemChange> diff(@Nullable Long before, @Nullable Long after, boolean showSecrets) {
+        return Calls.await(diffAsync(before, after, showSecrets));
+    }
+
+    public CompletableFuture<List<ItemChange>> diffAsync(
+            @Nullable Long before, @Nullable Long after, boolean showSecrets) {
+        return Calls.start(call -> handle.diff(call, before, after, showSecrets));
+    }
+
+    /**
+     * Publishes the items of the release {@code to} again. With null, this aborts the rollout, or else takes the last
+     * change back.
+     */
+    public Release rollback(@Nullable Long to, String message) {
+        return Calls.await(rollbackAsync(to, message));
+    }
+
+    public CompletableFuture<Release> rollbackAsync(@Nullable Long to, String message) {
+        return Calls.start(call -> handle.rollback(call, to, message));
+    }
+
+    /** Publishes the values of the rollout to all readers. */
+    public Release promote(String message) {
+        return Calls.await(promoteAsync(message));
+    }
+
+    public CompletableFuture<Release> promoteAsync(String message) {
+        return Calls.start(call -> handle.promote(call, message));
+    }
+
+    /** Ends the rollout. Its readers return to the items of all others. */
+    public Release abort(String message) {
+        return Calls.await(abortAsync(message));
+    }
+
+    public CompletableFuture<Release> abortAsync(String message) {
+        return Calls.start(call -> handle.abort(call, message));
+    }
+
+    /** Stores the JSON Schema that each publication must match. Null removes it. */
+    public void setSchema(@Nullable String schema) {
+        Calls.await(setSchemaAsync(schema));
+    }
+
+    public CompletableFuture<Void> setSchemaAsync(@Nullable String schema) {
+        return Calls.start(call -> handle.setSchema(call, schema));
+    }
+
+    /** Returns the text of the JSON Schema. */
+    public Optional<String> schema() {
+        return Calls.await(schemaAsync());
+    }
+
+    public CompletableFuture<Optional<String>> schemaAsync() {
+        return Calls.optional(handle::schema);
+    }
+
+    /** Returns the readers that report, with the release that each one runs. */
+    public List<ReaderStatus> readers() {
+        return Calls.await(readersAsync());
+    }
+
+    public CompletableFuture<List<ReaderStatus>> readersAsync() {
+        return Calls.start(handle::readers);
+    }
+
+    /**
+     * Waits until all readers run the publication at {@code revision}. The errors {@code REJECTED} and {@code
+     * DEADLINE_EXCEEDED} name the readers that refuse it or lag.
+     */
+    public List<ReaderStatus> waitForReaders(long revision, Duration timeout, boolean rollbackOnReject) {
+        return Calls.await(waitForReadersAsync(revision, timeout, rollbackOnReject));
+    }
+
+    public CompletableFuture<List<ReaderStatus>> waitForReadersAsync(
+            long revision, Duration timeout, boolean rollbackOnReject) {
+        return Calls.start(
+                call -> handle.waitForReaders(call, revision, Checks.duration(timeout, "timeout"), rollbackOnReject));
     }
 
     /**

@@ -8,6 +8,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BiConsumer;
@@ -20,7 +21,8 @@ public final class ConfigBuilder<T> {
     private final Decoder<T> decoder;
     private final List<String> bases = new ArrayList<>();
     private BiConsumer<T, T> validator;
-    private String cacheDir;
+    private String cacheDir, id;
+    private Map<String, String> labels = Map.of();
     private Duration initialTimeout, debounce;
 
     ConfigBuilder(NativeConfig handle, Decoder<T> decoder) {
@@ -61,13 +63,25 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
+    /** Sets the id in reports and in rollouts to a percentage; the host name by default. */
+    public ConfigBuilder<T> id(@Nullable String id) {
+        this.id = id;
+        return this;
+    }
+
+    /** Sets the labels by which a rollout can select this reader. */
+    public ConfigBuilder<T> labels(Map<String, String> labels) {
+        this.labels = Map.copyOf(labels);
+        return this;
+    }
+
     /** Loads and watches the configuration. Fails if neither the store nor the cache has a valid configuration. */
     public ConfigWatch<T> open() {
         return Calls.await(openAsync());
     }
 
     public CompletableFuture<ConfigWatch<T>> openAsync() {
-        var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce);
+        var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels);
         var chosen = validator;
         long callback = Calls.callback((Candidate candidate) -> check(candidate, chosen));
         return Calls.start(

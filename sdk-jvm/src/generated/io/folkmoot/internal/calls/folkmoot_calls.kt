@@ -32,6 +32,7 @@ import java.util.concurrent.atomic.AtomicLong
 import java.util.concurrent.ConcurrentHashMap
 import io.folkmoot.internal.records.Access
 import io.folkmoot.internal.records.AcquireOptions
+import io.folkmoot.internal.records.Activity
 import io.folkmoot.internal.records.Alarm
 import io.folkmoot.internal.records.Bytes
 import io.folkmoot.internal.records.ConfigOptions
@@ -41,6 +42,7 @@ import io.folkmoot.internal.records.DeleteResponse
 import io.folkmoot.internal.records.FencingToken
 import io.folkmoot.internal.records.FfiConverterTypeAccess
 import io.folkmoot.internal.records.FfiConverterTypeAcquireOptions
+import io.folkmoot.internal.records.FfiConverterTypeActivity
 import io.folkmoot.internal.records.FfiConverterTypeAlarm
 import io.folkmoot.internal.records.FfiConverterTypeBytes
 import io.folkmoot.internal.records.FfiConverterTypeConfigOptions
@@ -55,19 +57,25 @@ import io.folkmoot.internal.records.FfiConverterTypeHashKv
 import io.folkmoot.internal.records.FfiConverterTypeHeader
 import io.folkmoot.internal.records.FfiConverterTypeHealth
 import io.folkmoot.internal.records.FfiConverterTypeInstance
+import io.folkmoot.internal.records.FfiConverterTypeItemChange
+import io.folkmoot.internal.records.FfiConverterTypeKeyVersion
 import io.folkmoot.internal.records.FfiConverterTypeKeys
 import io.folkmoot.internal.records.FfiConverterTypeLeader
 import io.folkmoot.internal.records.FfiConverterTypeLeaderEvent
 import io.folkmoot.internal.records.FfiConverterTypeLease
 import io.folkmoot.internal.records.FfiConverterTypeLeaseTtl
+import io.folkmoot.internal.records.FfiConverterTypeLockStatus
 import io.folkmoot.internal.records.FfiConverterTypeMember
 import io.folkmoot.internal.records.FfiConverterTypeMemberStatus
 import io.folkmoot.internal.records.FfiConverterTypePermission
 import io.folkmoot.internal.records.FfiConverterTypePolicy
+import io.folkmoot.internal.records.FfiConverterTypePublishOptions
 import io.folkmoot.internal.records.FfiConverterTypePut
 import io.folkmoot.internal.records.FfiConverterTypePutResponse
+import io.folkmoot.internal.records.FfiConverterTypeReaderStatus
 import io.folkmoot.internal.records.FfiConverterTypeRegisterOptions
 import io.folkmoot.internal.records.FfiConverterTypeRegistrationEvent
+import io.folkmoot.internal.records.FfiConverterTypeRelease
 import io.folkmoot.internal.records.FfiConverterTypeServiceEvent
 import io.folkmoot.internal.records.FfiConverterTypeSessionOptions
 import io.folkmoot.internal.records.FfiConverterTypeSessionState
@@ -84,19 +92,25 @@ import io.folkmoot.internal.records.HashKv
 import io.folkmoot.internal.records.Header
 import io.folkmoot.internal.records.Health
 import io.folkmoot.internal.records.Instance
+import io.folkmoot.internal.records.ItemChange
+import io.folkmoot.internal.records.KeyVersion
 import io.folkmoot.internal.records.Keys
 import io.folkmoot.internal.records.Leader
 import io.folkmoot.internal.records.LeaderEvent
 import io.folkmoot.internal.records.Lease
 import io.folkmoot.internal.records.LeaseTtl
+import io.folkmoot.internal.records.LockStatus
 import io.folkmoot.internal.records.Member
 import io.folkmoot.internal.records.MemberStatus
 import io.folkmoot.internal.records.Permission
 import io.folkmoot.internal.records.Policy
+import io.folkmoot.internal.records.PublishOptions
 import io.folkmoot.internal.records.Put
 import io.folkmoot.internal.records.PutResponse
+import io.folkmoot.internal.records.ReaderStatus
 import io.folkmoot.internal.records.RegisterOptions
 import io.folkmoot.internal.records.RegistrationEvent
+import io.folkmoot.internal.records.Release
 import io.folkmoot.internal.records.ServiceEvent
 import io.folkmoot.internal.records.SessionOptions
 import io.folkmoot.internal.records.SessionState
@@ -109,6 +123,7 @@ import io.folkmoot.internal.records.WatchOptions
 import java.util.concurrent.atomic.AtomicBoolean
 import io.folkmoot.internal.records.RustBuffer as RustBufferAccess
 import io.folkmoot.internal.records.RustBuffer as RustBufferAcquireOptions
+import io.folkmoot.internal.records.RustBuffer as RustBufferActivity
 import io.folkmoot.internal.records.RustBuffer as RustBufferAlarm
 import io.folkmoot.internal.records.RustBuffer as RustBufferBytes
 import io.folkmoot.internal.records.RustBuffer as RustBufferConfigOptions
@@ -123,19 +138,25 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferHashKv
 import io.folkmoot.internal.records.RustBuffer as RustBufferHeader
 import io.folkmoot.internal.records.RustBuffer as RustBufferHealth
 import io.folkmoot.internal.records.RustBuffer as RustBufferInstance
+import io.folkmoot.internal.records.RustBuffer as RustBufferItemChange
+import io.folkmoot.internal.records.RustBuffer as RustBufferKeyVersion
 import io.folkmoot.internal.records.RustBuffer as RustBufferKeys
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeader
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeaderEvent
 import io.folkmoot.internal.records.RustBuffer as RustBufferLease
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeaseTtl
+import io.folkmoot.internal.records.RustBuffer as RustBufferLockStatus
 import io.folkmoot.internal.records.RustBuffer as RustBufferMember
 import io.folkmoot.internal.records.RustBuffer as RustBufferMemberStatus
 import io.folkmoot.internal.records.RustBuffer as RustBufferPermission
 import io.folkmoot.internal.records.RustBuffer as RustBufferPolicy
+import io.folkmoot.internal.records.RustBuffer as RustBufferPublishOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferPut
 import io.folkmoot.internal.records.RustBuffer as RustBufferPutResponse
+import io.folkmoot.internal.records.RustBuffer as RustBufferReaderStatus
 import io.folkmoot.internal.records.RustBuffer as RustBufferRegisterOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferRegistrationEvent
+import io.folkmoot.internal.records.RustBuffer as RustBufferRelease
 import io.folkmoot.internal.records.RustBuffer as RustBufferServiceEvent
 import io.folkmoot.internal.records.RustBuffer as RustBufferSessionOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferSessionState
@@ -929,11 +950,15 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_config(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_configs(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_delete(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_endpoints(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_get(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_history(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_leader(
     ): Int
@@ -949,6 +974,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_lock(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_locks(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_observe(
@@ -962,6 +989,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_session(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_stop(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_top(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_verify(
     ): Int
@@ -977,13 +1006,31 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_candidate_reject(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_abort(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_diff(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_get(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_history(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_items(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_readers(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_rollback(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_schema(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_current(
     ): Int
@@ -1189,11 +1236,15 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_config(`ptr`: Long,`namespace`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_configs(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_delete(`ptr`: Long,`call`: Long,`request`: RustBufferDelete.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_endpoints(`ptr`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_get(`ptr`: Long,`call`: Long,`request`: RustBufferGet.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_history(`ptr`: Long,`call`: Long,`key`: RustBufferBytes.ByValue,`limit`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_leader(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
@@ -1209,6 +1260,8 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_lock(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,`caller`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_locks(`ptr`: Long,`call`: Long,`prefix`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_namespace(`ptr`: Long,`prefix`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_observe(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
@@ -1222,6 +1275,8 @@ internal object UniffiLib {
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_session(`ptr`: Long,`call`: Long,`options`: RustBufferSessionOptions.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_stop(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_top(`ptr`: Long,`call`: Long,`endpoint`: RustBuffer.ByValue,`duration`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_verify(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
@@ -1245,13 +1300,31 @@ internal object UniffiLib {
     ): Long
     external fun uniffi_folkmoot_ffi_fn_free_nativeconfig(`handle`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_abort(`ptr`: Long,`call`: Long,`message`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_diff(`ptr`: Long,`call`: Long,`before`: RustBuffer.ByValue,`after`: RustBuffer.ByValue,`showSecrets`: Byte,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_get(`ptr`: Long,`call`: Long,`path`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_history(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_items(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_open_reader(`ptr`: Long,`call`: Long,`options`: RustBufferConfigOptions.ByValue,`check`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_publish(`ptr`: Long,`call`: Long,`items`: RustBuffer.ByValue,`basedOn`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_promote(`ptr`: Long,`call`: Long,`message`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_publish(`ptr`: Long,`call`: Long,`items`: RustBuffer.ByValue,`options`: RustBufferPublishOptions.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_readers(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback(`ptr`: Long,`call`: Long,`to`: RustBuffer.ByValue,`message`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_schema(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(`ptr`: Long,`call`: Long,`schema`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(`ptr`: Long,`call`: Long,`revision`: Long,`timeout`: RustBuffer.ByValue,`rollbackOnReject`: Byte,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativeconfigreader(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
@@ -1656,6 +1729,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_config() and 0xFFFF) != 56055) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_configs() and 0xFFFF) != 44215) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_delete() and 0xFFFF) != 63955) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1663,6 +1739,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_get() and 0xFFFF) != 13246) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_history() and 0xFFFF) != 42144) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_leader() and 0xFFFF) != 13312) {
@@ -1686,6 +1765,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_lock() and 0xFFFF) != 54027) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_locks() and 0xFFFF) != 4989) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_namespace() and 0xFFFF) != 64054) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1705,6 +1787,9 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_stop() and 0xFFFF) != 47588) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_top() and 0xFFFF) != 22105) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_verify() and 0xFFFF) != 35144) {
@@ -1728,7 +1813,16 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_candidate_reject() and 0xFFFF) != 21185) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_abort() and 0xFFFF) != 57548) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_diff() and 0xFFFF) != 50874) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_get() and 0xFFFF) != 23012) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_history() and 0xFFFF) != 63510) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_items() and 0xFFFF) != 34867) {
@@ -1737,7 +1831,25 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_open_reader() and 0xFFFF) != 10503) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
-    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish() and 0xFFFF) != 42021) {
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_promote() and 0xFFFF) != 31193) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_publish() and 0xFFFF) != 18451) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_readers() and 0xFFFF) != 58392) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_rollback() and 0xFFFF) != 14214) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_schema() and 0xFFFF) != 59473) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_set_schema() and 0xFFFF) != 39226) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfig_wait_for_readers() and 0xFFFF) != 12890) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_current() and 0xFFFF) != 6159) {
@@ -3443,11 +3555,15 @@ public interface NativeClientInterface {
 
     fun `config`(`namespace`: kotlin.String): NativeConfig
 
+    fun `configs`(`call`: kotlin.Long)
+
     fun `delete`(`call`: kotlin.Long, `request`: Delete)
 
     fun `endpoints`(): List<kotlin.String>
 
     fun `get`(`call`: kotlin.Long, `request`: Get)
+
+    fun `history`(`call`: kotlin.Long, `key`: Bytes, `limit`: kotlin.Long)
 
     fun `leader`(`call`: kotlin.Long, `name`: kotlin.String)
 
@@ -3462,6 +3578,8 @@ public interface NativeClientInterface {
     fun `leases`(`call`: kotlin.Long)
 
     fun `lock`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions, `caller`: kotlin.Long)
+
+    fun `locks`(`call`: kotlin.Long, `prefix`: kotlin.String)
 
     fun `namespace`(`prefix`: Bytes): NativeClient
 
@@ -3479,6 +3597,8 @@ public interface NativeClientInterface {
     fun `session`(`call`: kotlin.Long, `options`: SessionOptions)
 
     fun `stop`()
+
+    fun `top`(`call`: kotlin.Long, `endpoint`: kotlin.String, `duration`: java.time.Duration)
 
     fun `verify`(`call`: kotlin.Long)
 
@@ -3822,6 +3942,17 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
     )
     }
 
+    override fun `configs`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_configs(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
     override fun `delete`(`call`: kotlin.Long, `request`: Delete)
         =
     callWithHandle {
@@ -3855,6 +3986,19 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterTypeGet.lower(`request`),_status)
+}
+    }
+
+    override fun `history`(`call`: kotlin.Long, `key`: Bytes, `limit`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_history(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterTypeBytes.lower(`key`),
+        FfiConverterLong.lower(`limit`),_status)
 }
     }
 
@@ -3945,6 +4089,18 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
 }
     }
 
+    override fun `locks`(`call`: kotlin.Long, `prefix`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_locks(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`prefix`),_status)
+}
+    }
+
     @Throws(CallException::class)override fun `namespace`(`prefix`: Bytes): NativeClient {
             return FfiConverterTypeNativeClient.lift(
     callWithHandle {
@@ -4029,6 +4185,19 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
     UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_stop(
         it,
         _status)
+}
+    }
+
+    override fun `top`(`call`: kotlin.Long, `endpoint`: kotlin.String, `duration`: java.time.Duration)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_top(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`endpoint`),
+        FfiConverterDuration.lower(`duration`),_status)
 }
     }
 
@@ -4182,7 +4351,13 @@ public object FfiConverterTypeNativeClient: FfiConverter<NativeClient, Long> {
 
 public interface NativeConfigInterface {
 
+    fun `abort`(`call`: kotlin.Long, `message`: kotlin.String)
+
+    fun `diff`(`call`: kotlin.Long, `before`: kotlin.Long?, `after`: kotlin.Long?, `showSecrets`: kotlin.Boolean)
+
     fun `get`(`call`: kotlin.Long, `path`: kotlin.String)
+
+    fun `history`(`call`: kotlin.Long)
 
     fun `items`(`call`: kotlin.Long)
 
@@ -4191,7 +4366,19 @@ public interface NativeConfigInterface {
      */
     fun `openReader`(`call`: kotlin.Long, `options`: ConfigOptions, `check`: kotlin.Long)
 
-    fun `publish`(`call`: kotlin.Long, `items`: Map<kotlin.String, Bytes?>, `basedOn`: kotlin.Long?)
+    fun `promote`(`call`: kotlin.Long, `message`: kotlin.String)
+
+    fun `publish`(`call`: kotlin.Long, `items`: Map<kotlin.String, Bytes?>, `options`: PublishOptions)
+
+    fun `readers`(`call`: kotlin.Long)
+
+    fun `rollback`(`call`: kotlin.Long, `to`: kotlin.Long?, `message`: kotlin.String)
+
+    fun `schema`(`call`: kotlin.Long)
+
+    fun `setSchema`(`call`: kotlin.Long, `schema`: kotlin.String?)
+
+    fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration, `rollbackOnReject`: kotlin.Boolean)
 
     companion object
 }
@@ -4302,6 +4489,32 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
         }
     }
 
+    override fun `abort`(`call`: kotlin.Long, `message`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_abort(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`message`),_status)
+}
+    }
+
+    override fun `diff`(`call`: kotlin.Long, `before`: kotlin.Long?, `after`: kotlin.Long?, `showSecrets`: kotlin.Boolean)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_diff(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterOptionalLong.lower(`before`),
+        FfiConverterOptionalLong.lower(`after`),
+        FfiConverterBoolean.lower(`showSecrets`),_status)
+}
+    }
+
     override fun `get`(`call`: kotlin.Long, `path`: kotlin.String)
         =
     callWithHandle {
@@ -4311,6 +4524,17 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterString.lower(`path`),_status)
+}
+    }
+
+    override fun `history`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_history(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
 }
     }
 
@@ -4340,7 +4564,19 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 }
     }
 
-    override fun `publish`(`call`: kotlin.Long, `items`: Map<kotlin.String, Bytes?>, `basedOn`: kotlin.Long?)
+    override fun `promote`(`call`: kotlin.Long, `message`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_promote(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`message`),_status)
+}
+    }
+
+    override fun `publish`(`call`: kotlin.Long, `items`: Map<kotlin.String, Bytes?>, `options`: PublishOptions)
         =
     callWithHandle {
     uniffiRustCall() { _status ->
@@ -4349,7 +4585,68 @@ open class NativeConfig: Disposable, AutoCloseable, NativeConfigInterface
 
         FfiConverterLong.lower(`call`),
         FfiConverterMapStringOptionalTypeBytes.lower(`items`),
-        FfiConverterOptionalLong.lower(`basedOn`),_status)
+        FfiConverterTypePublishOptions.lower(`options`),_status)
+}
+    }
+
+    override fun `readers`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_readers(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    override fun `rollback`(`call`: kotlin.Long, `to`: kotlin.Long?, `message`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_rollback(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterOptionalLong.lower(`to`),
+        FfiConverterString.lower(`message`),_status)
+}
+    }
+
+    override fun `schema`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_schema(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    override fun `setSchema`(`call`: kotlin.Long, `schema`: kotlin.String?)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_set_schema(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterOptionalString.lower(`schema`),_status)
+}
+    }
+
+    override fun `waitForReaders`(`call`: kotlin.Long, `revision`: kotlin.Long, `timeout`: java.time.Duration, `rollbackOnReject`: kotlin.Boolean)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeconfig_wait_for_readers(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterLong.lower(`revision`),
+        FfiConverterDuration.lower(`timeout`),
+        FfiConverterBoolean.lower(`rollbackOnReject`),_status)
 }
     }
 
@@ -8194,6 +8491,70 @@ sealed class Reply: Disposable  {
         companion object
     }
 
+    data class Schema(
+        val `value`: kotlin.String) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Released(
+        val `value`: io.folkmoot.internal.records.Release) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Releases(
+        val `value`: List<io.folkmoot.internal.records.Release>) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class ItemChanges(
+        val `value`: List<io.folkmoot.internal.records.ItemChange>) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Readers(
+        val `value`: List<io.folkmoot.internal.records.ReaderStatus>) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Versions(
+        val `value`: List<io.folkmoot.internal.records.KeyVersion>) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Locks(
+        val `value`: List<io.folkmoot.internal.records.LockStatus>) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class Measured(
+        val `value`: io.folkmoot.internal.records.Activity) : Reply()
+
+    {
+
+        companion object
+    }
+
     data class Session(
         val `value`: io.folkmoot.internal.calls.NativeSession) : Reply()
 
@@ -8479,6 +8840,62 @@ sealed class Reply: Disposable  {
     )
 
             }
+            is Reply.Schema -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Released -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Releases -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.ItemChanges -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Readers -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Versions -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Locks -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.Measured -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
             is Reply.Session -> {
 
     Disposable.destroy(
@@ -8634,22 +9051,46 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
             34 -> Reply.Permissions(
                 FfiConverterSequenceTypePermission.read(buf),
                 )
-            35 -> Reply.Session(
+            35 -> Reply.Schema(
+                FfiConverterString.read(buf),
+                )
+            36 -> Reply.Released(
+                FfiConverterTypeRelease.read(buf),
+                )
+            37 -> Reply.Releases(
+                FfiConverterSequenceTypeRelease.read(buf),
+                )
+            38 -> Reply.ItemChanges(
+                FfiConverterSequenceTypeItemChange.read(buf),
+                )
+            39 -> Reply.Readers(
+                FfiConverterSequenceTypeReaderStatus.read(buf),
+                )
+            40 -> Reply.Versions(
+                FfiConverterSequenceTypeKeyVersion.read(buf),
+                )
+            41 -> Reply.Locks(
+                FfiConverterSequenceTypeLockStatus.read(buf),
+                )
+            42 -> Reply.Measured(
+                FfiConverterTypeActivity.read(buf),
+                )
+            43 -> Reply.Session(
                 FfiConverterTypeNativeSession.read(buf),
                 )
-            36 -> Reply.Held(
+            44 -> Reply.Held(
                 FfiConverterTypeNativeHeld.read(buf),
                 )
-            37 -> Reply.Stream(
+            45 -> Reply.Stream(
                 FfiConverterTypeNativeStream.read(buf),
                 )
-            38 -> Reply.Registration(
+            46 -> Reply.Registration(
                 FfiConverterTypeNativeRegistration.read(buf),
                 )
-            39 -> Reply.Balancer(
+            47 -> Reply.Balancer(
                 FfiConverterTypeNativeBalancer.read(buf),
                 )
-            40 -> Reply.ConfigReader(
+            48 -> Reply.ConfigReader(
                 FfiConverterTypeNativeConfigReader.read(buf),
                 )
             else -> throw RuntimeException("invalid enum value, something is very wrong!!")
@@ -8895,6 +9336,62 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
                 + FfiConverterSequenceTypePermission.allocationSize(value.`value`)
             )
         }
+        is Reply.Schema -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterString.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Released -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterTypeRelease.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Releases -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterSequenceTypeRelease.allocationSize(value.`value`)
+            )
+        }
+        is Reply.ItemChanges -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterSequenceTypeItemChange.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Readers -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterSequenceTypeReaderStatus.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Versions -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterSequenceTypeKeyVersion.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Locks -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterSequenceTypeLockStatus.allocationSize(value.`value`)
+            )
+        }
+        is Reply.Measured -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterTypeActivity.allocationSize(value.`value`)
+            )
+        }
         is Reply.Session -> {
             // Add the size for the Int that specifies the variant plus the size needed for all fields
             (
@@ -9111,33 +9608,73 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
                 FfiConverterSequenceTypePermission.write(value.`value`, buf)
                 Unit
             }
-            is Reply.Session -> {
+            is Reply.Schema -> {
                 buf.putInt(35)
+                FfiConverterString.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Released -> {
+                buf.putInt(36)
+                FfiConverterTypeRelease.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Releases -> {
+                buf.putInt(37)
+                FfiConverterSequenceTypeRelease.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.ItemChanges -> {
+                buf.putInt(38)
+                FfiConverterSequenceTypeItemChange.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Readers -> {
+                buf.putInt(39)
+                FfiConverterSequenceTypeReaderStatus.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Versions -> {
+                buf.putInt(40)
+                FfiConverterSequenceTypeKeyVersion.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Locks -> {
+                buf.putInt(41)
+                FfiConverterSequenceTypeLockStatus.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Measured -> {
+                buf.putInt(42)
+                FfiConverterTypeActivity.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Session -> {
+                buf.putInt(43)
                 FfiConverterTypeNativeSession.write(value.`value`, buf)
                 Unit
             }
             is Reply.Held -> {
-                buf.putInt(36)
+                buf.putInt(44)
                 FfiConverterTypeNativeHeld.write(value.`value`, buf)
                 Unit
             }
             is Reply.Stream -> {
-                buf.putInt(37)
+                buf.putInt(45)
                 FfiConverterTypeNativeStream.write(value.`value`, buf)
                 Unit
             }
             is Reply.Registration -> {
-                buf.putInt(38)
+                buf.putInt(46)
                 FfiConverterTypeNativeRegistration.write(value.`value`, buf)
                 Unit
             }
             is Reply.Balancer -> {
-                buf.putInt(39)
+                buf.putInt(47)
                 FfiConverterTypeNativeBalancer.write(value.`value`, buf)
                 Unit
             }
             is Reply.ConfigReader -> {
-                buf.putInt(40)
+                buf.putInt(48)
                 FfiConverterTypeNativeConfigReader.write(value.`value`, buf)
                 Unit
             }
@@ -9505,6 +10042,81 @@ public object FfiConverterSequenceTypeInstance: FfiConverterRustBuffer<List<Inst
 /**
  * @suppress
  */
+public object FfiConverterSequenceTypeItemChange: FfiConverterRustBuffer<List<ItemChange>> {
+    override fun read(buf: ByteBuffer): List<ItemChange> {
+        val len = buf.getInt()
+        return List<ItemChange>(len) {
+            FfiConverterTypeItemChange.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<ItemChange>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeItemChange.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<ItemChange>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeItemChange.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeKeyVersion: FfiConverterRustBuffer<List<KeyVersion>> {
+    override fun read(buf: ByteBuffer): List<KeyVersion> {
+        val len = buf.getInt()
+        return List<KeyVersion>(len) {
+            FfiConverterTypeKeyVersion.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<KeyVersion>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeKeyVersion.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<KeyVersion>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeKeyVersion.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeLockStatus: FfiConverterRustBuffer<List<LockStatus>> {
+    override fun read(buf: ByteBuffer): List<LockStatus> {
+        val len = buf.getInt()
+        return List<LockStatus>(len) {
+            FfiConverterTypeLockStatus.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<LockStatus>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeLockStatus.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<LockStatus>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeLockStatus.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
 public object FfiConverterSequenceTypeMember: FfiConverterRustBuffer<List<Member>> {
     override fun read(buf: ByteBuffer): List<Member> {
         val len = buf.getInt()
@@ -9573,6 +10185,56 @@ public object FfiConverterSequenceTypePut: FfiConverterRustBuffer<List<Put>> {
         buf.putInt(value.size)
         value.iterator().forEach {
             FfiConverterTypePut.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeReaderStatus: FfiConverterRustBuffer<List<ReaderStatus>> {
+    override fun read(buf: ByteBuffer): List<ReaderStatus> {
+        val len = buf.getInt()
+        return List<ReaderStatus>(len) {
+            FfiConverterTypeReaderStatus.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<ReaderStatus>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeReaderStatus.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<ReaderStatus>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeReaderStatus.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeRelease: FfiConverterRustBuffer<List<Release>> {
+    override fun read(buf: ByteBuffer): List<Release> {
+        val len = buf.getInt()
+        return List<Release>(len) {
+            FfiConverterTypeRelease.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<Release>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeRelease.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<Release>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeRelease.write(it, buf)
         }
     }
 }

@@ -1196,7 +1196,7 @@ public object FfiConverterDuration: FfiConverterRustBuffer<java.time.Duration> {
  */
 data class AcquireOptions (
     /**
-     * The description of a lock's owner, or the value that a leader publishes.
+     * The description of a lock's owner (`host:pid` if empty), or the value that a leader publishes.
      */
     val `value`: Bytes
     ,
@@ -1237,6 +1237,47 @@ public object FfiConverterTypeAcquireOptions: FfiConverterRustBuffer<AcquireOpti
             FfiConverterTypeBytes.write(value.`value`, buf)
             FfiConverterOptionalDuration.write(value.`ttl`, buf)
             FfiConverterOptionalDuration.write(value.`timeout`, buf)
+    }
+}
+
+/**
+ * The load on a member: up to 100 clients and prefixes, busiest first.
+ */
+data class Activity (
+    /**
+     * The clients.
+     */
+    val `clients`: List<ClientActivity>
+    ,
+    /**
+     * The prefixes.
+     */
+    val `prefixes`: List<PrefixActivity>
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeActivity: FfiConverterRustBuffer<Activity> {
+    override fun read(buf: ByteBuffer): Activity {
+        return Activity(
+            FfiConverterSequenceTypeClientActivity.read(buf),
+            FfiConverterSequenceTypePrefixActivity.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: Activity) = (
+            FfiConverterSequenceTypeClientActivity.allocationSize(value.`clients`) +
+            FfiConverterSequenceTypePrefixActivity.allocationSize(value.`prefixes`)
+    )
+
+    override fun write(value: Activity, buf: ByteBuffer) {
+            FfiConverterSequenceTypeClientActivity.write(value.`clients`, buf)
+            FfiConverterSequenceTypePrefixActivity.write(value.`prefixes`, buf)
     }
 }
 
@@ -1331,6 +1372,87 @@ public object FfiConverterTypeCheckStatus: FfiConverterRustBuffer<CheckStatus> {
 }
 
 /**
+ * The connections from one address with one user.
+ */
+data class ClientActivity (
+    /**
+     * IP address; empty for a Unix socket.
+     */
+    val `address`: kotlin.String
+    ,
+    /**
+     * The authenticated user, or empty.
+     */
+    val `user`: kotlin.String
+    ,
+    /**
+     * Calls.
+     */
+    val `calls`: kotlin.Long
+    ,
+    /**
+     * Bytes from the client.
+     */
+    val `receivedBytes`: kotlin.Long
+    ,
+    /**
+     * Bytes to the client.
+     */
+    val `sentBytes`: kotlin.Long
+    ,
+    /**
+     * Connections that are open at the end.
+     */
+    val `connections`: kotlin.Long
+    ,
+    /**
+     * Watches that are open at the end.
+     */
+    val `watches`: kotlin.Long
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeClientActivity: FfiConverterRustBuffer<ClientActivity> {
+    override fun read(buf: ByteBuffer): ClientActivity {
+        return ClientActivity(
+            FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ClientActivity) = (
+            FfiConverterString.allocationSize(value.`address`) +
+            FfiConverterString.allocationSize(value.`user`) +
+            FfiConverterLong.allocationSize(value.`calls`) +
+            FfiConverterLong.allocationSize(value.`receivedBytes`) +
+            FfiConverterLong.allocationSize(value.`sentBytes`) +
+            FfiConverterLong.allocationSize(value.`connections`) +
+            FfiConverterLong.allocationSize(value.`watches`)
+    )
+
+    override fun write(value: ClientActivity, buf: ByteBuffer) {
+            FfiConverterString.write(value.`address`, buf)
+            FfiConverterString.write(value.`user`, buf)
+            FfiConverterLong.write(value.`calls`, buf)
+            FfiConverterLong.write(value.`receivedBytes`, buf)
+            FfiConverterLong.write(value.`sentBytes`, buf)
+            FfiConverterLong.write(value.`connections`, buf)
+            FfiConverterLong.write(value.`watches`, buf)
+    }
+}
+
+/**
  * A condition of a transaction.
  *
  * If it covers a range of keys, each of them must satisfy it. An empty range is treated like a single missing key.
@@ -1395,6 +1517,16 @@ data class ConfigOptions (
      * Quiet period after which pending changes are applied together; 50 ms by default.
      */
     val `debounce`: java.time.Duration?
+    ,
+    /**
+     * Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+     */
+    val `id`: kotlin.String?
+    ,
+    /**
+     * Labels of the reader, in addition to `FOLKMOOT_LABELS`.
+     */
+    val `labels`: Attributes
 
 ){
 
@@ -1411,6 +1543,8 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterOptionalTypePathBuf.read(buf),
             FfiConverterOptionalDuration.read(buf),
             FfiConverterOptionalDuration.read(buf),
+            FfiConverterOptionalString.read(buf),
+            FfiConverterTypeAttributes.read(buf),
         )
     }
 
@@ -1418,7 +1552,9 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterSequenceString.allocationSize(value.`extends`) +
             FfiConverterOptionalTypePathBuf.allocationSize(value.`cacheDir`) +
             FfiConverterOptionalDuration.allocationSize(value.`initialTimeout`) +
-            FfiConverterOptionalDuration.allocationSize(value.`debounce`)
+            FfiConverterOptionalDuration.allocationSize(value.`debounce`) +
+            FfiConverterOptionalString.allocationSize(value.`id`) +
+            FfiConverterTypeAttributes.allocationSize(value.`labels`)
     )
 
     override fun write(value: ConfigOptions, buf: ByteBuffer) {
@@ -1426,6 +1562,8 @@ public object FfiConverterTypeConfigOptions: FfiConverterRustBuffer<ConfigOption
             FfiConverterOptionalTypePathBuf.write(value.`cacheDir`, buf)
             FfiConverterOptionalDuration.write(value.`initialTimeout`, buf)
             FfiConverterOptionalDuration.write(value.`debounce`, buf)
+            FfiConverterOptionalString.write(value.`id`, buf)
+            FfiConverterTypeAttributes.write(value.`labels`, buf)
     }
 }
 
@@ -2202,6 +2340,55 @@ public object FfiConverterTypeInstance: FfiConverterRustBuffer<Instance> {
 }
 
 /**
+ * An item that differs between two releases. If only hidden parts differ, both texts are equal.
+ */
+data class ItemChange (
+    /**
+     * Path of the item.
+     */
+    val `path`: kotlin.String
+    ,
+    /**
+     * The earlier text; `None` if the item was added.
+     */
+    val `before`: kotlin.String?
+    ,
+    /**
+     * The later text; `None` if the item was removed.
+     */
+    val `after`: kotlin.String?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeItemChange: FfiConverterRustBuffer<ItemChange> {
+    override fun read(buf: ByteBuffer): ItemChange {
+        return ItemChange(
+            FfiConverterString.read(buf),
+            FfiConverterOptionalString.read(buf),
+            FfiConverterOptionalString.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ItemChange) = (
+            FfiConverterString.allocationSize(value.`path`) +
+            FfiConverterOptionalString.allocationSize(value.`before`) +
+            FfiConverterOptionalString.allocationSize(value.`after`)
+    )
+
+    override fun write(value: ItemChange, buf: ByteBuffer) {
+            FfiConverterString.write(value.`path`, buf)
+            FfiConverterOptionalString.write(value.`before`, buf)
+            FfiConverterOptionalString.write(value.`after`, buf)
+    }
+}
+
+/**
  * A key with its value at a certain revision.
  */
 data class KeyValue (
@@ -2271,6 +2458,79 @@ public object FfiConverterTypeKeyValue: FfiConverterRustBuffer<KeyValue> {
             FfiConverterLong.write(value.`modRevision`, buf)
             FfiConverterLong.write(value.`version`, buf)
             FfiConverterLong.write(value.`lease`, buf)
+    }
+}
+
+/**
+ * One change of a key.
+ */
+data class KeyVersion (
+    /**
+     * Revision of the change.
+     */
+    val `revision`: kotlin.Long
+    ,
+    /**
+     * The value; `None` for a deletion.
+     */
+    val `value`: Bytes?
+    ,
+    /**
+     * Lease of the key, or of the deleted key; 0 for none.
+     */
+    val `lease`: kotlin.Long
+    ,
+    /**
+     * Time on the leader, in milliseconds since 1970; `None` if time and author were not recorded.
+     */
+    val `timeMs`: kotlin.Long?
+    ,
+    /**
+     * The authenticated user; empty without authentication.
+     */
+    val `user`: kotlin.String
+    ,
+    /**
+     * IP address of the client; empty for the expiry of a lease, and for a Unix socket.
+     */
+    val `address`: kotlin.String
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeKeyVersion: FfiConverterRustBuffer<KeyVersion> {
+    override fun read(buf: ByteBuffer): KeyVersion {
+        return KeyVersion(
+            FfiConverterLong.read(buf),
+            FfiConverterOptionalTypeBytes.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterOptionalLong.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: KeyVersion) = (
+            FfiConverterLong.allocationSize(value.`revision`) +
+            FfiConverterOptionalTypeBytes.allocationSize(value.`value`) +
+            FfiConverterLong.allocationSize(value.`lease`) +
+            FfiConverterOptionalLong.allocationSize(value.`timeMs`) +
+            FfiConverterString.allocationSize(value.`user`) +
+            FfiConverterString.allocationSize(value.`address`)
+    )
+
+    override fun write(value: KeyVersion, buf: ByteBuffer) {
+            FfiConverterLong.write(value.`revision`, buf)
+            FfiConverterOptionalTypeBytes.write(value.`value`, buf)
+            FfiConverterLong.write(value.`lease`, buf)
+            FfiConverterOptionalLong.write(value.`timeMs`, buf)
+            FfiConverterString.write(value.`user`, buf)
+            FfiConverterString.write(value.`address`, buf)
     }
 }
 
@@ -2464,6 +2724,64 @@ public object FfiConverterTypeLeaseTtl: FfiConverterRustBuffer<LeaseTtl> {
             FfiConverterDuration.write(value.`granted`, buf)
             FfiConverterDuration.write(value.`remaining`, buf)
             FfiConverterSequenceTypeBytes.write(value.`keys`, buf)
+    }
+}
+
+/**
+ * A held lock, or an election with a leader. The store does not distinguish them.
+ */
+data class LockStatus (
+    /**
+     * Name of the lock or election.
+     */
+    val `name`: kotlin.String
+    ,
+    /**
+     * The holder or leader.
+     */
+    val `holder`: Contender
+    ,
+    /**
+     * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
+     * history is compacted, this is the time at which it joined the queue.
+     */
+    val `sinceMs`: kotlin.Long?
+    ,
+    /**
+     * The other contenders, in the order of the queue.
+     */
+    val `waiters`: List<Contender>
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeLockStatus: FfiConverterRustBuffer<LockStatus> {
+    override fun read(buf: ByteBuffer): LockStatus {
+        return LockStatus(
+            FfiConverterString.read(buf),
+            FfiConverterTypeContender.read(buf),
+            FfiConverterOptionalLong.read(buf),
+            FfiConverterSequenceTypeContender.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: LockStatus) = (
+            FfiConverterString.allocationSize(value.`name`) +
+            FfiConverterTypeContender.allocationSize(value.`holder`) +
+            FfiConverterOptionalLong.allocationSize(value.`sinceMs`) +
+            FfiConverterSequenceTypeContender.allocationSize(value.`waiters`)
+    )
+
+    override fun write(value: LockStatus, buf: ByteBuffer) {
+            FfiConverterString.write(value.`name`, buf)
+            FfiConverterTypeContender.write(value.`holder`, buf)
+            FfiConverterOptionalLong.write(value.`sinceMs`, buf)
+            FfiConverterSequenceTypeContender.write(value.`waiters`, buf)
     }
 }
 
@@ -2687,6 +3005,118 @@ public object FfiConverterTypePermission: FfiConverterRustBuffer<Permission> {
 }
 
 /**
+ * The requests to one prefix. A transaction counts for its first key.
+ */
+data class PrefixActivity (
+    /**
+     * Up to two leading directories, or a key without any. Empty for the prefixes beyond the first 4,096.
+     */
+    val `prefix`: kotlin.String
+    ,
+    /**
+     * Read requests.
+     */
+    val `reads`: kotlin.Long
+    ,
+    /**
+     * Write requests.
+     */
+    val `writes`: kotlin.Long
+    ,
+    /**
+     * Size of the write requests.
+     */
+    val `writtenBytes`: kotlin.Long
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypePrefixActivity: FfiConverterRustBuffer<PrefixActivity> {
+    override fun read(buf: ByteBuffer): PrefixActivity {
+        return PrefixActivity(
+            FfiConverterString.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterLong.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: PrefixActivity) = (
+            FfiConverterString.allocationSize(value.`prefix`) +
+            FfiConverterLong.allocationSize(value.`reads`) +
+            FfiConverterLong.allocationSize(value.`writes`) +
+            FfiConverterLong.allocationSize(value.`writtenBytes`)
+    )
+
+    override fun write(value: PrefixActivity, buf: ByteBuffer) {
+            FfiConverterString.write(value.`prefix`, buf)
+            FfiConverterLong.write(value.`reads`, buf)
+            FfiConverterLong.write(value.`writes`, buf)
+            FfiConverterLong.write(value.`writtenBytes`, buf)
+    }
+}
+
+/**
+ * Options of a publication as one record, for language bindings. [`Publish`] describes them.
+ */
+data class PublishOptions (
+    val `basedOn`: kotlin.Long?
+    ,
+    val `message`: kotlin.String
+    ,
+    val `replace`: kotlin.Boolean
+    ,
+    val `labels`: Attributes
+    ,
+    val `percent`: kotlin.Long?
+    ,
+    val `keep`: kotlin.Long?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypePublishOptions: FfiConverterRustBuffer<PublishOptions> {
+    override fun read(buf: ByteBuffer): PublishOptions {
+        return PublishOptions(
+            FfiConverterOptionalLong.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterBoolean.read(buf),
+            FfiConverterTypeAttributes.read(buf),
+            FfiConverterOptionalLong.read(buf),
+            FfiConverterOptionalLong.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: PublishOptions) = (
+            FfiConverterOptionalLong.allocationSize(value.`basedOn`) +
+            FfiConverterString.allocationSize(value.`message`) +
+            FfiConverterBoolean.allocationSize(value.`replace`) +
+            FfiConverterTypeAttributes.allocationSize(value.`labels`) +
+            FfiConverterOptionalLong.allocationSize(value.`percent`) +
+            FfiConverterOptionalLong.allocationSize(value.`keep`)
+    )
+
+    override fun write(value: PublishOptions, buf: ByteBuffer) {
+            FfiConverterOptionalLong.write(value.`basedOn`, buf)
+            FfiConverterString.write(value.`message`, buf)
+            FfiConverterBoolean.write(value.`replace`, buf)
+            FfiConverterTypeAttributes.write(value.`labels`, buf)
+            FfiConverterOptionalLong.write(value.`percent`, buf)
+            FfiConverterOptionalLong.write(value.`keep`, buf)
+    }
+}
+
+/**
  * A put of one key.
  */
 data class Put (
@@ -2825,6 +3255,79 @@ public object FfiConverterTypePutResponse: FfiConverterRustBuffer<PutResponse> {
 }
 
 /**
+ * The report of a reader.
+ */
+data class ReaderStatus (
+    /**
+     * See [`ConfigBuilder::id`](super::ConfigBuilder::id).
+     */
+    val `id`: kotlin.String
+    ,
+    /**
+     * Host name and process id, as `host:pid`.
+     */
+    val `process`: kotlin.String
+    ,
+    /**
+     * See [`ConfigBuilder::label`](super::ConfigBuilder::label).
+     */
+    val `labels`: Attributes
+    ,
+    /**
+     * The release that it runs; 0 for none, and for its disk cache.
+     */
+    val `release`: kotlin.Long
+    ,
+    /**
+     * Its response to the newest configuration.
+     */
+    val `state`: ReaderState
+    ,
+    /**
+     * Reason for a rejection; else empty.
+     */
+    val `reason`: kotlin.String
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeReaderStatus: FfiConverterRustBuffer<ReaderStatus> {
+    override fun read(buf: ByteBuffer): ReaderStatus {
+        return ReaderStatus(
+            FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterTypeAttributes.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterTypeReaderState.read(buf),
+            FfiConverterString.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ReaderStatus) = (
+            FfiConverterString.allocationSize(value.`id`) +
+            FfiConverterString.allocationSize(value.`process`) +
+            FfiConverterTypeAttributes.allocationSize(value.`labels`) +
+            FfiConverterLong.allocationSize(value.`release`) +
+            FfiConverterTypeReaderState.allocationSize(value.`state`) +
+            FfiConverterString.allocationSize(value.`reason`)
+    )
+
+    override fun write(value: ReaderStatus, buf: ByteBuffer) {
+            FfiConverterString.write(value.`id`, buf)
+            FfiConverterString.write(value.`process`, buf)
+            FfiConverterTypeAttributes.write(value.`labels`, buf)
+            FfiConverterLong.write(value.`release`, buf)
+            FfiConverterTypeReaderState.write(value.`state`, buf)
+            FfiConverterString.write(value.`reason`, buf)
+    }
+}
+
+/**
  * Options of a registration as one record, for language bindings.
  */
 data class RegisterOptions (
@@ -2862,6 +3365,95 @@ public object FfiConverterTypeRegisterOptions: FfiConverterRustBuffer<RegisterOp
     override fun write(value: RegisterOptions, buf: ByteBuffer) {
             FfiConverterOptionalDuration.write(value.`ttl`, buf)
             FfiConverterTypeOnConflict.write(value.`onConflict`, buf)
+    }
+}
+
+/**
+ * One numbered change of a configuration.
+ */
+data class Release (
+    /**
+     * Position in the history of the namespace, from 1.
+     */
+    val `number`: kotlin.Long
+    ,
+    /**
+     * Cause of the release.
+     */
+    val `kind`: ReleaseKind
+    ,
+    /**
+     * The readers of a rollout, such as `zone=eu 10%`, or the release that a rollback restored; else empty.
+     */
+    val `target`: kotlin.String
+    ,
+    /**
+     * Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+     */
+    val `timeMs`: kotlin.Long?
+    ,
+    /**
+     * `FOLKMOOT_AUTHOR` of the publisher, or else `user@host`. The store does not verify it.
+     */
+    val `author`: kotlin.String
+    ,
+    /**
+     * The publisher's description.
+     */
+    val `message`: kotlin.String
+    ,
+    /**
+     * Paths of the changed items.
+     */
+    val `paths`: List<kotlin.String>
+    ,
+    /**
+     * Revision of the store that contains the release.
+     */
+    val `revision`: kotlin.Long
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeRelease: FfiConverterRustBuffer<Release> {
+    override fun read(buf: ByteBuffer): Release {
+        return Release(
+            FfiConverterLong.read(buf),
+            FfiConverterTypeReleaseKind.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterOptionalLong.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterSequenceString.read(buf),
+            FfiConverterLong.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: Release) = (
+            FfiConverterLong.allocationSize(value.`number`) +
+            FfiConverterTypeReleaseKind.allocationSize(value.`kind`) +
+            FfiConverterString.allocationSize(value.`target`) +
+            FfiConverterOptionalLong.allocationSize(value.`timeMs`) +
+            FfiConverterString.allocationSize(value.`author`) +
+            FfiConverterString.allocationSize(value.`message`) +
+            FfiConverterSequenceString.allocationSize(value.`paths`) +
+            FfiConverterLong.allocationSize(value.`revision`)
+    )
+
+    override fun write(value: Release, buf: ByteBuffer) {
+            FfiConverterLong.write(value.`number`, buf)
+            FfiConverterTypeReleaseKind.write(value.`kind`, buf)
+            FfiConverterString.write(value.`target`, buf)
+            FfiConverterOptionalLong.write(value.`timeMs`, buf)
+            FfiConverterString.write(value.`author`, buf)
+            FfiConverterString.write(value.`message`, buf)
+            FfiConverterSequenceString.write(value.`paths`, buf)
+            FfiConverterLong.write(value.`revision`, buf)
     }
 }
 
@@ -4063,6 +4655,51 @@ public object FfiConverterTypePolicy: FfiConverterRustBuffer<Policy> {
 }
 
 /**
+ * A reader's response to the newest configuration.
+ */
+
+enum class ReaderState {
+
+    /**
+     * The reader runs it.
+     */
+    CURRENT,
+    /**
+     * The reader has not responded yet, or has died within the last 10 s.
+     */
+    LAGGING,
+    /**
+     * The reader has rejected it.
+     */
+    REJECTED,
+    /**
+     * The reader ended during [`Config::wait_for_readers`].
+     */
+    GONE;
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeReaderState: FfiConverterRustBuffer<ReaderState> {
+    override fun read(buf: ByteBuffer) = try {
+
+        ReaderState.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: ReaderState) = 4UL
+
+    override fun write(value: ReaderState, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
+    }
+}
+
+/**
  * Event of a registration.
  */
 sealed class RegistrationEvent {
@@ -4131,6 +4768,63 @@ public object FfiConverterTypeRegistrationEvent : FfiConverterRustBuffer<Registr
                 Unit
             }
         }.let { /* this makes the `when` an expression, which ensures it is exhaustive */ }
+    }
+}
+
+/**
+ * The cause of a [`Release`].
+ */
+
+enum class ReleaseKind {
+
+    /**
+     * A publication for all readers.
+     */
+    PUBLISH,
+    /**
+     * A return to the items of an earlier release.
+     */
+    ROLLBACK,
+    /**
+     * A publication for some readers.
+     */
+    ROLLOUT,
+    /**
+     * The end of a rollout, with its values for all readers.
+     */
+    PROMOTE,
+    /**
+     * The end of a rollout, without its values.
+     */
+    ABORT,
+    /**
+     * A change of the schema alone.
+     */
+    SCHEMA,
+    /**
+     * All plain puts and deletions of items between two other releases.
+     */
+    OUTSIDE;
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeReleaseKind: FfiConverterRustBuffer<ReleaseKind> {
+    override fun read(buf: ByteBuffer) = try {
+
+        ReleaseKind.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: ReleaseKind) = 4UL
+
+    override fun write(value: ReleaseKind, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
     }
 }
 
@@ -4652,6 +5346,35 @@ public object FfiConverterOptionalTypeBufferLimits: FfiConverterRustBuffer<Buffe
 /**
  * @suppress
  */
+public object FfiConverterOptionalTypeBytes: FfiConverterRustBuffer<Bytes?> {
+    override fun read(buf: ByteBuffer): Bytes? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterTypeBytes.read(buf)
+    }
+
+    override fun allocationSize(value: Bytes?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterTypeBytes.allocationSize(value)
+        }
+    }
+
+    override fun write(value: Bytes?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterTypeBytes.write(value, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
 public object FfiConverterOptionalTypePathBuf: FfiConverterRustBuffer<PathBuf?> {
     override fun read(buf: ByteBuffer): PathBuf? {
         if (buf.get().toInt() == 0) {
@@ -4731,6 +5454,31 @@ public object FfiConverterSequenceTypeCheckStatus: FfiConverterRustBuffer<List<C
 /**
  * @suppress
  */
+public object FfiConverterSequenceTypeClientActivity: FfiConverterRustBuffer<List<ClientActivity>> {
+    override fun read(buf: ByteBuffer): List<ClientActivity> {
+        val len = buf.getInt()
+        return List<ClientActivity>(len) {
+            FfiConverterTypeClientActivity.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<ClientActivity>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeClientActivity.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<ClientActivity>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeClientActivity.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
 public object FfiConverterSequenceTypeCompare: FfiConverterRustBuffer<List<Compare>> {
     override fun read(buf: ByteBuffer): List<Compare> {
         val len = buf.getInt()
@@ -4749,6 +5497,31 @@ public object FfiConverterSequenceTypeCompare: FfiConverterRustBuffer<List<Compa
         buf.putInt(value.size)
         value.iterator().forEach {
             FfiConverterTypeCompare.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypeContender: FfiConverterRustBuffer<List<Contender>> {
+    override fun read(buf: ByteBuffer): List<Contender> {
+        val len = buf.getInt()
+        return List<Contender>(len) {
+            FfiConverterTypeContender.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<Contender>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypeContender.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<Contender>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypeContender.write(it, buf)
         }
     }
 }
@@ -4824,6 +5597,31 @@ public object FfiConverterSequenceTypeKeyValue: FfiConverterRustBuffer<List<KeyV
         buf.putInt(value.size)
         value.iterator().forEach {
             FfiConverterTypeKeyValue.write(it, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterSequenceTypePrefixActivity: FfiConverterRustBuffer<List<PrefixActivity>> {
+    override fun read(buf: ByteBuffer): List<PrefixActivity> {
+        val len = buf.getInt()
+        return List<PrefixActivity>(len) {
+            FfiConverterTypePrefixActivity.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<PrefixActivity>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterTypePrefixActivity.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<PrefixActivity>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterTypePrefixActivity.write(it, buf)
         }
     }
 }

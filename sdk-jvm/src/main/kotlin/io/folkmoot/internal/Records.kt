@@ -9,8 +9,11 @@ import io.folkmoot.internal.calls.NativeClient
 import io.folkmoot.internal.calls.Reply
 import io.folkmoot.internal.calls.newInstance
 import io.folkmoot.internal.records.Access as RawAccess
+import io.folkmoot.internal.records.Activity as RawActivity
 import io.folkmoot.internal.records.Alarm as RawAlarm
 import io.folkmoot.internal.records.AlarmKind as RawAlarmKind
+import io.folkmoot.internal.records.ClientActivity as RawClientActivity
+import io.folkmoot.internal.records.Contender as RawContender
 import io.folkmoot.internal.records.DeleteResponse as RawDeleteResponse
 import io.folkmoot.internal.records.Event as RawEvent
 import io.folkmoot.internal.records.FencingToken as RawFencingToken
@@ -18,15 +21,21 @@ import io.folkmoot.internal.records.GetResponse as RawGetResponse
 import io.folkmoot.internal.records.Header as RawHeader
 import io.folkmoot.internal.records.Health as RawHealth
 import io.folkmoot.internal.records.Instance as RawInstance
+import io.folkmoot.internal.records.ItemChange as RawItemChange
 import io.folkmoot.internal.records.KeyValue as RawKeyValue
+import io.folkmoot.internal.records.KeyVersion as RawKeyVersion
 import io.folkmoot.internal.records.Leader as RawLeader
 import io.folkmoot.internal.records.LeaderEvent as RawLeaderEvent
+import io.folkmoot.internal.records.LockStatus as RawLockStatus
 import io.folkmoot.internal.records.Member as RawMember
 import io.folkmoot.internal.records.MemberStatus as RawMemberStatus
 import io.folkmoot.internal.records.OpResponse as RawOpResponse
 import io.folkmoot.internal.records.Policy as RawPolicy
+import io.folkmoot.internal.records.PrefixActivity as RawPrefixActivity
 import io.folkmoot.internal.records.PutResponse as RawPutResponse
+import io.folkmoot.internal.records.ReaderStatus as RawReaderStatus
 import io.folkmoot.internal.records.RegistrationEvent as RawRegistrationEvent
+import io.folkmoot.internal.records.Release as RawRelease
 import io.folkmoot.internal.records.ServiceEvent as RawServiceEvent
 import io.folkmoot.internal.records.SessionState as RawSessionState
 import io.folkmoot.internal.records.TxnResponse as RawTxnResponse
@@ -63,6 +72,14 @@ internal fun <T> value(reply: Reply): T = when (reply) {
     is Reply.RegistrationChanged -> of(reply.value)
     is Reply.NewMember -> of(reply.value)
     is Reply.Status -> of(reply.value)
+    is Reply.Schema -> reply.value
+    is Reply.Released -> of(reply.value)
+    is Reply.Releases -> reply.value.map(::of)
+    is Reply.ItemChanges -> reply.value.map(::of)
+    is Reply.Readers -> reply.value.map(::of)
+    is Reply.Versions -> reply.value.map(::of)
+    is Reply.Locks -> reply.value.map(::of)
+    is Reply.Measured -> of(reply.value)
     is Reply.Instances -> reply.value.map(::of)
     is Reply.Members -> reply.value.map(::of)
     is Reply.Items -> with(reply.value) { ConfigItems(items.mapValues { of(it.value) }.toSortedMap(), revision) }
@@ -70,7 +87,7 @@ internal fun <T> value(reply: Reply): T = when (reply) {
     is Reply.Granted -> with(reply.value) { Lease(id, ttl) }
     is Reply.TimeToLive -> with(reply.value) { LeaseTtl(granted, remaining, keys.map(::of)) }
     is Reply.Hashed -> with(reply.value) { HashKv(of(header), hash.toLong(), compactRevision) }
-    is Reply.Contenders -> reply.value.map { Contender(of(it.key), of(it.owner), it.lease, it.revision) }
+    is Reply.Contenders -> reply.value.map(::of)
     is Reply.Alarms -> reply.value.map { Alarm(it.memberId.toLong(), AlarmKind.valueOf(it.kind.name)) }
     is Reply.Permissions -> reply.value.map { Permission(Access.valueOf(it.access.name), of(it.key), of(it.rangeEnd)) }
 } as T
@@ -98,6 +115,29 @@ private fun of(it: RawOpResponse): OpResponse = when (it) {
     is RawOpResponse.Delete -> of(it.v1)
     is RawOpResponse.Txn -> of(it.v1)
 }
+
+private fun of(it: RawContender): Contender = Contender(of(it.key), of(it.owner), it.lease, it.revision)
+
+private fun of(it: RawRelease): Release = Release(
+    it.number, ReleaseKind.valueOf(it.kind.name), it.target, it.timeMs, it.author, it.message, it.paths, it.revision,
+)
+
+private fun of(it: RawItemChange): ItemChange = ItemChange(it.path, it.before, it.after)
+
+private fun of(it: RawReaderStatus): ReaderStatus =
+    ReaderStatus(it.id, it.process, it.labels, it.release, ReaderState.valueOf(it.state.name), it.reason)
+
+private fun of(it: RawKeyVersion): KeyVersion =
+    KeyVersion(it.revision, it.value?.let(::of), it.lease, it.timeMs, it.user, it.address)
+
+private fun of(it: RawLockStatus): LockStatus = LockStatus(it.name, of(it.holder), it.sinceMs, it.waiters.map(::of))
+
+private fun of(it: RawClientActivity): ClientActivity =
+    ClientActivity(it.address, it.user, it.calls, it.receivedBytes, it.sentBytes, it.connections, it.watches)
+
+private fun of(it: RawPrefixActivity): PrefixActivity = PrefixActivity(it.prefix, it.reads, it.writes, it.writtenBytes)
+
+private fun of(it: RawActivity): Activity = Activity(it.clients.map(::of), it.prefixes.map(::of))
 
 internal fun of(it: RawSessionState) = when (it) {
     RawSessionState.Active -> SessionState.ACTIVE

@@ -1,6 +1,7 @@
 package io.folkmoot.kotlin
 
 import io.folkmoot.AcquireOptions
+import io.folkmoot.Activity
 import io.folkmoot.Alarm
 import io.folkmoot.Bytes
 import io.folkmoot.Compare
@@ -11,11 +12,13 @@ import io.folkmoot.GetResponse
 import io.folkmoot.HashKv
 import io.folkmoot.Header
 import io.folkmoot.KeyValue
+import io.folkmoot.KeyVersion
 import io.folkmoot.Keys
 import io.folkmoot.Leader
 import io.folkmoot.LeaderEvent
 import io.folkmoot.Lease
 import io.folkmoot.LeaseTtl
+import io.folkmoot.LockStatus
 import io.folkmoot.Member
 import io.folkmoot.MemberStatus
 import io.folkmoot.Op
@@ -159,6 +162,25 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
         val options = AcquireOptions().value(value).ttl(ttl?.toJavaDuration())
         return untilDone({ Leadership(java.campaignAsync(name, options).await { it.resignAsync() }) }, block)
     }
+
+    /** Returns the names of the configuration namespaces. */
+    public suspend fun configs(): List<String> = java.configsAsync().await()
+
+    /** Returns the held locks and the elections whose names begin with `prefix`. */
+    public suspend fun locks(prefix: String = ""): List<LockStatus> = java.locksAsync(prefix).await()
+
+    /**
+     * Returns the versions of a key with time and author, newest first. A `limit` of 0 means all. Not available on
+     * etcd.
+     */
+    public suspend fun history(key: String, limit: Int = 0): List<KeyVersion> = java.historyAsync(key, limit).await()
+
+    /**
+     * Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role `root`. Not
+     * available on etcd.
+     */
+    public suspend fun top(endpoint: String, duration: Duration): Activity =
+        java.topAsync(endpoint, duration.toJavaDuration()).await()
 
     /** Returns the leader of an election. */
     public suspend fun leader(name: String): Leader? = java.leaderAsync(name).await().getOrNull()

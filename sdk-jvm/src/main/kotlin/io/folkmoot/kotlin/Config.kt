@@ -3,6 +3,10 @@ package io.folkmoot.kotlin
 import io.folkmoot.Bytes
 import io.folkmoot.ConfigEvent
 import io.folkmoot.ConfigItems
+import io.folkmoot.ItemChange
+import io.folkmoot.PublishOptions
+import io.folkmoot.ReaderStatus
+import io.folkmoot.Release
 import java.nio.file.Path
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.Duration
@@ -49,9 +53,67 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
     /**
      * Updates items atomically, and returns the revision. A null value removes its item. Fails with `Conflict` if an
      * item was set after the revision [basedOn].
+     *
+     * The change is one release, which `message` describes. `replace` removes all other items. `labels` and `percent`
+     * limit it to some readers, until `promote` or `abort`. `keep` sets how many releases the namespace keeps.
      */
-    public suspend fun publish(items: Map<String, String?>, basedOn: Long? = null): Long =
-        java.publishAsync(items, basedOn).await()
+    public suspend fun publish(
+        items: Map<String, String?>,
+        basedOn: Long? = null,
+        message: String = "",
+        replace: Boolean = false,
+        labels: Map<String, String> = emptyMap(),
+        percent: Int? = null,
+        keep: Int? = null,
+    ): Long {
+        val options = PublishOptions().basedOn(basedOn).message(message).replace(replace).keep(keep)
+        return java.publishAsync(items, options.labels(labels).percent(percent)).await()
+    }
+
+    /** Returns the kept releases, newest first. */
+    public suspend fun history(): List<Release> = java.historyAsync().await()
+
+    /**
+     * Returns the items that differ between two releases. By default, these are the changes of the newest one, without
+     * secrets.
+     */
+    public suspend fun diff(before: Long? = null, after: Long? = null, showSecrets: Boolean = false): List<ItemChange> =
+        java.diffAsync(before, after, showSecrets).await()
+
+    /**
+     * Publishes the items of the release `to` again. By default, this aborts the rollout, or else takes the last change
+     * back.
+     */
+    public suspend fun rollback(to: Long? = null, message: String = ""): Release =
+        java.rollbackAsync(to, message).await()
+
+    /** Publishes the values of the rollout to all readers. */
+    public suspend fun promote(message: String = ""): Release = java.promoteAsync(message).await()
+
+    /** Ends the rollout. Its readers return to the items of all others. */
+    public suspend fun abort(message: String = ""): Release = java.abortAsync(message).await()
+
+    /** Stores the JSON Schema that each publication must match. Null removes it. */
+    public suspend fun setSchema(schema: String?) {
+        java.setSchemaAsync(schema).await()
+    }
+
+    /** Returns the text of the JSON Schema. */
+    public suspend fun schema(): String? = java.schemaAsync().await().getOrNull()
+
+    /** Returns the readers that report, with the release that each one runs. */
+    public suspend fun readers(): List<ReaderStatus> = java.readersAsync().await()
+
+    /**
+     * Waits until all readers run the publication at `revision`. The errors `REJECTED` and `DEADLINE_EXCEEDED` name the
+     * readers that refuse it or lag.
+     */
+    public suspend fun waitForReaders(
+        revision: Long,
+        timeout: Duration,
+        rollbackOnReject: Boolean = false,
+    ): List<ReaderStatus> =
+        java.waitForReadersAsync(revision, timeout.toJavaDuration(), rollbackOnReject).await()
 
     /** Watches the items, decoded into one `@Serializable` object. Invalid configurations are logged and skipped. */
     public inline fun <reified T : Any> watch(): Flow<ConfigEvent.Changed<T>> = flow {
@@ -66,6 +128,8 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
      * @param cacheDir folder for the last valid configuration, so that the program can start without the store
      * @param initialTimeout how long to wait for the store before falling back to the cache
      * @param debounce changes are batched until none has arrived for this long
+     * @param id id in reports and in rollouts to a percentage; the host name by default
+     * @param labels labels by which a rollout can select this reader
      * @param validate throws to reject a configuration
      */
     public suspend fun <T : Any> typed(
@@ -74,11 +138,15 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         cacheDir: Path? = null,
         initialTimeout: Duration? = null,
         debounce: Duration? = null,
+        id: String? = null,
+        labels: Map<String, String> = emptyMap(),
         validate: ((old: T?, new: T) -> Unit)? = null,
     ): ConfigWatch<T> {
         val builder = java.typed { decode(deserializer, it) }
             .initialTimeout(initialTimeout?.toJavaDuration())
             .debounce(debounce?.toJavaDuration())
+            .id(id)
+            .labels(labels)
         extends.forEach(builder::extending)
         cacheDir?.let(builder::cacheDir)
         validate?.let { builder.validate(it) }

@@ -67,7 +67,23 @@ public final class JavaActor {
             case "balancer.instances" -> ((Balancer) handle).instances();
             case "balancer.pick" -> Protocol.pick((Balancer) handle, a);
             case "config.get" -> config(a).get(a.text("path"));
-            case "config.publish" -> Map.of("revision", config(a).publish(a.items(), a.numberOrNull("based_on")));
+            case "config.publish" -> {
+                var options = new PublishOptions().basedOn(a.numberOrNull("based_on")).message(a.text("message"));
+                yield Map.of("revision", config(a).publish(a.items(), options.labels(a.attrs())));
+            }
+            case "config.history" -> config(a).history();
+            case "config.diff" -> config(a).diff(null, null, false);
+            case "config.rollback" -> config(a).rollback(a.numberOrNull("to"), "");
+            case "config.promote" -> config(a).promote("");
+            case "config.abort" -> config(a).abort("");
+            case "config.set_schema" -> {
+                config(a).setSchema(a.text("value"));
+                yield config(a).schema();
+            }
+            case "config.readers" -> config(a).readers();
+            case "config.wait" -> config(a).waitForReaders(a.number("revision"), a.seconds("timeout", 60), true);
+            case "client.configs" -> client.configs();
+            case "client.locks" -> client.locks("");
             case "config.current" -> ((ConfigWatch<?>) handle).current();
             case "stream.next" -> streams.get(a.text("handle")).next();
             default -> {
@@ -167,7 +183,7 @@ public final class JavaActor {
         if (a.flag("validate")) {
             builder.validate((old, settings) -> settings.validate());
         }
-        return builder.initialTimeout(a.seconds("initial_timeout", 5)).open();
+        return builder.labels(a.attrs()).initialTimeout(a.seconds("initial_timeout", 5)).open();
     }
 
     /** Puts a key, and returns when another client deletes it. */

@@ -13,7 +13,7 @@ public final class Surface {
     /** Classes that Kotlin replaces with named arguments, lambdas and flows. */
     private static final Set<String> JAVA_ONLY =
             Set.of("ClientBuilder", "ConfigBuilder", "NewInstance", "EventStream", "Decoder", "Work", "Filter",
-                    "AcquireOptions");
+                    "AcquireOptions", "PublishOptions");
 
     private final Map<String, Set<String>> names = new TreeMap<>();
 
@@ -63,7 +63,7 @@ public final class Surface {
                 Set<String> parameters = add(name + "." + sourceName(method));
                 Arrays.stream(method.getParameters()).forEach(parameter -> parameters.add(parameter.getName()));
                 // Options are methods of the types that a method takes or returns.
-                Pattern.compile("io\\.folkmoot\\.(Get|Put|Delete|Watch|NewInstance|Filter|AcquireOptions|\\w+Builder)\\b")
+                Pattern.compile("io\\.folkmoot\\.(Get|Put|Delete|Watch|NewInstance|Filter|\\w+Options|\\w+Builder)\\b")
                         .matcher(method.toGenericString()).results().forEach(found -> parameters.add(found.group(1)));
             }
         }

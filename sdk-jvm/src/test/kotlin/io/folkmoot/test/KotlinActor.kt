@@ -101,11 +101,25 @@ object KotlinActor {
             "balancer.instances" -> a.handle<io.folkmoot.Balancer>().instances()
             "balancer.pick" -> pick(a.handle(), a)
             "config.get" -> config().get(a.text("path"))
-            "config.publish" -> mapOf("revision" to config().publish(a.items(), a.numberOrNull("based_on")))
+            "config.publish" -> {
+                val basedOn = a.numberOrNull("based_on")
+                mapOf("revision" to config().publish(a.items(), basedOn, a.text("message"), labels = a.attrs()))
+            }
+            "config.history" -> config().history()
+            "config.diff" -> config().diff()
+            "config.rollback" -> config().rollback(a.numberOrNull("to"))
+            "config.promote" -> config().promote()
+            "config.abort" -> config().abort()
+            "config.set_schema" -> config().apply { setSchema(a.text("value")) }.schema()
+            "config.readers" -> config().readers()
+            "config.wait" -> config().waitForReaders(a.number("revision"), a.time("timeout", 60.0), true)
+            "client.configs" -> client.configs()
+            "client.locks" -> client.locks()
             "config.open" -> {
                 val cache = folder.takeIf { a.flag("cache") }
                 val timeout = a.time("initial_timeout", 5.0)
-                val watch = config().typed(Settings.serializer(), a.texts("extends"), cache, timeout) { _, new ->
+                val bases = a.texts("extends")
+                val watch = config().typed(Settings.serializer(), bases, cache, timeout, labels = a.attrs()) { _, new ->
                     if (a.flag("validate")) new.validate()
                 }
                 follow(keep(watch).watch())

@@ -75,6 +75,9 @@ private fun show(it: Any?): Any? = when (it) {
     is Event -> fields("event" to it.kind, "key" to it.kv.key, "value" to it.kv.value, "prev" to it.prev)
     is FencingToken -> fields("token" to it.revision, "key" to it.key)
     is Contender -> fields("owner" to it.owner, "token" to it.revision, "key" to it.key)
+    is LockStatus -> fields("name" to it.name, "owner" to it.holder.owner, "waiters" to it.waiters.size)
+    is Release -> fields("number" to it.number, "kind" to it.kind, "message" to it.message, "paths" to it.paths)
+    is ReaderStatus -> fields("labels" to it.labels, "release" to it.release, "state" to it.state)
     is Leader -> fields("value" to it.value, "token" to it.token, "key" to it.key)
     is Instance ->
         fields("id" to it.id, "addr" to it.addr(), "health" to it.health, "weight" to it.weight, "zone" to it.zone)

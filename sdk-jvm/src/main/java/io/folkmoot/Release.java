@@ -1,0 +1,20 @@
+package io.folkmoot;
+
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * One numbered change of a configuration.
+ *
+ * @param number Position in the history of the namespace, from 1.
+ * @param target The readers of a rollout, such as {@code zone=eu 10%}, or the release that a rollback restored; else
+ * empty.
+ * @param timeMs Time at the publisher, in milliseconds since 1970. A change from outside has none on etcd.
+ * @param author {@code FOLKMOOT_AUTHOR} of the publisher, or else {@code user@host}. The store does not verify it.
+ * @param message The publisher's description.
+ * @param paths Paths of the changed items.
+ * @param revision Revision of the store that contains the release.
+ */
+public record Release(
+        long number, ReleaseKind kind, String target, @Nullable Long timeMs, String author, String message,
+        List<String> paths, long revision) {}

@@ -1,0 +1,154 @@
+//! Time and author of changes. Only Folkmoot stores them: on etcd, these calls fail with `FailedPrecondition`.
+
+use bytes::Bytes;
+use folkmoot_proto::folkmootpb as pb;
+use folkmoot_proto::folkmootpb::history_client::HistoryClient;
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Is, Op, Put};
+use crate::transport::CallOptions;
+
+/// One change of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct KeyVersion {
+    /// Revision of the change.
+    pub revision: i64,
+    /// The value; `None` for a deletion.
+    pub value: Option<Bytes>,
+    /// Lease of the key, or of the deleted key; 0 for none.
+    pub lease: i64,
+    /// Time on the leader, in milliseconds since 1970; `None` if time and author were not recorded.
+    pub time_ms: Option<i64>,
+    /// The authenticated user; empty without authentication.
+    pub user: String,
+    /// IP address of the client; empty for the expiry of a lease, and for a Unix socket.
+    pub address: String,
+}
+
+impl KeyVersion {
+    /// Returns `user@address`, or the part of it that is known.
+    #[doc(hidden)]
+    pub fn author(&self) -> String {
+        format!("{}@{}", self.user, self.address).trim_matches('@').to_owned()
+    }
+}
+
+/// The revision that was current at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RevisionAt {
+    /// Newest revision that was written at or before the time.
+    pub revision: i64,
+    /// Revision at which the leader's clock stepped back, if the time may therefore be ambiguous.
+    pub clock_step: Option<i64>,
+}
+
+/// Explains the error of a store that lacks Folkmoot's own services.
+pub(crate) fn needs_folkmoot(error: Error) -> Error {
+    match error.message().starts_with("unknown service") {
+        true => error.with_message(
+            "member is etcd or an older Folkmoot, which records no times, authors or activity".into(),
+        ),
+        false => error,
+    }
+}
+
+impl Client {
+    /// Returns the last `limit` versions of a key, or all with 0, newest first. Compaction removes old versions.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) on etcd.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<KeyVersion>> {
+        self.history_at(key, 0, limit).await
+    }
+
+    /// As [`Client::history`], up to a revision; 0 means the latest.
+    pub async fn history_at(
+        &self,
+        key: impl AsRef<[u8]>,
+        revision: i64,
+        limit: u32,
+    ) -> Result<Vec<KeyVersion>> {
+        let limit = if limit == 0 { i64::MAX } else { limit.into() };
+        let mut request =
+            pb::VersionsRequest { key: self.keys().key(key.as_ref()), max_revision: revision, limit };
+        let mut versions = Vec::new();
+        loop {
+            let rpc = |channel, request| async move {
+                HistoryClient::new(channel).max_decoding_message_size(usize::MAX).versions(request).await
+            };
+            let page = self
+                .connections()?
+                .unary(CallOptions::read(), request.clone(), rpc)
+                .await
+                .map_err(needs_folkmoot)?;
+            request.limit -= page.versions.len() as i64;
+            request.max_revision = page.versions.last().map_or(0, |last| last.revision - 1);
+            versions.extend(page.versions.into_iter().map(|version| KeyVersion {
+                revision: version.revision,
+                value: (!version.deleted).then_some(version.value),
+                lease: version.lease,
+                time_ms: Some(version.time_ms).filter(|time| *time != 0),
+                user: version.user,
+                address: version.address,
+            }));
+            if !page.more || request.limit <= 0 || request.max_revision <= 0 {
+                return Ok(versions);
+            }
+        }
+    }
+
+    /// Finds the revision at a time, in milliseconds since 1970, for a read of `keys`.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the history begins later, and on etcd.
+    pub async fn revision_at(&self, keys: &crate::Keys, time_ms: i64) -> Result<RevisionAt> {
+        let request = pb::RevisionAtRequest { key: keys.wire(self.keys()).0, time_ms };
+        let rpc = |channel, request| async move { HistoryClient::new(channel).revision_at(request).await };
+        let found =
+            self.connections()?.unary(CallOptions::read(), request, rpc).await.map_err(needs_folkmoot)?;
+        Ok(RevisionAt {
+            revision: found.revision,
+            clock_step: Some(found.clock_step_revision).filter(|at| *at != 0),
+        })
+    }
+
+    /// Gives a key the value and the lease that it had at the revision `to`, or else before its last change. Deletes it
+    /// if that version is a deletion. Returns the restored version.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such version; [`LeaseNotFound`](ErrorKind::LeaseNotFound) if its
+    /// lease has ended; [`Conflict`](ErrorKind::Conflict) if the key changes meanwhile.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn undo(&self, key: impl AsRef<[u8]>, to: Option<i64>) -> Result<KeyVersion> {
+        let key = key.as_ref();
+        let refuse = |kind, why: &str| Error::new(kind, format!("{why} key=\"{}\"", key.escape_ascii()));
+        let missing = || refuse(ErrorKind::NotFound, "key has no such earlier version, or it is compacted");
+        let last = self.history(key, 1).await?.pop().ok_or_else(missing)?;
+        let to = Some(to.unwrap_or(last.revision - 1))
+            .filter(|to| (1..last.revision).contains(to))
+            .ok_or_else(missing)?;
+        let version = self.history_at(key, to, 1).await?.pop().ok_or_else(missing)?;
+        let restore: Op = match &version.value {
+            Some(value) => Put::new(key, value).lease(version.lease).into(),
+            None => Delete::new(key).into(),
+        };
+        let unchanged = Compare::mod_revision(key, Is::Equal, last.value.map_or(0, |_| last.revision));
+        match self.txn().when(unchanged).and_then(restore).commit().await {
+            Ok(response) if response.succeeded => Ok(version),
+            Ok(_) => Err(refuse(ErrorKind::Conflict, "key has changed meanwhile, read its history again")),
+            // Without its lease, the key of a lock or an instance would stay forever.
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => Err(refuse(
+                error.kind(),
+                "the lease of this version has ended, put its value to keep it without one",
+            )),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! One namespace, as one reader receives it.
+
+use super::ledger::{self, HEAD, Head, STAGED};
+use super::report::Identity;
+use super::tree::Items;
+use super::{is_plain, items_prefix, key_of, live_keys};
+use crate::client::Client;
+use crate::error::{ErrorKind, Result};
+use crate::kv::KeyValue;
+use crate::view::PrefixView;
+
+/// Starts to follow a namespace. A role that may read only the items takes no part in rollouts.
+pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView> {
+    if !is_plain(namespace) {
+        match PrefixView::of_keys(client, live_keys(namespace)).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+            view => return view,
+        }
+    }
+    PrefixView::open(client, items_prefix(namespace)).await
+}
+
+/// Returns the items among these keys.
+pub(super) fn items_of<'a>(namespace: &str, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Items {
+    let prefix = items_prefix(namespace);
+    let path = |key: &[u8]| Some(std::str::from_utf8(key).ok()?.strip_prefix(&prefix)?.to_owned());
+    kvs.into_iter().filter_map(|kv| Some((path(&kv.key)?, kv.value.clone()))).collect()
+}
+
+/// Returns the release that a reader receives, or 0, and its items. A damaged head must not stop a program, so it
+/// counts as missing.
+pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identity>) -> (i64, Items) {
+    let items = items_of(namespace, view.values());
+    if is_plain(namespace) {
+        return (0, without_folders(&items));
+    }
+    let get = |name| view.get(key_of(namespace, name).as_bytes());
+    let head: Head = get(HEAD).and_then(|kv| ledger::decode(kv).ok()).unwrap_or_default();
+    if let Some((rollout, identity)) = head.rollout.zip(identity)
+        && rollout.selects(namespace, &identity.id, &identity.labels)
+        && let Some(Ok(staged)) = get(STAGED).map(ledger::decode_values)
+    {
+        return (rollout.release, ledger::changed(items, &staged));
+    }
+    (head.release, items)
+}
+
+/// Drops the keys with which other tools mark a folder.
+fn without_folders(items: &Items) -> Items {
+    let has_children = |folder: String| {
+        items.range(folder.clone()..).next().is_some_and(|(path, _)| path.starts_with(&folder))
+    };
+    let kept = items.iter().filter(|(path, value)| {
+        !(path.is_empty() || path.ends_with('/') || value.is_empty() && has_children(format!("{path}/")))
+    });
+    kept.map(|(path, value)| (path.clone(), value.clone())).collect()
+}

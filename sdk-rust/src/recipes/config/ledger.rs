@@ -1,0 +1,284 @@
+//! The stored form of releases, and the states that follow from them. Performs no I/O.
+//!
+//! A record names the changed items with digests; their values lie in a key of their own. So a publisher finds the
+//! state of any release, and changes from outside, without reading old values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::history::ReleaseKind;
+use super::tree::Items;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::KeyValue;
+
+pub(super) const HEAD: &str = "head";
+pub(super) const STAGED: &str = "head.staged";
+pub(super) const SCHEMA: &str = "schema";
+pub(super) const RECORDS: &str = "releases/";
+pub(super) const VALUES: &str = "values/";
+pub(super) const READERS: &str = "readers/";
+
+/// New values by path; `None` removes an item.
+pub(super) type Changes = BTreeMap<String, Option<Bytes>>;
+
+/// The items of a release by path: the digest, and the release that stores the value.
+pub(super) type Manifest<'a> = BTreeMap<&'a str, (&'a str, i64)>;
+
+/// Content of the key `head`. Each release writes it, so publishers compare its revision.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Head {
+    /// The release that `items/` holds.
+    pub release: i64,
+    /// Oldest release whose state is complete.
+    pub oldest: i64,
+    /// Number of releases to keep, if a publication has set it.
+    pub keep: Option<i64>,
+    pub rollout: Option<Rollout>,
+}
+
+/// The readers that receive the staged values.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Rollout {
+    pub release: i64,
+    pub labels: BTreeMap<String, String>,
+    pub percent: Option<i64>,
+}
+
+impl Rollout {
+    /// A reader's position depends only on its id and the namespace, so a larger percentage keeps all earlier readers.
+    pub fn selects(&self, namespace: &str, id: &str, labels: &BTreeMap<String, String>) -> bool {
+        let hash = Sha256::digest(format!("{namespace}:{id}"));
+        let position = u64::from_be_bytes(hash[..8].try_into().expect("eight bytes")) % 10_000 / 100;
+        let label = |name: &str| if name == "id" { Some(id) } else { labels.get(name).map(String::as_str) };
+        self.percent.is_none_or(|percent| position.cast_signed() < percent)
+            && self.labels.iter().all(|(name, value)| label(name) == Some(value))
+    }
+
+    pub fn describe(&self) -> String {
+        let labels = self.labels.iter().map(|(name, value)| format!("{name}={value}"));
+        labels.chain(self.percent.map(|percent| format!("{percent}%"))).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Content of a key `releases/<number>`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    pub kind: ReleaseKind,
+    pub target: String,
+    pub time_ms: Option<i64>,
+    pub author: String,
+    pub message: String,
+    /// Digests by path; `None` for a removal.
+    pub changes: BTreeMap<String, Option<String>>,
+    /// JSON pointers of the secrets at that time. They stay hidden in the history after the schema has dropped them.
+    pub secrets: BTreeSet<String>,
+    /// Whether the next record continues this change from outside, so that this state never existed.
+    pub is_partial: bool,
+    #[serde(skip)]
+    pub revision: i64,
+}
+
+/// The stored records by number.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Ledger(pub BTreeMap<i64, Record>);
+
+impl Ledger {
+    pub fn last(&self) -> i64 {
+        self.0.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// Returns the content of `items/` after a release.
+    pub fn stable(&self, number: i64) -> Manifest<'_> {
+        fold(self.0.range(..=number).filter(|(_, record)| record.kind != ReleaseKind::Rollout))
+    }
+
+    /// Returns the items that the readers of a release receive.
+    pub fn manifest(&self, number: i64) -> Manifest<'_> {
+        fold(
+            self.0
+                .range(..=number)
+                .filter(|(at, record)| record.kind != ReleaseKind::Rollout || **at == number),
+        )
+    }
+
+    /// Returns the changes of `items` that no release has recorded.
+    pub fn unrecorded(&self, items: &Items) -> Changes {
+        let known = self.stable(self.last());
+        let removed =
+            known.keys().filter(|path| !items.contains_key(**path)).map(|path| ((*path).to_owned(), None));
+        let set = items
+            .iter()
+            .filter(|(path, value)| known.get(path.as_str()).is_none_or(|(old, _)| *old != digest(value)));
+        removed.chain(set.map(|(path, value)| (path.clone(), Some(value.clone())))).collect()
+    }
+
+    /// Returns the newest release from `oldest` on whose items differ from the current ones, and are not empty.
+    pub fn previous(&self, oldest: i64) -> Option<i64> {
+        let digests = |number| {
+            self.stable(number).into_iter().map(|(path, (digest, _))| (path, digest)).collect::<Vec<_>>()
+        };
+        let current = digests(self.last());
+        let whole = self
+            .0
+            .range(oldest..)
+            .filter(|(_, record)| record.kind != ReleaseKind::Rollout && !record.is_partial);
+        whole.map(|(number, _)| *number).rfind(|number| {
+            let earlier = digests(*number);
+            !earlier.is_empty() && earlier != current
+        })
+    }
+
+    /// Returns the releases that no state from `oldest` on needs. They may be deleted in this order, in any steps.
+    pub fn expired(&self, oldest: i64) -> Vec<i64> {
+        let state = self.stable(oldest);
+        let needed: BTreeSet<_> = state.values().map(|(_, number)| number).collect();
+        // Items that a remaining record sets, and that would return without the record that removes them.
+        let (mut removed_later, mut expired) = (BTreeSet::new(), Vec::new());
+        for (number, record) in self.0.range(..oldest) {
+            let removes =
+                record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
+            if record.kind == ReleaseKind::Rollout || !(removes || needed.contains(number)) {
+                expired.push(*number);
+                continue;
+            }
+            for (path, digest) in record.changes.iter().filter(|(path, _)| !state.contains_key(path.as_str()))
+            {
+                match digest {
+                    Some(_) => removed_later.insert(path),
+                    None => removed_later.remove(path),
+                };
+            }
+        }
+        expired
+    }
+}
+
+fn fold<'a>(records: impl Iterator<Item = (&'a i64, &'a Record)>) -> Manifest<'a> {
+    let mut manifest = Manifest::new();
+    for (number, record) in records {
+        for (path, digest) in &record.changes {
+            match digest {
+                Some(digest) => manifest.insert(path, (digest, *number)),
+                None => manifest.remove(path.as_str()),
+            };
+        }
+    }
+    manifest
+}
+
+pub(super) fn digest(value: &[u8]) -> String {
+    super::cache::digest(value)[..32].to_owned()
+}
+
+pub(super) fn digests(changes: &Changes) -> BTreeMap<String, Option<String>> {
+    changes.iter().map(|(path, value)| (path.clone(), value.as_deref().map(digest))).collect()
+}
+
+/// Returns `items` after `changes`.
+pub(super) fn changed(mut items: Items, changes: &Changes) -> Items {
+    for (path, value) in changes {
+        match value {
+            Some(value) => items.insert(path.clone(), value.clone()),
+            None => items.remove(path),
+        };
+    }
+    items
+}
+
+/// Returns the changes that lead from `old` to `new`.
+pub(super) fn difference(old: &Items, new: &Items) -> Changes {
+    let differing = old.keys().chain(new.keys()).filter(|path| old.get(*path) != new.get(*path));
+    differing.map(|path| (path.clone(), new.get(path).cloned())).collect()
+}
+
+/// Content of the keys `values/<number>` and `head.staged`. It is protobuf, because escapes would take a part of the
+/// request's size.
+#[derive(Message)]
+struct Values {
+    #[prost(btree_map = "string, message", tag = "1")]
+    items: BTreeMap<String, Value>,
+}
+
+#[derive(PartialEq, Message)]
+struct Value {
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    bytes: Option<Bytes>,
+}
+
+pub(super) fn encode_values(changes: &Changes) -> Vec<u8> {
+    let items = changes.iter().map(|(path, bytes)| (path.clone(), Value { bytes: bytes.clone() })).collect();
+    Values { items }.encode_to_vec()
+}
+
+pub(super) fn decode_values(kv: &KeyValue) -> Result<Changes> {
+    let values = Values::decode(kv.value.clone()).map_err(|_| damaged(kv))?;
+    Ok(values.items.into_iter().map(|(path, value)| (path, value.bytes)).collect())
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all keys are texts")
+}
+
+pub(super) fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<T> {
+    serde_json::from_slice(&kv.value).map_err(|_| damaged(kv))
+}
+
+pub(super) fn damaged(kv: &KeyValue) -> Error {
+    let text = "key of a release is damaged or from a newer version, restore or delete it";
+    Error::new(ErrorKind::FailedPrecondition, format!("{text} key={:?}", kv.key_text()))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn cf_14_each_kept_release_has_its_items_whatever_has_expired(
+            steps in vec((btree_map("[a-e]", proptest::option::of("[xy]?"), 0..4), 0..5, 0..3usize), 1..80),
+            keep in 1..6i64,
+        ) {
+            let (mut ledger, mut items, mut states) = (Ledger::default(), Items::new(), vec![Items::new()]);
+            let mut values = BTreeMap::new();
+            for (number, (changes, kind, deletions)) in (1..).zip(steps) {
+                let changes: Changes = changes.into_iter().map(|(path, text)| (path, text.map(Bytes::from))).collect();
+                let next = changed(items.clone(), &changes);
+                prop_assert_eq!(ledger.unrecorded(&next), difference(&items, &next));
+                let kind = if kind == 0 { ReleaseKind::Rollout } else { ReleaseKind::Publish };
+                ledger.0.insert(number, Record { kind, changes: digests(&changes), ..Record::default() });
+                values.insert(number, KeyValue { value: encode_values(&changes).into(), ..KeyValue::default() });
+                items = if kind == ReleaseKind::Rollout { items } else { next.clone() };
+                states.push(next);
+                let oldest = (number + 1 - keep).max(1);
+                let expired = ledger.expired(oldest);
+                prop_assert!(ledger.0.len() - expired.len() <= keep as usize + 20);
+                expired.iter().take(deletions).for_each(|number| drop(ledger.0.remove(number)));
+                for kept in oldest..=number {
+                    let value = |path: &str, at| decode_values(&values[&at]).unwrap()[path].clone().unwrap();
+                    let read = ledger.manifest(kept).into_iter().map(|(path, (_, at))| (path.into(), value(path, at)));
+                    prop_assert_eq!(&read.collect::<Items>(), &states[kept as usize]);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn cf_8_a_percentage_selects_its_share_and_a_larger_one_keeps_it() {
+        let selected = |percent| -> BTreeSet<_> {
+            let rollout = Rollout { release: percent, labels: BTreeMap::new(), percent: Some(percent) };
+            (0..1000).filter(|id| rollout.selects("shop", &format!("web-{id}"), &BTreeMap::new())).collect()
+        };
+        assert!((70..=130).contains(&selected(10).len()));
+        assert!(selected(10).is_subset(&selected(11)));
+        assert_eq!(selected(100).len(), 1000);
+    }
+}

@@ -1,0 +1,554 @@
+//! Writes releases. Each kind takes the same steps: read the namespace, plan, check, and commit if it is unchanged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+
+use super::history::{ItemChange, Release, ReleaseKind, Snapshot};
+use super::ledger::{self, Changes, HEAD, Head, RECORDS, Record, Rollout, SCHEMA, STAGED, VALUES};
+use super::secrets::Secrets;
+use super::tree::Items;
+use super::{Config, formats, items_prefix, schema, tree};
+use crate::backoff::Backoff;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
+use crate::{environment, runtime};
+
+/// Size of the changed items of a release. Its request holds them twice, and a store accepts 1.5 MiB by default.
+const CHANGE_BYTES_MAX: usize = 700 << 10;
+/// A store accepts 128 operations by default, and a release needs some for itself.
+const ITEMS_MAX: usize = 120;
+/// Size of the values in one record of a change from outside. A larger value is not kept.
+const OUTSIDE_BYTES_MAX: usize = 1 << 20;
+const MESSAGE_BYTES_MAX: usize = 4096;
+const KEEP_DEFAULT: i64 = 100;
+const KEEP_MAX: i64 = 1000;
+/// Maximum number of attempts to publish. Each attempt checks the changes against the current items again.
+const ATTEMPTS_MAX: u32 = 64;
+
+/// Options of a publication as one record, for language bindings. [`Publish`] describes them.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct PublishOptions {
+    pub based_on: Option<i64>,
+    pub message: String,
+    pub replace: bool,
+    pub labels: BTreeMap<String, String>,
+    pub percent: Option<i64>,
+    pub keep: Option<i64>,
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Change,
+    Rollback(Option<i64>),
+    /// Takes back the release at a revision, if it is the newest.
+    Revert(i64),
+    Promote,
+    Abort,
+}
+
+/// A batch of item changes that take effect together.
+#[derive(Clone)]
+#[must_use = "nothing is published until it is committed"]
+pub struct Publish {
+    config: Config,
+    action: Action,
+    changes: Changes,
+    /// A new schema, or its removal.
+    schema: Option<Option<Bytes>>,
+    options: PublishOptions,
+}
+
+/// Omits the values, which may be secrets.
+impl std::fmt::Debug for Publish {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Publish").field("namespace", &self.config.namespace).finish_non_exhaustive()
+    }
+}
+
+/// The effect of a publication on a snapshot.
+struct Plan {
+    kind: ReleaseKind,
+    target: String,
+    /// The items that the readers of the release receive.
+    items: Items,
+    /// The rollout that runs afterwards.
+    rollout: Option<Rollout>,
+}
+
+impl Config {
+    /// Starts an atomic batch of item changes. Nothing is sent until [`Publish::commit`].
+    pub fn publish(&self) -> Publish {
+        let options = PublishOptions::default();
+        Publish {
+            config: self.clone(),
+            action: Action::Change,
+            changes: Changes::new(),
+            schema: None,
+            options,
+        }
+    }
+
+    /// Publishes the items of the release `to` again, and ends a rollout. Without `to`, aborts the rollout, or else
+    /// returns to the last release with other items.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if the release is not kept; otherwise as for [`Publish::commit`].
+    pub async fn rollback(&self, to: Option<i64>, message: &str) -> Result<Release> {
+        self.publish().message(message).perform(Action::Rollback(to)).await
+    }
+
+    /// Publishes the values of the rollout to all readers.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout; otherwise as for [`Publish::commit`].
+    pub async fn promote(&self, message: &str) -> Result<Release> {
+        self.publish().message(message).perform(Action::Promote).await
+    }
+
+    /// Ends the rollout. Its readers return to the items of all others.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout.
+    pub async fn abort(&self, message: &str) -> Result<Release> {
+        self.publish().message(message).perform(Action::Abort).await
+    }
+
+    pub(super) async fn revert(&self, revision: i64) -> Result<Release> {
+        // The release may have brought a schema that the old items violate.
+        let before = self.client.get(Get::new(self.own_key(SCHEMA)?).at_revision(revision - 1)).await;
+        let schema = before.ok().map(|before| before.first().map(|kv| kv.value.clone()));
+        Publish { schema, ..self.publish() }
+            .message("rejected by a reader")
+            .perform(Action::Revert(revision))
+            .await
+    }
+
+    /// Stores the JSON Schema that the items of each publication must match, or removes it.
+    ///
+    /// A value is a secret if its schema has `"writeOnly": true`, `"format": "password"`, `"secret": true` or
+    /// `"x-secret": true`.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the schema is invalid, refers to another document or takes too
+    /// long; [`InvalidConfig`](ErrorKind::InvalidConfig) if the namespace has items, and they violate it.
+    pub async fn set_schema(&self, schema: Option<&str>) -> Result<()> {
+        self.publish().schema(schema).commit().await.map(drop)
+    }
+
+    /// Returns the JSON Schema of the namespace.
+    pub async fn schema(&self) -> Result<Option<String>> {
+        Ok(self.client.get(self.own_key(SCHEMA)?).await?.first().map(|kv| kv.value_text().into_owned()))
+    }
+
+    /// Commits a record with its values, the head and `ops`, and updates the snapshot's record and head. Returns false
+    /// if the namespace has changed since the snapshot.
+    async fn append(
+        &self,
+        snapshot: &mut Snapshot,
+        head: Head,
+        (number, record): (i64, Record),
+        values: &Changes,
+        ops: Vec<Op>,
+    ) -> Result<bool> {
+        let txn = Txn::new()
+            .when(Compare::mod_revision(self.own_key(HEAD)?, Is::Equal, snapshot.head_revision))
+            .when(Compare::mod_revision(
+                Keys::prefix(items_prefix(&self.namespace)),
+                Is::Less,
+                snapshot.revision + 1,
+            ))
+            .and_then(Put::new(self.own_key(HEAD)?, ledger::encode(&head)))
+            .and_then(Put::new(self.numbered_key(RECORDS, number)?, ledger::encode(&record)))
+            .and_then(Put::new(self.numbered_key(VALUES, number)?, ledger::encode_values(values)));
+        let response = self.client.commit(ops.into_iter().fold(txn, Txn::and_then)).await?;
+        if response.succeeded {
+            (snapshot.head, snapshot.head_revision) = (head, response.header.revision);
+            snapshot.ledger.0.insert(number, Record { revision: response.header.revision, ..record });
+        }
+        Ok(response.succeeded)
+    }
+
+    /// Stores the changes from outside, so that a rollback can return to them. Returns false as [`Self::append`] does.
+    async fn record_outside(&self, snapshot: &mut Snapshot) -> Result<bool> {
+        let (first, mut changes) = (snapshot.ledger.last(), std::mem::take(&mut snapshot.outside));
+        for number in first.. {
+            let (mut part, mut bytes) = (Changes::new(), 0);
+            while let Some(next) = changes.first_entry() {
+                bytes += size_bytes(next.key(), next.get());
+                if bytes > OUTSIDE_BYTES_MAX && !part.is_empty() {
+                    break;
+                }
+                part.extend([next.remove_entry()]);
+            }
+            if part.is_empty() {
+                break;
+            }
+            let record = Record {
+                changes: ledger::digests(&part),
+                is_partial: !changes.is_empty(),
+                ..snapshot.ledger.0[&first].clone()
+            };
+            part.retain(|_, value| value.as_ref().is_some_and(|value| value.len() <= OUTSIDE_BYTES_MAX));
+            let head = Head { release: number, ..snapshot.head.clone() };
+            if !self.append(snapshot, head, (number, record), &part, Vec::new()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn delete_expired(&self, snapshot: &Snapshot) -> Result<()> {
+        for numbers in snapshot.ledger.expired(snapshot.head.oldest).chunks(ITEMS_MAX / 2) {
+            let mut txn = Txn::new().when(Compare::mod_revision(
+                self.own_key(HEAD)?,
+                Is::Equal,
+                snapshot.head_revision,
+            ));
+            for number in numbers {
+                for folder in [RECORDS, VALUES] {
+                    txn = txn.and_then(Delete::new(self.numbered_key(folder, *number)?));
+                }
+            }
+            self.client.commit(txn).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the space that an item takes in a release.
+fn size_bytes(path: &str, value: &Option<Bytes>) -> usize {
+    64 + 2 * path.len() + value.as_ref().map_or(0, Bytes::len)
+}
+
+fn conflict() -> Error {
+    Error::new(ErrorKind::Conflict, "configuration changed since it was read, read it again and retry")
+}
+
+impl Publish {
+    /// Replaces all options.
+    #[doc(hidden)]
+    pub fn options(mut self, options: PublishOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Sets an item.
+    pub fn set(mut self, path: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        self.changes.insert(path.into(), Some(Bytes::copy_from_slice(value.as_ref())));
+        self
+    }
+
+    /// Removes an item.
+    pub fn remove(mut self, path: impl Into<String>) -> Self {
+        self.changes.insert(path.into(), None);
+        self
+    }
+
+    /// Removes all items that this publication does not set.
+    pub fn replace(mut self) -> Self {
+        self.options.replace = true;
+        self
+    }
+
+    /// Changes the [schema](Config::set_schema) together with the items.
+    pub fn schema(mut self, schema: Option<&str>) -> Self {
+        self.schema = Some(schema.map(|text| Bytes::copy_from_slice(text.as_bytes())));
+        self
+    }
+
+    /// Describes the release in the history, in up to 4,096 bytes.
+    pub fn message(mut self, message: impl Into<String>) -> Self {
+        self.options.message = message.into();
+        self
+    }
+
+    /// Publishes only to the readers with this label, until [`Config::promote`] or [`Config::abort`]. The label `id` is
+    /// a reader's id. During a rollout, the publication adds its changes, and selects the readers anew.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.options.labels.insert(name.into(), value.into());
+        self
+    }
+
+    /// Like [`Publish::label`], for 1 to 100 percent of the readers. Their ids determine them.
+    pub fn percent(mut self, percent: u8) -> Self {
+        self.options.percent = Some(percent.into());
+        self
+    }
+
+    /// Sets how many releases the namespace keeps from now on: 2 to 1,000, and 100 at first.
+    pub fn keep(mut self, releases: u16) -> Self {
+        self.options.keep = Some(releases.into());
+        self
+    }
+
+    /// Makes the commit fail if any item in the namespace was changed after `revision`. Pass the revision returned by
+    /// [`Config::items`].
+    pub fn based_on(mut self, revision: i64) -> Self {
+        self.options.based_on = Some(revision);
+        self
+    }
+
+    /// Publishes the changes as a release, unless they change nothing. Returns a revision that has them.
+    ///
+    /// # Errors
+    /// - [`InvalidConfig`](ErrorKind::InvalidConfig): an item cannot be parsed, conflicts with another item, or
+    ///   violates the schema.
+    /// - [`Conflict`](ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
+    ///   or all 64 attempts raced with another writer.
+    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): a rollout is running, and this is not a part of it.
+    /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, or changes
+    ///   more than 120 items or 700 KiB.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn commit(self) -> Result<i64> {
+        Ok(self.run().await?.0)
+    }
+
+    /// Like [`Publish::commit`], but returns the release; `None` if nothing has changed.
+    pub async fn release(self) -> Result<Option<Release>> {
+        Ok(self.run().await?.1)
+    }
+
+    /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.
+    pub async fn preview(&self, show_secrets: bool) -> Result<Vec<ItemChange>> {
+        self.check_arguments()?;
+        let snapshot = self.config.snapshot().await?;
+        let Some(plan) = self.plan(&snapshot).await? else { return Ok(Vec::new()) };
+        self.check(&snapshot, &plan).await?;
+        Ok(snapshot.describe(&snapshot.items, &plan.items, self.schema_after(&snapshot), show_secrets))
+    }
+
+    async fn perform(self, action: Action) -> Result<Release> {
+        let release = Self { action, ..self }.release().await?;
+        release.ok_or_else(|| Error::internal("only a change can be without a release"))
+    }
+
+    async fn run(&self) -> Result<(i64, Option<Release>)> {
+        self.check_arguments()?;
+        let (config, mut backoff) = (&self.config, Backoff::default());
+        for _ in 0..ATTEMPTS_MAX {
+            let mut snapshot = config.snapshot().await?;
+            let Some(plan) = self.plan(&snapshot).await? else { return Ok((snapshot.revision, None)) };
+            let secrets = self.check(&snapshot, &plan).await?;
+            if config.record_outside(&mut snapshot).await? && self.write(&mut snapshot, plan, secrets).await?
+            {
+                if let Err(error) = config.delete_expired(&snapshot).await {
+                    tracing::debug!(%error, "old releases remain until the next publication");
+                }
+                let release =
+                    snapshot.ledger.0.pop_last().map(|(number, record)| Release::of(number, record));
+                return Ok((snapshot.head_revision, release));
+            }
+            // Another attempt would promote or take back the work of another publisher.
+            if matches!(self.action, Action::Rollback(None) | Action::Promote | Action::Abort) {
+                break;
+            }
+            runtime::within(&config.client.connections()?.handle, backoff.wait()).await;
+        }
+        Err(conflict())
+    }
+
+    fn rollout(&self) -> Option<Rollout> {
+        let PublishOptions { labels, percent, .. } = &self.options;
+        (percent.is_some() || !labels.is_empty()).then(|| Rollout {
+            release: 0,
+            labels: labels.clone(),
+            percent: *percent,
+        })
+    }
+
+    fn schema_after<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Bytes> {
+        self.schema.as_ref().unwrap_or(&snapshot.schema).as_ref()
+    }
+
+    fn check_arguments(&self) -> Result<()> {
+        let PublishOptions { message, replace, percent, keep, .. } = &self.options;
+        let bounds = [
+            ("percent", *percent, 1, 100),
+            ("keep", *keep, 2, KEEP_MAX),
+            ("message_bytes", Some(message.len() as i64), 0, MESSAGE_BYTES_MAX as i64),
+        ];
+        for (name, value, min, max) in bounds {
+            if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
+                return Err(Error::invalid(format!("{name} must be from {min} to {max} {name}={value}")));
+            }
+        }
+        let has_effect =
+            self.schema.is_some() || self.rollout().is_some() || !matches!(self.action, Action::Change);
+        if self.changes.is_empty() && (*replace || !has_effect) {
+            return Err(Error::invalid("publication has no items"));
+        }
+        // A replacement may repeat any number of unchanged items.
+        if *replace { Ok(()) } else { self.check_changes(&self.changes) }
+    }
+
+    fn check_changes(&self, changes: &Changes) -> Result<()> {
+        let (count, bytes) =
+            (changes.len(), changes.iter().map(|(path, value)| size_bytes(path, value)).sum::<usize>());
+        if count > ITEMS_MAX || bytes > CHANGE_BYTES_MAX {
+            let largest = changes
+                .iter()
+                .max_by_key(|(path, value)| size_bytes(path, value))
+                .map_or("", |(path, _)| path);
+            return Err(Error::invalid(format!(
+                "publication exceeds the {ITEMS_MAX} items or {CHANGE_BYTES_MAX} bytes that one transaction holds, \
+                 split it count={count} bytes={bytes} largest={largest:?}"
+            )));
+        }
+        for (path, value) in changes {
+            if let Some(value) = value {
+                self.config.key(path)?;
+                formats::parse(path, value, formats::Reading::Default)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if nothing would change.
+    async fn plan(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
+        if self.options.based_on.is_some_and(|revision| snapshot.changed_revision > revision) {
+            return Err(conflict());
+        }
+        let (ledger, has_rollout) = (&snapshot.ledger, snapshot.head.rollout.is_some());
+        let end = |kind, items| Ok(Some(Plan { kind, target: String::new(), items, rollout: None }));
+        let to = match self.action {
+            Action::Change => return self.plan_change(snapshot),
+            Action::Revert(revision)
+                if revision != snapshot.head_revision || !snapshot.outside.is_empty() =>
+            {
+                return Err(conflict());
+            }
+            Action::Promote if has_rollout => {
+                return end(ReleaseKind::Promote, ledger::changed(snapshot.items.clone(), &snapshot.staged));
+            }
+            Action::Abort | Action::Rollback(None) | Action::Revert(_) if has_rollout => {
+                return end(ReleaseKind::Abort, snapshot.items.clone());
+            }
+            Action::Promote | Action::Abort => return Err(self.refusal("no rollout is running")),
+            Action::Rollback(Some(to)) => to,
+            Action::Rollback(None) => ledger.previous(snapshot.head.oldest).ok_or_else(|| {
+                self.refusal("no earlier release with other items is kept").with_kind(ErrorKind::NotFound)
+            })?,
+            Action::Revert(_) => {
+                let before =
+                    ledger.0.range(..ledger.last()).rfind(|(_, record)| record.kind != ReleaseKind::Rollout);
+                before.map_or(0, |(number, _)| *number)
+            }
+        };
+        let items = self.config.values(snapshot, snapshot.manifest(to)?).await?;
+        Ok(Some(Plan { kind: ReleaseKind::Rollback, target: to.to_string(), items, rollout: None }))
+    }
+
+    fn plan_change(&self, snapshot: &Snapshot) -> Result<Option<Plan>> {
+        let (rollout, running) = (self.rollout(), &snapshot.head.rollout);
+        let base = match (self.options.replace, &rollout) {
+            (true, _) => Items::new(),
+            (false, Some(_)) => ledger::changed(snapshot.items.clone(), &snapshot.staged),
+            (false, None) => snapshot.items.clone(),
+        };
+        let items = ledger::changed(base, &self.changes);
+        let kind = match (&rollout, items == snapshot.items) {
+            (Some(_), true) => return Err(self.refusal("rollout would change no item")),
+            (Some(_), false) => ReleaseKind::Rollout,
+            (None, _) if running.is_some() && !self.changes.is_empty() => {
+                return Err(self.refusal("a rollout is running, promote or abort it first"));
+            }
+            (None, false) => ReleaseKind::Publish,
+            (None, true) if self.schema_after(snapshot) != snapshot.schema.as_ref() => ReleaseKind::Schema,
+            (None, true) if self.options.keep.or(snapshot.head.keep) != snapshot.head.keep => {
+                ReleaseKind::Publish
+            }
+            (None, true) => return Ok(None),
+        };
+        let target = rollout.as_ref().map(Rollout::describe).unwrap_or_default();
+        Ok(Some(Plan { kind, target, items, rollout: rollout.or_else(|| running.clone()) }))
+    }
+
+    fn refusal(&self, why: &str) -> Error {
+        Error::new(ErrorKind::FailedPrecondition, format!("{why} namespace={:?}", self.config.namespace))
+    }
+
+    /// Checks all items that a reader can receive afterwards. Returns the places of the secrets.
+    async fn check(&self, snapshot: &Snapshot, plan: &Plan) -> Result<BTreeSet<String>> {
+        let changes = ledger::difference(&snapshot.items, &plan.items);
+        self.check_changes(&changes)?;
+        tree::check(&plan.items, &changes.keys().map(String::as_str).collect::<Vec<_>>())?;
+        let schema = self.schema_after(snapshot);
+        // An abort must work even if a change from outside has violated the schema.
+        if let Some(schema) = schema.filter(|_| plan.kind != ReleaseKind::Abort) {
+            let mut states = Vec::new();
+            if snapshot.schema.as_ref() != Some(schema)
+                && matches!(plan.kind, ReleaseKind::Schema | ReleaseKind::Rollout)
+            {
+                states.push(snapshot.items.clone());
+                states.extend(
+                    (plan.kind == ReleaseKind::Schema)
+                        .then(|| ledger::changed(snapshot.items.clone(), &snapshot.staged)),
+                );
+                // A schema may precede the first items.
+                states.retain(|items| !items.is_empty());
+            }
+            states.extend((plan.kind != ReleaseKind::Schema).then(|| plan.items.clone()));
+            states.dedup();
+            runtime::within(&self.config.client.connections()?.handle, schema::check(schema.clone(), states))
+                .await?;
+        }
+        let secrets =
+            Secrets::new(snapshot.schema.iter().chain(self.schema.iter().flatten()), BTreeSet::new());
+        snapshot.secrets(schema).check_unmasked(&changes)?;
+        Ok(secrets.places(snapshot.items.iter().chain(&plan.items)))
+    }
+
+    async fn write(&self, snapshot: &mut Snapshot, plan: Plan, secrets: BTreeSet<String>) -> Result<bool> {
+        let Plan { kind, target, items, rollout } = plan;
+        let (config, number, changes) =
+            (&self.config, snapshot.ledger.last() + 1, ledger::difference(&snapshot.items, &items));
+        let keep = self.options.keep.or(snapshot.head.keep);
+        let expired = number - keep.unwrap_or(KEEP_DEFAULT).clamp(2, KEEP_MAX);
+        // The steps of a rollout must not displace the release to which a rollback returns.
+        let oldest =
+            if expired > 0 { expired + 1 } else { 0 }.min(snapshot.head.release).max(snapshot.head.oldest);
+        let mut head = Head { release: number, oldest, keep, rollout };
+        let mut writes = Vec::new();
+        match &mut head.rollout {
+            Some(rollout) if kind == ReleaseKind::Rollout => {
+                (head.release, rollout.release) = (snapshot.head.release, number);
+                writes.push((config.own_key(STAGED)?, Some(ledger::encode_values(&changes).into())));
+            }
+            Some(_) => {}
+            None => {
+                writes.push((config.own_key(STAGED)?, None));
+                writes.extend(
+                    changes
+                        .iter()
+                        .map(|(path, value)| (items_prefix(&config.namespace) + path, value.clone())),
+                );
+            }
+        }
+        if let Some(schema) = &self.schema {
+            writes.push((config.own_key(SCHEMA)?, schema.clone()));
+        }
+        let ops = writes.into_iter().map(|(key, value)| match value {
+            Some(value) => Put::new(key, value).into(),
+            None => Delete::new(key).into(),
+        });
+        let record = Record {
+            kind,
+            target,
+            time_ms: UNIX_EPOCH.elapsed().ok().map(|since| since.as_millis() as i64),
+            author: environment::author(
+                config.client.connections()?.options.credentials.as_ref().map(|(user, _)| user.clone()),
+            ),
+            message: self.options.message.clone(),
+            changes: ledger::digests(&changes),
+            secrets,
+            ..Record::default()
+        };
+        config.append(snapshot, head, (number, record), &changes, ops.collect()).await
+    }
+}

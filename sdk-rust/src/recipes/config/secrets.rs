@@ -1,0 +1,202 @@
+//! Hides the values that a schema marks as secret (CF-16). In doubt, a value is hidden.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::formats::{self, Reading};
+use super::history::ItemChange;
+use super::ledger::Changes;
+use super::schema::{self, Walk};
+use super::{Config, is_plain};
+use crate::error::{Error, ErrorKind, Result};
+
+const MASK: &str = "***";
+
+/// Replaces the secrets of a namespace by `***`, for one output. The default hides nothing.
+#[derive(Debug, Default)]
+pub struct Secrets {
+    /// The schemas that mark any secret; `None` for one that cannot be read.
+    schemas: Vec<Option<Value>>,
+    /// JSON pointers that earlier schemas have marked.
+    known: BTreeSet<String>,
+    walk: Mutex<Walk>,
+}
+
+/// An item alone in a tree.
+struct Placed {
+    tree: Value,
+    pointer: String,
+}
+
+impl Placed {
+    fn new(path: &str, bytes: &[u8]) -> Option<Self> {
+        let (place, value) = formats::parse(path, bytes, Reading::Default).ok()?;
+        let mut names: Vec<_> = place.split('/').filter(|name| !name.is_empty()).collect();
+        names.pop_if(|name| *name == "_");
+        Some(Self {
+            tree: names.iter().rfold(value, |value, name| json!({ *name: value })),
+            pointer: names.iter().fold(String::new(), |parent, name| schema::pointer(&parent, name)),
+        })
+    }
+
+    fn text(&self) -> String {
+        match self.tree.pointer(&self.pointer) {
+            Some(Value::String(text)) => text.clone(),
+            Some(value) => format!("{value:#}\n"),
+            None => MASK.to_owned(),
+        }
+    }
+}
+
+fn marks_any(schema: &Value) -> bool {
+    match schema {
+        Value::Object(map) => schema::is_secret(schema) || map.values().any(marks_any),
+        Value::Array(list) => list.iter().any(marks_any),
+        _ => false,
+    }
+}
+
+impl Config {
+    /// Reads which values are secret: those that the schema marks, or has marked in a kept release.
+    pub async fn secrets(&self) -> Result<Secrets> {
+        if is_plain(&self.namespace) {
+            Ok(Secrets::default())
+        } else {
+            Ok(self.snapshot().await?.secrets(None))
+        }
+    }
+}
+
+impl Secrets {
+    pub(super) fn new<'a>(schemas: impl IntoIterator<Item = &'a Bytes>, known: BTreeSet<String>) -> Self {
+        let schemas = schemas.into_iter().map(|text| schema::parse(text).ok());
+        Self {
+            schemas: schemas.filter(|schema| schema.as_ref().is_none_or(marks_any)).collect(),
+            known,
+            walk: Mutex::default(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.schemas.is_empty() && self.known.is_empty()
+    }
+
+    /// Returns `None` if a schema cannot be evaluated.
+    fn find(&self, tree: &Value) -> Option<BTreeSet<String>> {
+        let mut found: BTreeSet<_> =
+            self.known.iter().filter(|at| tree.pointer(at).is_some()).cloned().collect();
+        for schema in &self.schemas {
+            found.extend(self.walk.lock().secrets(schema.as_ref()?, tree).ok()?);
+        }
+        Some(found)
+    }
+
+    /// Hides the secrets in the tree of a configuration. Returns whether it had any.
+    pub fn hide_tree(&self, tree: &mut Value) -> bool {
+        let found = self.find(tree).unwrap_or_else(|| [String::new()].into());
+        for pointer in &found {
+            if let Some(value) = tree.pointer_mut(pointer) {
+                *value = MASK.into();
+            }
+        }
+        !found.is_empty()
+    }
+
+    /// Returns the text to show in place of an item; `None` if it has no secret. A document is shown as JSON.
+    pub fn hide_item(&self, path: &str, value: &[u8]) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+        let Some(mut item) = Placed::new(path, value) else { return Some(MASK.to_owned()) };
+        self.hide_tree(&mut item.tree).then(|| item.text())
+    }
+
+    /// Returns two versions of an item to show side by side.
+    pub fn change(&self, path: &str, before: Option<&[u8]>, after: Option<&[u8]>) -> ItemChange {
+        let versions = [before, after].map(|value| value.map(|value| (value, self.hide_item(path, value))));
+        let has_secret = versions.iter().flatten().any(|(_, hidden)| hidden.is_some());
+        // The other version is shown as JSON too, because it may have the secret in a comment.
+        let plain = |value| match has_secret.then(|| Placed::new(path, value)).flatten() {
+            Some(item) => item.text(),
+            None => String::from_utf8_lossy(value).into_owned(),
+        };
+        let [before, after] =
+            versions.map(|version| version.map(|(value, hidden)| hidden.unwrap_or_else(|| plain(value))));
+        ItemChange { path: path.to_owned(), before, after }
+    }
+
+    /// Returns the JSON pointers of the secrets in items.
+    pub(super) fn places<'a>(
+        &self,
+        items: impl Iterator<Item = (&'a String, &'a Bytes)>,
+    ) -> BTreeSet<String> {
+        let items: BTreeSet<_> = items.filter(|_| !self.is_empty()).collect();
+        items
+            .into_iter()
+            .filter_map(|(path, value)| self.find(&Placed::new(path, value)?.tree))
+            .flatten()
+            .collect()
+    }
+
+    /// Refuses to replace a secret by its mask, as an edit of the output would.
+    pub(super) fn check_unmasked(&self, changes: &Changes) -> Result<()> {
+        for item in changes
+            .iter()
+            .filter(|_| !self.is_empty())
+            .filter_map(|(path, value)| Placed::new(path, value.as_ref()?))
+        {
+            let is_masked = |at: &String| item.tree.pointer(at).is_some_and(|value| value == MASK);
+            if let Some(at) = self.find(&item.tree).into_iter().flatten().find(is_masked) {
+                let text = format!(
+                    "secret is {MASK}, as in output that hides it; pass its value path={:?}",
+                    at.trim_start_matches('/')
+                );
+                return Err(Error::new(ErrorKind::InvalidConfig, text));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn cf_16_a_secret_is_hidden_below_any_keyword_in_any_item(
+            levels in proptest::collection::vec(0..9, 0..6), folders in 0..4, cut in 0..2usize,
+        ) {
+            let (mut schema, mut value) = (json!({ "$ref": "#/$defs/a%20b" }), json!("hunter2"));
+            for level in levels {
+                (schema, value) = match level {
+                    0 => (json!({ "properties": { "a/~": schema } }), json!({ "a/~": value })),
+                    1 => (json!({ "patternProperties": { "^a$": schema } }), json!({ "a": value })),
+                    2 => (json!({ "additionalProperties": schema }), json!({ "a": value })),
+                    3 => (json!({ "items": schema }), json!([value, value])),
+                    4 => (json!({ "prefixItems": [{}, schema] }), json!([1, value])),
+                    5 => (json!({ "anyOf": [{}, schema] }), value),
+                    6 => (json!({ "if": false, "then": schema }), value),
+                    7 => (json!({ "allOf": [false, schema] }), value),
+                    _ => (json!({ "format": "password" }), json!({ "a": value })),
+                };
+            }
+            let schema = json!({ "$defs": { "a b": { "writeOnly": true } }, "properties": { "a": schema } });
+            let secrets = Secrets::new([&Bytes::from(schema.to_string())], BTreeSet::new());
+            let (mut path, mut value) = (String::new(), json!({ "a": value }));
+            for _ in 0..folders {
+                if let Some(inner) = value.get("a").cloned() {
+                    (path, value) = (path + "a/", inner);
+                }
+            }
+            let shown = secrets.hide_item(&(path + "_.json"), &value.to_string().as_bytes()[cut..]);
+            prop_assert!(shown.is_some_and(|text| !text.contains("hunter2")));
+            prop_assert_eq!(secrets.hide_item("b", b"public"), None);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Tests of releases, readers and rollouts against real servers.
+
+#![cfg(feature = "config")]
+#![allow(clippy::print_stderr)]
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use folkmoot_client::recipes::config::{Publish, ReleaseKind};
+use folkmoot_client::{ErrorKind, Get};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+
+use crate::support::{HANG_TIMEOUT, eventually};
+
+on_each! {
+    async fn cf_2_cf_14_concurrent_publishers_get_one_number_each_and_old_releases_expire(server) {
+        let client = server.client().await;
+        let config = client.config("c");
+        config.publish().set("first", "kept").keep(5).commit().await.unwrap();
+        let releases = try_join_all((0..12).map(|n| config.publish().set("n", n.to_string()).release())).await.unwrap();
+        let numbers: Vec<_> = releases.iter().flatten().map(|release| release.number).collect();
+        assert_eq!(BTreeSet::from_iter(numbers.clone()), (2..14).collect());
+        let revision = config.publish().set("other", "1").replace().commit().await.unwrap();
+        client.compact(revision, true).await.unwrap();
+        assert_eq!(config.history().await.unwrap().len(), 5);
+        assert_eq!(client.get(Get::prefix("config/c/values/")).await.unwrap().count, 6);
+        assert_eq!(config.rollback(Some(9), "").await.unwrap_err().kind(), ErrorKind::NotFound);
+        config.rollback(Some(10), "").await.unwrap();
+        let n = numbers.iter().position(|number| *number == 10);
+        assert_eq!(*config.typed::<Value>().open().await.unwrap().current(), json!({ "first": "kept", "n": n }));
+    }
+
+    async fn cf_14_a_change_from_outside_of_any_size_is_recorded(server) {
+        let client = server.client().await;
+        let (config, large) = (client.config("c"), "x".repeat(600_000));
+        for path in ["a", "b", "c"] {
+            client.put(format!("config/c/items/{path}"), &large).await.unwrap();
+        }
+        config.publish().remove("a").commit().await.unwrap();
+        assert_eq!(config.history().await.unwrap()[1].kind, ReleaseKind::Outside);
+        assert_eq!(config.rollback(Some(1), "").await.unwrap_err().kind(), ErrorKind::NotFound, "never existed");
+        config.rollback(None, "").await.unwrap();
+        assert!(config.get("a").await.unwrap().unwrap() == large);
+    }
+
+    async fn cf_16_a_secret_stays_hidden_in_the_history_after_its_schema_is_gone(server) {
+        let config = server.client().await.config("c");
+        config.publish().set("db.yaml", "pin: hunter2\nhost: h").commit().await.unwrap();
+        let schema = json!({ "properties": { "db": { "properties": { "pin": { "writeOnly": true } } } } });
+        config.set_schema(Some(&schema.to_string())).await.unwrap();
+        let masked = config.diff(Some(0), None, false).await.unwrap()[0].after.clone().unwrap();
+        assert_eq!(config.publish().set("db.yaml", &masked).commit().await.unwrap_err().kind(), ErrorKind::InvalidConfig);
+        config.publish().remove("db.yaml").schema(None).commit().await.unwrap();
+        assert_eq!(config.diff(None, None, false).await.unwrap()[0].before.as_ref(), Some(&masked));
+        assert_eq!(masked.parse::<Value>().unwrap(), json!({ "pin": "***", "host": "h" }));
+    }
+
+    async fn cf_17_a_wait_names_readers_that_lag_and_reverts_no_later_release(server) {
+        let client = server.client().await;
+        let config = client.config("c");
+        let slow = config.typed::<Value>().id("slow").confirm_manually().open().await.unwrap();
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+        let first = config.publish().set("a", "1").commit().await.unwrap();
+        let error = config.wait_for_readers(first, Duration::from_millis(100), true).await.unwrap_err();
+        assert!(error.message().contains(r#"lagging=["slow"]"#), "{error}");
+        let second = config.publish().set("a", "2").commit().await.unwrap();
+        slow.confirm(second, Err("no".into()));
+        let error = config.wait_for_readers(first, HANG_TIMEOUT, true).await.unwrap_err();
+        assert!(error.message().contains("rollback failed"), "{error}");
+        assert_eq!(config.get("a").await.unwrap().unwrap(), "2");
+        client.lease_revoke(client.leases().await.unwrap()[0]).await.unwrap();
+        eventually("a new report", async || config.readers().await.unwrap().pop()).await;
+        let third = config.publish().set("a", "3").label("id", "typo").commit().await.unwrap();
+        let error = config.wait_for_readers(third, HANG_TIMEOUT, false).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FailedPrecondition);
+    }
+
+    async fn cf_7_a_rejected_release_is_taken_back_with_its_schema_and_a_promotion_always_can_be(server) {
+        let config = server.client().await.config("c");
+        config.publish().set("a", "1").keep(2).commit().await.unwrap();
+        let _reader = config.typed::<std::collections::BTreeMap<String, u8>>().open().await.unwrap();
+        eventually("its report", async || config.readers().await.unwrap().pop()).await;
+        let revision = config.publish().set("b", "x").schema(Some(r#"{"required": ["b"]}"#)).commit().await.unwrap();
+        config.wait_for_readers(revision, HANG_TIMEOUT, true).await.unwrap_err();
+        assert_eq!((config.get("b").await.unwrap(), config.schema().await.unwrap()), (None, None));
+        config.publish().set("a", "2").percent(1).commit().await.unwrap();
+        config.promote("").await.unwrap();
+        assert_eq!(config.rollback(None, "").await.unwrap().target, "3");
+    }
+
+    async fn cf_8_a_tenth_of_many_readers_take_a_rollout_also_after_their_restart(server) {
+        let config = server.client().await.config("shop");
+        let clients: Vec<_> = stream::iter(0..100).then(|_| server.client()).collect().await;
+        let open = |n: usize| clients[n % 100].config("shop").typed::<Value>().id(format!("web-{n}")).open();
+        let open_all = || stream::iter(0..1000).map(open).buffered(50).map(Result::unwrap).collect::<Vec<_>>();
+        let confirmed = async |publish: Publish| {
+            config.wait_for_readers(publish.commit().await.unwrap(), HANG_TIMEOUT, false).await.unwrap().len()
+        };
+        let readers = open_all().await;
+        eventually("all reports", async || (config.readers().await.unwrap().len() == 1000).then_some(())).await;
+        let start = Instant::now();
+        assert_eq!(confirmed(config.publish().set("rps", "1")).await, 1000);
+        let (time, count) = (start.elapsed(), confirmed(config.publish().set("rps", "2").percent(10)).await);
+        eprintln!("1,000 readers confirmed in {time:?}; a rollout to 10 % reached {count}");
+        let values: Vec<_> = readers.into_iter().map(|reader| reader.current()).collect();
+        assert_eq!(values.iter().filter(|tree| tree["rps"] == 2).count(), count);
+        assert!((70..=130).contains(&count));
+        assert!(open_all().await.iter().map(|reader| reader.current()).eq(values));
+    }
+}
