@@ -262,9 +262,10 @@ pub fn is_client_variable(name: &str) -> bool {
         return false;
     };
     let option = option.to_ascii_lowercase().replace('_', "-");
-    Globals::augment_args(clap::Command::new(""))
-        .get_arguments()
-        .any(|known| known.get_long() == Some(option.as_str()))
+    ["author", "labels", "reader-id"].contains(&&*option)
+        || Globals::augment_args(clap::Command::new(""))
+            .get_arguments()
+            .any(|known| known.get_long() == Some(option.as_str()))
 }
 
 /// Returns the variable that stands in for a flag. An empty variable counts as unset, and etcdutl reads none.

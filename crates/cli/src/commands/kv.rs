@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use folkmoot_client::kv::{GetOptions, PutOptions};
 use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
 
-use super::{Context, lease_id};
+use super::{Context, history, lease_id};
 use crate::etcd_tools;
 use crate::failure::{Failure, Result};
 use crate::output::plain::Show;
@@ -90,6 +90,7 @@ Examples:
   folkmoot get jobs/ --prefix --sort-by create --limit 1
                                                    the oldest job
   folkmoot get config/ --prefix --min-mod-rev 41   keys changed since 41
+  folkmoot get config/version --at '10m ago'       as it was then
   folkmoot get config/version --rev 41 -w json     at revision 41, as JSON")]
 pub struct GetArgs {
     #[command(flatten)]
@@ -100,6 +101,9 @@ pub struct GetArgs {
     /// Read at this revision; 0 for the latest
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     rev: i64,
+    /// Read at this time, such as '10m ago', '2026-12-24 18:00' or 2026-12-24T17:00Z; not on etcd
+    #[arg(long, value_name = "TIME", conflicts_with = "rev", value_parser = history::time)]
+    at: Option<i64>,
     /// Sort order [default: ascend]
     #[arg(long, ignore_case = true)]
     order: Option<Order>,
@@ -138,6 +142,9 @@ pub struct GetArgs {
 impl GetArgs {
     /// Returns the request that the flags describe.
     pub fn request(&self) -> Result<Get> {
+        if self.at.is_some() {
+            return Err(Failure::usage("--at is not available in a transaction, use --rev"));
+        }
         let sort = match self.sort_by {
             // Request a sort by key only if `--order` is given: the store already returns keys in ascending order.
             None | Some(SortBy::Key) => self.order.map(|_| SortField::Key),
@@ -161,12 +168,15 @@ impl GetArgs {
         }))
     }
 
-    pub(super) async fn run(self, context: &Context) -> Result<()> {
+    pub(super) async fn run(mut self, context: &Context) -> Result<()> {
         if self.print_value_only && (context.printer.is_json() || context.printer.is_fields()) {
             return Err(Failure::usage("--print-value-only is for --write-out=simple only"));
         }
         if self.print_value_only && self.keys_only && !etcd_tools::is_active() {
             return Err(Failure::usage("--print-value-only cannot be combined with --keys-only"));
+        }
+        if let Some(time) = self.at.take() {
+            self.rev = history::revision_at(&context.store().await?, &self.interval.keys()?, time).await?;
         }
         let request = self.request()?;
         let response = context.store().await?.get(request).await?;

@@ -144,6 +144,8 @@ impl LockArgs {
 
     async fn lock(&self, session: &Session) -> Result<Guard> {
         let mutex = session.mutex(&self.name);
+        // etcdctl prints the value, and scripts expect an empty line.
+        let mutex = if etcd_tools::is_active() { mutex.owner("") } else { mutex };
         match (self.no_wait, self.timeout) {
             (true, _) => Ok(mutex.try_lock().await?),
             (false, None) => Ok(mutex.lock().await?),

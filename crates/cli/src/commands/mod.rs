@@ -7,7 +7,7 @@ use clap::Subcommand;
 
 use crate::client::ConnectOptions;
 use crate::failure::Result;
-use crate::output::Printer;
+use crate::output::{Printer, list, note};
 
 pub mod auth;
 pub mod check;
@@ -15,18 +15,22 @@ pub mod config;
 pub mod elect;
 pub mod endpoint;
 mod health_check;
+pub mod history;
 pub mod inspect;
 pub mod kv;
 pub mod lease;
 pub mod local;
 pub mod lock;
+pub mod locks;
 pub mod maintenance;
 pub mod member;
 pub mod mirror;
 mod permit;
 pub mod registry;
+pub mod render;
 pub mod role;
 pub mod snapshot;
+pub mod top;
 pub mod txn;
 pub mod user;
 pub mod watch;
@@ -57,17 +61,23 @@ pub enum ClientCommand {
     Put(kv::PutArgs),
     Get(kv::GetArgs),
     Del(kv::DelArgs),
+    History(history::HistoryArgs),
+    Undo(history::UndoArgs),
     Txn(txn::TxnArgs),
     Compact(kv::CompactArgs),
     Watch(watch::WatchArgs),
     Lease(lease::LeaseArgs),
     Lock(lock::LockArgs),
     Elect(elect::ElectArgs),
+    Locks(locks::LocksArgs),
+    Leader(locks::LeaderArgs),
     Registry(registry::RegistryArgs),
     Config(config::ConfigArgs),
+    Render(render::RenderArgs),
     Member(member::MemberArgs),
     Endpoint(endpoint::EndpointArgs),
     Inspect(inspect::InspectArgs),
+    Top(top::TopArgs),
     Alarm(maintenance::AlarmArgs),
     Defrag(maintenance::DefragArgs),
     Convert(maintenance::ConvertArgs),
@@ -87,17 +97,23 @@ impl ClientCommand {
             Self::Put(args) => args.run(context).await,
             Self::Get(args) => args.run(context).await,
             Self::Del(args) => args.run(context).await,
+            Self::History(args) => args.run(context).await,
+            Self::Undo(args) => args.run(context).await,
             Self::Txn(args) => args.run(context).await,
             Self::Compact(args) => args.run(context).await,
             Self::Watch(args) => args.run(context).await,
             Self::Lease(args) => args.run(context).await,
             Self::Lock(args) => args.run(context).await,
             Self::Elect(args) => args.run(context).await,
+            Self::Locks(args) => args.run(context).await,
+            Self::Leader(args) => args.run(context).await,
             Self::Registry(args) => args.run(context).await,
             Self::Config(args) => args.run(context).await,
+            Self::Render(args) => args.run(context).await,
             Self::Member(args) => args.run(context).await,
             Self::Endpoint(args) => args.run(context).await,
             Self::Inspect(args) => args.run(context).await,
+            Self::Top(args) => args.run(context).await,
             Self::Alarm(args) => args.run(context).await,
             Self::Defrag(args) => args.run(context).await,
             Self::Convert(args) => args.run(context),
@@ -109,6 +125,14 @@ impl ClientCommand {
             Self::Role(args) => args.run(context).await,
             Self::Auth(args) => args.run(context).await,
         }
+    }
+}
+
+/// Explains an empty result with the names that exist, if the user may list them.
+fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<String>>) {
+    match names.unwrap_or_default().chunks(50).next() {
+        Some(names) => note(&list::printable(&format!("{fact}; {kind}={}", names.join(",")))),
+        None => note(fact),
     }
 }
 

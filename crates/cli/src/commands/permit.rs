@@ -38,7 +38,7 @@ pub struct PermitArgs {
     /// Resolve, watch and balance instances
     #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name)]
     discover: Vec<String>,
-    /// Read and watch this configuration
+    /// Read and watch this configuration, and report the release in use
     #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
     config: Vec<String>,
     /// Change this configuration
@@ -59,11 +59,13 @@ fn name(text: &str) -> std::result::Result<String, &'static str> {
 
 impl PermitArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let reports: Vec<_> = self.config.iter().map(|name| format!("{name}/readers")).collect();
         // A later grant of the same range replaces an earlier one, so reads come first.
         let uses = [
             (&self.observe, "", Type::Read),
             (&self.discover, "services/", Type::Read),
             (&self.config, "config/", Type::Read),
+            (&reports, "config/", Type::Readwrite),
             (&self.lock, "", Type::Readwrite),
             (&self.lead, "", Type::Readwrite),
             (&self.register, "services/", Type::Readwrite),

@@ -10,9 +10,9 @@ use folkmoot_client::recipes::registry::{
 };
 use serde_json::{Value, json as value};
 
-use super::Context;
 use super::health_check::HealthCheckArgs;
 use super::lock::release_in_time;
+use super::{Context, note_empty};
 use crate::args::duration;
 use crate::child::{ChildArgs, Running, outcome};
 use crate::failure::{Failure, Result};
@@ -151,7 +151,7 @@ enum Conflict {
     Suffix,
 }
 
-fn attribute(text: &str) -> std::result::Result<(String, String), String> {
+pub(super) fn attribute(text: &str) -> std::result::Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected a name and a value, such as colour=green".into()),
@@ -168,7 +168,7 @@ impl RegistryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen_to_all()?;
         let namespace = self.namespace;
-        let registry = async { Ok::<_, Failure>(context.store().await?.registry(namespace)) };
+        let registry = async { Ok::<_, Failure>(context.store().await?.registry(&namespace)) };
         match self.command {
             RegistryCommand::Register(args) => {
                 let begin = async { args.open(&registry.await?).await };
@@ -182,10 +182,13 @@ impl RegistryArgs {
             }
             RegistryCommand::List { service: None } => {
                 let names = registry.await?.services().await?;
+                if names.is_empty() {
+                    note_no_services(context, &namespace).await?;
+                }
                 context.printer.print(|| plain::lines(&names), || value!(names))
             }
             RegistryCommand::List { service: Some(service) } => {
-                list(context, &registry.await?, &service).await
+                list(context, &registry.await?, &namespace, &service).await
             }
             RegistryCommand::Drain { service, ids, undo } => {
                 let registry = registry.await?;
@@ -334,7 +337,7 @@ fn line(instance: &Instance) -> String {
 }
 
 /// Returns an instance as JSON: the stored fields, and the address as one string.
-fn document(instance: &Instance) -> Value {
+pub(super) fn document(instance: &Instance) -> Value {
     let mut document = value!(instance);
     document["host"] = instance.host.as_str().into();
     document["addr"] = instance.addr().into();
@@ -345,10 +348,25 @@ fn documents(instances: &[Instance]) -> Value {
     instances.iter().map(document).collect()
 }
 
-async fn list(context: &Context, registry: &Registry, service: &str) -> Result<()> {
+async fn note_no_services(context: &Context, namespace: &str) -> Result<()> {
+    note_empty(
+        &format!("no services in {namespace:?}"),
+        "namespaces",
+        context.store().await?.folders("services/").await,
+    );
+    Ok(())
+}
+
+async fn list(context: &Context, registry: &Registry, namespace: &str, service: &str) -> Result<()> {
     let subscription = registry.subscribe(service).await?;
     let instances = subscription.instances();
     note_skipped(&subscription, 0);
+    if instances.is_empty() {
+        match registry.services().await {
+            Ok(names) if names.is_empty() => note_no_services(context, namespace).await?,
+            names => note_empty(&format!("no instances of {service:?}"), "services", names),
+        }
+    }
     context.printer.print(|| plain::lines(instances.iter().map(line)), || documents(&instances))
 }
 

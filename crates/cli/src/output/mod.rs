@@ -12,6 +12,7 @@ use crate::output::fields::Fields;
 
 pub mod fields;
 pub mod json;
+pub mod list;
 pub mod plain;
 pub mod table;
 

@@ -1,0 +1,135 @@
+//! `config diff`.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use folkmoot_client::recipes::config::ItemChange;
+use serde_json::json;
+use similar::{Algorithm, ChangeTag};
+
+use super::{Context, SecretArgs, content};
+use crate::failure::{Failure, Result};
+use crate::output::{list, plain};
+
+/// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
+const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Compare two releases, or an item with a file: - marks old lines, + new ones
+///
+/// Exit codes for a file: 0 equal, 1 different, 2 error.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot config diff gateway                     the newest release
+  folkmoot config diff gateway 7                   all changes since release 7
+  folkmoot config diff gateway 7 9
+  folkmoot config diff gateway limits.yaml limits.yaml
+  sed s/10/20/ limits.yaml | folkmoot config diff gateway limits.yaml -")]
+pub(super) struct DiffArgs {
+    /// Namespace
+    namespace: String,
+    /// Release, or item [default: the release before the newest]
+    old: Option<String>,
+    /// Release, or file; - for standard input [default: the newest release]
+    new: Option<String>,
+    #[command(flatten)]
+    secrets: SecretArgs,
+}
+
+impl DiffArgs {
+    pub async fn run(self, context: &Context) -> Result<()> {
+        let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
+        if let (Ok(old), Ok(new)) = (number(&self.old), number(&self.new)) {
+            let config = context.store().await?.config(&self.namespace);
+            return print(context, &config.diff(old, new, self.secrets.show_secrets).await?);
+        }
+        let (path, file) = self
+            .old
+            .as_ref()
+            .zip(self.new.as_ref())
+            .ok_or_else(|| Failure::usage("expected numbers of releases, or an item and a file"))?;
+        match self.compare(context, path, file).await.map_err(Failure::into_exit_code_2)? {
+            true => Ok(()),
+            false => Err(Failure::silent(1)),
+        }
+    }
+
+    /// Prints how a file differs from an item, and returns whether they are equal. A missing item differs from every file.
+    async fn compare(&self, context: &Context, path: &str, file: &str) -> Result<bool> {
+        let (store, local) = (context.store().await?, content(Path::new(file))?);
+        let (items, revision) = store.config(&self.namespace).items().await?;
+        let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
+        let is_same = stored == Some(&local);
+        let change = self.secrets.of(&store, &self.namespace).await?.change(path, stored, Some(&local));
+        let lines = if is_same { Vec::new() } else { lines(&change) };
+        let names = [format!("--- store {path} at revision {revision}"), format!("+++ {file}")];
+        let differences: Vec<_> = lines.iter().filter(|line| !line.starts_with(' ')).collect();
+        context.printer.print(
+            || {
+                plain::lines(
+                    names.iter().filter(|_| !is_same).chain(&lines).map(|line| list::printable(line)),
+                )
+            },
+            || {
+                json!({ "path": path, "revision": revision, "same": is_same, "exists": stored.is_some(),
+                    "differences": differences })
+            },
+        )?;
+        Ok(is_same)
+    }
+}
+
+pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
+    let item = |change: &ItemChange| {
+        let name = |text: &Option<String>| if text.is_some() { &change.path } else { "/dev/null" };
+        [format!("--- {}", name(&change.before)), format!("+++ {}", name(&change.after))]
+            .into_iter()
+            .chain(lines(change))
+    };
+    context.printer.print(
+        || plain::lines(changes.iter().flat_map(item).map(|line| list::printable(&line))),
+        || json!(changes),
+    )
+}
+
+fn lines(change: &ItemChange) -> Vec<String> {
+    match (&change.before, &change.after) {
+        (old, new) if old == new => vec!["(a hidden part differs, --show-secrets prints it)".to_owned()],
+        (Some(old), Some(new)) => marked(old, new).collect(),
+        (Some(old), None) => old.lines().map(|line| format!("-{line}")).collect(),
+        (None, new) => new.iter().flat_map(|new| new.lines()).map(|line| format!("+{line}")).collect(),
+    }
+}
+
+/// Returns the lines of a diff of `old` and `new`, each prefixed with its marker. If both texts end with a line feed,
+/// the empty line after it is left out.
+fn marked(old: &str, new: &str) -> impl Iterator<Item = String> {
+    let (old, new): (Vec<_>, Vec<_>) = (old.split('\n').collect(), new.split('\n').collect());
+    let deadline = Instant::now() + DIFF_TIME_MAX;
+    let ops = similar::capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(deadline));
+    let lines = ops.iter().flat_map(|op| op.iter_changes(&old, &new)).map(|change| match change.tag() {
+        ChangeTag::Equal => format!(" {}", change.value()),
+        ChangeTag::Delete => format!("-{}", change.value()),
+        ChangeTag::Insert => format!("+{}", change.value()),
+    });
+    let mut lines: Vec<_> = lines.collect();
+    if lines.last().is_some_and(|line| line == " ") {
+        lines.pop();
+    }
+    lines.into_iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_diff_marks_removed_and_added_lines() {
+        let diff = |old, new| marked(old, new).collect::<Vec<_>>();
+        assert_eq!(diff("a\nb\nc\n", "a\nx\nc\n"), [" a", "-b", "+x", " c"]);
+        assert_eq!(diff("a\nb\nc\nd", "b\nd\ne"), ["-a", " b", "-c", " d", "+e"]);
+        assert_eq!(diff("a", "a\n"), [" a", "+"]);
+        assert!(diff("", "").is_empty());
+    }
+}

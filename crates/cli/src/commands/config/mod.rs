@@ -1,0 +1,153 @@
+//! Configuration: the commands below `config`.
+
+mod diff;
+mod exec;
+mod publish;
+mod read;
+mod status;
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Args, Subcommand};
+use folkmoot_client::Client;
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Secrets};
+use serde_json::Value;
+
+use super::registry::attribute;
+use super::{Context, note_empty};
+use crate::failure::{Failure, Result};
+use crate::output::note;
+
+/// Read, publish, roll out and roll back configuration
+///
+/// A namespace contains items, which together form one tree of values. The path of an item is its place
+/// in the tree, and the suffix its format: .json, .yaml, .yml, .toml, .properties, .env, or .txt for plain
+/// text. An item without a suffix is a text, unless a boolean or a number prints exactly the same. A file
+/// named _, such as _.yaml, is placed at the root.
+///
+/// Each publication is a numbered release. To read plain keys, pass their prefix as the namespace: /myapp/
+#[derive(Args)]
+pub struct ConfigArgs {
+    #[command(subcommand)]
+    command: ConfigCommand,
+}
+
+#[derive(Subcommand)]
+enum ConfigCommand {
+    #[command(flatten)]
+    Read(read::ReadCommand),
+    #[command(flatten)]
+    Publish(publish::PublishCommand),
+    #[command(flatten)]
+    Status(status::StatusCommand),
+    Diff(diff::DiffArgs),
+    Exec(exec::ExecArgs),
+}
+
+impl ConfigArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        match self.command {
+            ConfigCommand::Read(command) => command.run(context).await,
+            ConfigCommand::Publish(command) => command.run(context).await,
+            ConfigCommand::Status(command) => command.run(context).await,
+            ConfigCommand::Diff(args) => args.run(context).await,
+            ConfigCommand::Exec(args) => args.run(context).await,
+        }
+    }
+}
+
+/// Namespaces that supply default values for the selected namespace.
+#[derive(Args)]
+struct LayerArgs {
+    /// Use the items of this namespace as defaults; if repeated, earlier ones take precedence
+    #[arg(long, value_name = "NAMESPACE")]
+    extends: Vec<String>,
+}
+
+#[derive(Args, Clone, Copy)]
+struct SecretArgs {
+    /// Print the values that the schema marks as secret
+    #[arg(long)]
+    show_secrets: bool,
+}
+
+impl SecretArgs {
+    /// Call it after the values were read: a release may bring a secret together with its mark.
+    async fn of(self, store: &Client, namespace: &str) -> Result<Secrets> {
+        Ok(if self.show_secrets { Secrets::default() } else { store.config(namespace).secrets().await? })
+    }
+}
+
+/// The identity of a command that runs a configuration.
+#[derive(Args)]
+pub struct ReaderArgs {
+    /// Id in `config readers` and in rollouts [default: FOLKMOOT_READER_ID, or the host name]
+    #[arg(long)]
+    id: Option<String>,
+    /// Label by which a rollout can select this reader; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    label: Vec<(String, String)>,
+}
+
+impl ReaderArgs {
+    /// Returns a reader that reports each change after the command has confirmed it.
+    pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
+        let builder =
+            self.id.iter().fold(store.config(namespace).typed().confirm_manually(), ConfigBuilder::id);
+        self.label.iter().fold(builder, |builder, (name, value)| builder.label(name, value))
+    }
+}
+
+/// Prints an event other than a change to standard error.
+pub fn note_event(event: &ConfigEvent<Value>) {
+    match event {
+        ConfigEvent::Changed(_) => {}
+        ConfigEvent::Rejected(rejection) => note(&format!(
+            "configuration rejected, keeping the last valid one: {}",
+            rejection.error.message()
+        )),
+        ConfigEvent::Stale => note("store unreachable, configuration may be stale"),
+        ConfigEvent::Fresh => note("store reachable again"),
+    }
+}
+
+async fn note_missing(store: &Client, things: &str) {
+    note_empty(&format!("configuration namespace has no {things}"), "namespaces", store.configs().await);
+}
+
+fn no_item(path: &str) -> Failure {
+    Failure::new(format!("no such item; path={path:?}"))
+}
+
+/// Reads a file, or standard input if the path is `-`.
+fn content(path: &Path) -> Result<Vec<u8>> {
+    let mut content = Vec::new();
+    if path == Path::new("-") {
+        io::stdin().lock().read_to_end(&mut content)?;
+        return Ok(content);
+    }
+    std::fs::read(path).map_err(|error| Failure::new(format!("{error}; file={}", path.display())))
+}
+
+/// Adds the field `value` to a JSON object, or `value_base64` if the value is not UTF-8.
+pub fn with_value(mut document: Value, bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => document["value"] = text.into(),
+        Err(_) => document["value_base64"] = STANDARD.encode(bytes).into(),
+    }
+    document
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_item_that_is_not_utf_8_is_base64() {
+        assert_eq!(with_value(Value::Null, b"x").to_string(), r#"{"value":"x"}"#);
+        assert_eq!(with_value(Value::Null, &[0xff]).to_string(), r#"{"value_base64":"/w=="}"#);
+    }
+}

@@ -1,0 +1,382 @@
+//! The commands that write a release.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use clap::{ArgGroup, Args, Subcommand};
+use folkmoot_client::recipes::config::{Config, Publish, ReaderState, Release, ReleaseKind};
+use serde_json::{Value, json};
+
+use super::{Context, SecretArgs, attribute, content, diff, no_item, status};
+use crate::args::duration;
+use crate::commands::kv::value_from_stdin;
+use crate::failure::{Failure, Result};
+use crate::output::{note, plain};
+
+/// Bounds `config apply` on a wrong folder, or on links that form a cycle.
+const FOLDER_ENTRIES_MAX: usize = 10_000;
+const FOLDER_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Subcommand)]
+pub(super) enum PublishCommand {
+    /// Set an item
+    ///
+    /// Rejects a value that does not parse or violates the schema, and an item that contradicts another
+    /// one, such as limits/rps if limits.json contains rps.
+    ///
+    /// Also rejects the change if the namespace was modified since --rev, or
+    /// since this command began to read the value: an edit in a pipeline does not overwrite another
+    /// user's change.
+    #[command(after_help = "\
+Examples:
+  folkmoot config set gateway debug true -m 'find the slow route'
+  folkmoot config set gateway rps 20 --wait --rollback-on-reject
+  folkmoot config set gateway rps 20 --percent 10  for some readers first
+  folkmoot config set gateway limits.yaml --file limits.yaml
+  folkmoot config set gateway limits.yaml --file limits.yaml --rev 41
+                                                   only if unchanged since 41
+  folkmoot config get gateway limits.yaml | sed s/10/20/ |
+    folkmoot config set gateway limits.yaml        value from standard input")]
+    Set {
+        /// Namespace
+        namespace: String,
+        /// Item
+        path: String,
+        /// Value [default: read from --file or standard input]
+        #[arg(allow_negative_numbers = true)]
+        value: Option<String>,
+        /// Read the value from this file
+        #[arg(long, value_name = "FILE", conflicts_with = "value")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Delete items in one transaction
+    #[command(after_help = "\
+Examples:
+  folkmoot config del gateway debug
+  folkmoot config del gateway debug limits.yaml    both at one revision")]
+    Del {
+        /// Namespace
+        namespace: String,
+        /// Items
+        #[arg(required = true)]
+        paths: Vec<String>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Make a namespace equal to a folder, in one release
+    ///
+    /// Each file is an item. Items without a file are deleted. Names that begin with a dot are skipped.
+    /// An unchanged folder makes no release.
+    #[command(after_help = "\
+Examples:
+  folkmoot config apply deploy/gateway --dry-run   checks, and prints the diff
+  folkmoot config apply deploy/gateway -m 'commit 3f2a1c' --wait
+  folkmoot config apply . --namespace gateway --schema ../gateway.json")]
+    Apply {
+        /// Folder
+        dir: PathBuf,
+        /// Namespace [default: the name of the folder]
+        #[arg(long)]
+        namespace: Option<String>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Publish the items of an earlier release again; during a rollout, abort it
+    #[command(after_help = "\
+Examples:
+  folkmoot config rollback gateway                 takes the last change back
+  folkmoot config rollback gateway --to 7 --wait")]
+    Rollback {
+        /// Namespace
+        namespace: String,
+        /// Release [default: the last one with other items]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+        to: Option<i64>,
+        #[command(flatten)]
+        release: ReleaseArgs,
+    },
+    /// Select other readers for the running rollout
+    ///
+    /// To start a rollout, pass --label or --percent to set, del or apply.
+    #[command(group(ArgGroup::new("readers").args(["label", "percent"]).required(true).multiple(true)))]
+    #[command(after_help = "Examples:\n  folkmoot config rollout gateway --percent 50 --wait")]
+    Rollout {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Publish the values of the rollout to all readers
+    #[command(after_help = "Examples:\n  folkmoot config promote gateway --wait")]
+    Promote {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        release: ReleaseArgs,
+    },
+    /// End the rollout, and return its readers to the values of all others
+    #[command(after_help = "Examples:\n  folkmoot config abort gateway -m 'latency has doubled'")]
+    Abort {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        release: ReleaseArgs,
+    },
+    /// Manage the JSON Schema that each publication must match
+    #[command(subcommand)]
+    Schema(SchemaCommand),
+}
+
+#[derive(Subcommand)]
+pub(super) enum SchemaCommand {
+    /// Store a schema; the current items must match it
+    ///
+    /// Mark a secret with "writeOnly": true or "format": "password".
+    #[command(after_help = "Examples:\n  folkmoot config schema set gateway schema.json")]
+    Set {
+        /// Namespace
+        namespace: String,
+        /// File; - for standard input
+        file: PathBuf,
+        #[command(flatten)]
+        release: ReleaseArgs,
+    },
+    /// Print the schema
+    #[command(after_help = "Examples:\n  folkmoot config schema get gateway")]
+    Get {
+        /// Namespace
+        namespace: String,
+    },
+    /// Remove the schema
+    #[command(after_help = "Examples:\n  folkmoot config schema del gateway")]
+    Del {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        release: ReleaseArgs,
+    },
+}
+
+/// Options of every release.
+#[derive(Args)]
+pub(super) struct ReleaseArgs {
+    /// Description for the history
+    #[arg(short, long, default_value = "", hide_default_value = true)]
+    message: String,
+    /// Wait until all readers run the release; fail with the ids of those that reject it or lag
+    #[arg(long)]
+    wait: bool,
+    /// Wait, and take the release back if a reader rejects it
+    #[arg(long)]
+    rollback_on_reject: bool,
+    /// Longest wait for the readers
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    timeout: Duration,
+}
+
+/// Options of a release that changes items.
+#[derive(Args)]
+pub(super) struct ChangeArgs {
+    #[command(flatten)]
+    release: ReleaseArgs,
+    /// Roll out only to readers with this label, or with id=ID; if repeated, all must match
+    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    label: Vec<(String, String)>,
+    /// Roll out only to this share of the readers, chosen by their ids
+    #[arg(long, value_name = "1..100")]
+    percent: Option<u8>,
+    /// Replace the schema in the same release
+    #[arg(long, value_name = "FILE")]
+    schema: Option<PathBuf>,
+    /// Number of releases that the namespace keeps from now on [at first: 100]
+    #[arg(long, value_name = "2..1000")]
+    keep: Option<u16>,
+    /// Check the change and print its diff, but publish nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    secrets: SecretArgs,
+    /// Reject the change if the namespace was modified after this revision, as printed by get -w json
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
+    /// Overwrite concurrent changes
+    #[arg(long, conflicts_with = "rev")]
+    force: bool,
+}
+
+impl PublishCommand {
+    pub async fn run(self, context: &Context) -> Result<()> {
+        let store = context.store().await?;
+        match self {
+            Self::Set { namespace, path, value, file, change } => {
+                let config = store.config(namespace);
+                // Read the revision before the value: the user may edit the value for a long time, and a change by
+                // another client in the meantime must be detected.
+                let (_, revision) = config.items().await?;
+                let value = match (value, file) {
+                    (Some(value), _) => value.into_bytes(),
+                    (None, Some(file)) => content(&file)?,
+                    (None, None) => {
+                        value_from_stdin("as the third argument, with --file or on standard input")?
+                    }
+                };
+                change.run(context, &config, config.publish().set(path, value), revision).await
+            }
+            Self::Del { namespace, paths, change } => {
+                let config = store.config(namespace);
+                let (items, revision) = config.items().await?;
+                if let Some(path) = paths.iter().find(|path| !items.iter().any(|(known, _)| known == *path)) {
+                    return Err(no_item(path));
+                }
+                change
+                    .run(context, &config, paths.iter().fold(config.publish(), Publish::remove), revision)
+                    .await
+            }
+            Self::Apply { dir, namespace, change } => {
+                let failed = |error: io::Error| Failure::new(format!("{error}; dir={}", dir.display()));
+                // The name of a link counts, not that of its target.
+                let named = if dir.file_name().is_some() {
+                    dir.clone()
+                } else {
+                    dir.canonicalize().map_err(failed)?
+                };
+                let config = store.config(
+                    namespace.unwrap_or_else(|| named.file_name().unwrap_or_default().display().to_string()),
+                );
+                let (_, revision) = config.items().await?;
+                change.run(context, &config, add_folder(config.publish().replace(), &dir)?, revision).await
+            }
+            Self::Rollout { namespace, change } => {
+                let config = store.config(namespace);
+                change.run(context, &config, config.publish(), config.items().await?.1).await
+            }
+            Self::Rollback { namespace, to, release } => {
+                let config = store.config(namespace);
+                release.finish(context, &config, Some(config.rollback(to, &release.message).await?)).await
+            }
+            Self::Promote { namespace, release } => {
+                let config = store.config(namespace);
+                release.finish(context, &config, Some(config.promote(&release.message).await?)).await
+            }
+            Self::Abort { namespace, release } => {
+                let config = store.config(namespace);
+                release.finish(context, &config, Some(config.abort(&release.message).await?)).await
+            }
+            Self::Schema(SchemaCommand::Set { namespace, file, release }) => {
+                let config = store.config(namespace);
+                release.run(context, &config, config.publish().schema(Some(&schema_in(&file)?))).await
+            }
+            Self::Schema(SchemaCommand::Del { namespace, release }) => {
+                let config = store.config(namespace);
+                release.run(context, &config, config.publish().schema(None)).await
+            }
+            Self::Schema(SchemaCommand::Get { namespace }) => {
+                let missing = || Failure::new(format!("namespace has no schema; namespace={namespace:?}"));
+                let schema = store.config(&namespace).schema().await?.ok_or_else(missing)?;
+                context
+                    .printer
+                    .print(|| plain::lines([schema.trim_end()]), || schema.parse().unwrap_or(Value::Null))
+            }
+        }
+    }
+}
+
+impl ChangeArgs {
+    async fn run(
+        self,
+        context: &Context,
+        config: &Config,
+        mut publish: Publish,
+        revision: i64,
+    ) -> Result<()> {
+        publish = self.label.iter().fold(publish, |publish, (name, value)| publish.label(name, value));
+        publish = self.percent.into_iter().fold(publish, Publish::percent);
+        publish = self.keep.into_iter().fold(publish, Publish::keep);
+        if !self.force {
+            publish = publish.based_on(self.rev.unwrap_or(revision));
+        }
+        if let Some(file) = &self.schema {
+            publish = publish.schema(Some(&schema_in(file)?));
+        }
+        match self.dry_run {
+            true => diff::print(context, &publish.preview(self.secrets.show_secrets).await?),
+            false => self.release.run(context, config, publish).await,
+        }
+    }
+}
+
+impl ReleaseArgs {
+    async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
+        self.finish(context, config, publish.message(&self.message).release().await?).await
+    }
+
+    async fn finish(&self, context: &Context, config: &Config, release: Option<Release>) -> Result<()> {
+        let (revision, text) = match &release {
+            None => (config.items().await?.1, "nothing changed".to_owned()),
+            Some(release) => {
+                let kind = if release.kind == ReleaseKind::Publish {
+                    String::new()
+                } else {
+                    format!(" ({})", status::kind(release))
+                };
+                (
+                    release.revision,
+                    format!("release {}{kind} published at revision {}", release.number, release.revision),
+                )
+            }
+        };
+        let number = release.map(|release| release.number);
+        context
+            .printer
+            .print(|| plain::lines([text]), || json!({ "revision": revision, "release": number }))?;
+        if self.wait || self.rollback_on_reject {
+            let readers = config
+                .wait_for_readers(revision, self.timeout, self.rollback_on_reject && number.is_some())
+                .await?;
+            let gone: Vec<_> = readers
+                .iter()
+                .filter(|reader| reader.state == ReaderState::Gone)
+                .map(|reader| &reader.id)
+                .collect();
+            match readers.len() - gone.len() {
+                0 => note("no reader has confirmed it"),
+                count => note(&format!("all readers run it; count={count}")),
+            }
+            if !gone.is_empty() {
+                note(&format!("readers ended during the wait; gone={gone:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn schema_in(file: &Path) -> Result<String> {
+    String::from_utf8(content(file)?)
+        .map_err(|_| Failure::usage(format!("schema is not UTF-8; file={}", file.display())))
+}
+
+fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
+    let (mut pending, mut entries, mut bytes) = (vec![PathBuf::new()], 0, 0);
+    while let Some(path) = pending.pop() {
+        let file = dir.join(&path);
+        let refuse = |why: &str| Failure::new(format!("{why}; file={}", file.display()));
+        let failed = |error: io::Error| refuse(&error.to_string());
+        let metadata = fs::metadata(&file).map_err(failed)?;
+        (entries, bytes) = (entries + 1, bytes + metadata.len());
+        if entries > FOLDER_ENTRIES_MAX || bytes > FOLDER_BYTES_MAX {
+            return Err(refuse("folder is too large for a configuration"));
+        }
+        if metadata.is_file() {
+            publish = publish.set(path.to_str().ok_or_else(|| refuse("name is not UTF-8"))?, content(&file)?);
+            continue;
+        }
+        for entry in fs::read_dir(&file).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name();
+            pending.extend((!name.as_encoded_bytes().starts_with(b".")).then(|| path.join(name)));
+        }
+    }
+    Ok(publish)
+}

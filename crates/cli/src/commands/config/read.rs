@@ -1,0 +1,168 @@
+//! `config get` and `config watch`.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Subcommand;
+use folkmoot_client::Client;
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent};
+use serde_json::{Map, Value, json};
+
+use super::{Context, LayerArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use crate::failure::{Failure, Result};
+use crate::output::plain;
+use crate::signals::StopRequests;
+
+#[derive(Subcommand)]
+pub(super) enum ReadCommand {
+    /// Print one item, all items, or the tree that they form
+    #[command(after_help = "\
+Examples:
+  folkmoot config get gateway limits.yaml          one item, byte for byte
+  folkmoot config get gateway                      all items, path and value
+  folkmoot config get gateway --tree               the tree, as programs get it
+  folkmoot config get gateway --tree --extends base
+                                                   with defaults from base
+  folkmoot config get gateway limits.yaml -w json  with the revision")]
+    Get {
+        /// Namespace
+        namespace: String,
+        /// Item [default: all items]
+        path: Option<String>,
+        /// Print the tree that all items form, as JSON
+        #[arg(long, conflicts_with = "path")]
+        tree: bool,
+        #[command(flatten)]
+        layers: LayerArgs,
+        #[command(flatten)]
+        secrets: SecretArgs,
+    },
+    /// Print the tree of a namespace, and again after each change, until Ctrl-C
+    ///
+    /// Changes in quick succession are printed together. An invalid configuration is rejected, as in
+    /// programs: the last valid one remains.
+    #[command(after_help = "\
+Examples:
+  folkmoot config watch gateway
+  folkmoot config watch gateway --extends base     with defaults from base
+  folkmoot config watch gateway -w json | jq .config.limits")]
+    Watch {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        layers: LayerArgs,
+        #[command(flatten)]
+        secrets: SecretArgs,
+    },
+}
+
+impl ReadCommand {
+    pub async fn run(self, context: &Context) -> Result<()> {
+        match self {
+            Self::Get { namespace, tree: true, layers, secrets, .. } => {
+                let view = TreeView { store: context.store().await?, namespace, layers, secrets };
+                let tree = view.shown(&view.builder().open().await?.current()).await?;
+                context.printer.print(|| plain::lines([format!("{tree:#}")]), || tree.clone())
+            }
+            Self::Get { layers, .. } if !layers.extends.is_empty() => {
+                Err(Failure::usage("--extends requires --tree"))
+            }
+            Self::Get { namespace, path, secrets, .. } => get(context, &namespace, path, secrets).await,
+            Self::Watch { namespace, layers, secrets } => {
+                let mut stop_requests = StopRequests::listen()?;
+                let follow = async {
+                    TreeView { store: context.store().await?, namespace, layers, secrets }
+                        .watch(context)
+                        .await
+                };
+                tokio::select! {
+                    end = follow => end,
+                    () = stop_requests.next() => Ok(()),
+                }
+            }
+        }
+    }
+}
+
+async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: SecretArgs) -> Result<()> {
+    let store = context.store().await?;
+    let (mut items, revision) = store.config(namespace).items().await?;
+    let secrets = secrets.of(&store, namespace).await?;
+    if items.is_empty() {
+        note_missing(&store, "values").await;
+    }
+    let Some(path) = path else {
+        for (path, value) in &mut items {
+            *value = secrets.hide_item(path, value).map_or_else(|| value.clone(), Into::into);
+        }
+        let documents = items.iter().map(|(path, value)| with_value(json!({ "path": path }), value));
+        return context.printer.print(
+            || plain::lines(items.iter().flat_map(|(path, value)| [path.as_bytes(), value])),
+            || json!({ "revision": revision, "items": documents.collect::<Value>() }),
+        );
+    };
+    let (_, value) = items.iter().find(|(known, _)| *known == path).ok_or_else(|| no_item(&path))?;
+    // A script would use a mask as the value.
+    if secrets.hide_item(&path, value).is_some() {
+        return Err(Failure::new(format!(
+            "item may contain a secret, pass --show-secrets to print it; path={path:?}"
+        )));
+    }
+    // Redirected output must match the stored value byte for byte.
+    let end: &[u8] = if io::stdout().is_terminal() && !value.ends_with(b"\n") { b"\n" } else { b"" };
+    context
+        .printer
+        .print(|| [value, end].concat(), || with_value(json!({ "path": path, "revision": revision }), value))
+}
+
+struct TreeView {
+    store: Client,
+    namespace: String,
+    layers: LayerArgs,
+    secrets: SecretArgs,
+}
+
+impl TreeView {
+    fn builder(&self) -> ConfigBuilder<Value> {
+        self.layers
+            .extends
+            .iter()
+            .fold(self.store.config(&self.namespace).typed().passive(), ConfigBuilder::extends)
+    }
+
+    async fn shown(&self, tree: &Value) -> Result<Value> {
+        if tree.as_object().is_some_and(Map::is_empty) {
+            note_missing(&self.store, "values").await;
+        }
+        let mut tree = tree.clone();
+        for namespace in self.layers.extends.iter().chain([&self.namespace]) {
+            self.secrets.of(&self.store, namespace).await?.hide_tree(&mut tree);
+        }
+        Ok(tree)
+    }
+
+    async fn watch(&self, context: &Context) -> Result<()> {
+        let (mut config, printer) = (self.builder().open().await?, context.printer);
+        loop {
+            match config.next().await? {
+                ConfigEvent::Changed(change) => {
+                    let (tree, revision, paths) =
+                        (self.shown(&change.new).await?, change.revision, change.changed_paths);
+                    printer.print(
+                        || plain::lines([format!("revision {revision}: {}\n{tree:#}", paths.join(" "))]),
+                        || json!({ "revision": revision, "changed": paths, "config": tree }),
+                    )?;
+                }
+                event if !printer.is_json() => note_event(&event),
+                ConfigEvent::Rejected(rejection) => {
+                    printer.print(
+                        Vec::new,
+                        || json!({ "revision": rejection.revision, "refused": rejection.error.message() }),
+                    )?;
+                }
+                ConfigEvent::Stale | ConfigEvent::Fresh => {
+                    printer.print(Vec::new, || json!({ "stale": config.is_stale() }))?
+                }
+            }
+        }
+    }
+}

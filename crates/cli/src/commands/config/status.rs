@@ -1,0 +1,105 @@
+//! `config list`, `config history` and `config readers`.
+
+use clap::Subcommand;
+use folkmoot_client::Client;
+use folkmoot_client::recipes::config::{ReaderState, ReaderStatus, Release};
+use serde_json::json;
+
+use super::{Context, note_missing};
+use crate::failure::Result;
+use crate::output::{list, note};
+
+#[derive(Subcommand)]
+pub(super) enum StatusCommand {
+    /// List the namespaces, with their newest release and the number of readers that are current
+    #[command(after_help = "Examples:\n  folkmoot config list")]
+    List,
+    /// List the releases of a namespace, newest first
+    ///
+    /// Plain puts and deletions of items appear as releases of the kind "outside".
+    #[command(after_help = "Examples:\n  folkmoot config history gateway")]
+    History {
+        /// Namespace
+        namespace: String,
+    },
+    /// List the programs that read a namespace, with the release that each one runs or has rejected
+    #[command(after_help = "Examples:\n  folkmoot config readers gateway")]
+    Readers {
+        /// Namespace
+        namespace: String,
+    },
+}
+
+impl StatusCommand {
+    pub async fn run(self, context: &Context) -> Result<()> {
+        let store = context.store().await?;
+        match self {
+            Self::List => namespaces(context, &store).await,
+            Self::History { namespace } => {
+                let releases = store.config(namespace).history().await?;
+                if releases.is_empty() {
+                    note_missing(&store, "releases").await;
+                }
+                let titles = ["RELEASE", "TIME", "AUTHOR", "KIND", "ITEMS", "MESSAGE"];
+                context
+                    .printer
+                    .print(|| list::draw(titles, releases.iter().map(release_row)), || json!(releases))
+            }
+            Self::Readers { namespace } => {
+                let readers = store.config(namespace).readers().await?;
+                if readers.is_empty() {
+                    note_missing(&store, "readers that report").await;
+                }
+                let titles = ["ID", "PROCESS", "LABELS", "RELEASE", "STATE", "REASON"];
+                context
+                    .printer
+                    .print(|| list::draw(titles, readers.iter().map(reader_row)), || json!(readers))
+            }
+        }
+    }
+}
+
+async fn namespaces(context: &Context, store: &Client) -> Result<()> {
+    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    for name in store.configs().await? {
+        let config = store.config(&name);
+        // One damaged namespace must not hide the others.
+        let releases = config.history().await.inspect_err(|error| note(error.message())).unwrap_or_default();
+        let readers = config.readers().await?;
+        let current = readers.iter().filter(|reader| reader.state == ReaderState::Current).count();
+        documents.push(json!({ "name": name, "release": releases.first(), "readers": readers.len(), "current": current }));
+        let [number, time, author, kind, ..] = releases.first().map(release_row).unwrap_or_default();
+        rows.push([name, number, time, author, kind, format!("{current}/{}", readers.len())]);
+    }
+    if rows.is_empty() {
+        note("no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE");
+    }
+    context.printer.print(
+        || list::draw(["NAMESPACE", "RELEASE", "TIME", "AUTHOR", "KIND", "READERS"], rows),
+        || documents.into(),
+    )
+}
+
+/// Returns the kind with its target, as in `rollback to 7`.
+pub(super) fn kind(release: &Release) -> String {
+    let kind = format!("{:?}", release.kind).to_lowercase();
+    if release.target.is_empty() { kind } else { format!("{kind} to {}", release.target) }
+}
+
+fn release_row(release: &Release) -> [String; 6] {
+    let Release { number, time_ms, author, paths, message, .. } = release;
+    [
+        number.to_string(),
+        list::time(*time_ms),
+        author.clone(),
+        kind(release),
+        list::short(&paths.join(" ")),
+        message.clone(),
+    ]
+}
+
+fn reader_row(reader: &ReaderStatus) -> [String; 6] {
+    let ReaderStatus { id, process, labels, release, state, reason } = reader.clone();
+    let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    [id, process, labels.join(","), release.to_string(), format!("{state:?}").to_lowercase(), reason]
+}

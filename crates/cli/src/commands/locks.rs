@@ -1,0 +1,99 @@
+//! The holders of locks and elections: `locks` and `leader`.
+
+use clap::Args;
+use folkmoot_client::{Client, Contender, LockStatus};
+use serde_json::{Value, json};
+
+use super::{Context, note_empty};
+use crate::failure::{Failure, Result};
+use crate::output::{list, plain};
+
+/// List the held locks and the elections, with holder, start, fencing token and waiters
+///
+/// Includes those of etcdctl and of Go's client. A holder without a name is shown by its lease. The start
+/// is not available on etcd. Reads the names of all keys, so pass a prefix in a large store.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot locks
+  folkmoot locks jobs/ -w json                     with leases and all waiters")]
+pub struct LocksArgs {
+    /// Only names with this prefix
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+}
+
+/// Print the value that the leader of an election has published; exit with code 1 if there is none
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot leader scheduler
+  folkmoot leader scheduler -w json                with key and fencing token")]
+pub struct LeaderArgs {
+    /// Name of the election
+    name: String,
+}
+
+fn owner(contender: &Contender) -> String {
+    match contender.owner.is_empty() {
+        true => format!("lease:{:x}", contender.lease),
+        false => list::short(&String::from_utf8_lossy(&contender.owner)),
+    }
+}
+
+fn row(lock: &LockStatus) -> [String; 5] {
+    let waiters = match lock.waiters.len() {
+        0 => "0".to_owned(),
+        count => {
+            list::short(&format!("{count}: {}", lock.waiters.iter().map(owner).collect::<Vec<_>>().join(" ")))
+        }
+    };
+    [
+        lock.name.clone(),
+        owner(&lock.holder),
+        list::time(lock.since_ms),
+        lock.holder.revision.to_string(),
+        waiters,
+    ]
+}
+
+fn document(lock: &LockStatus) -> Value {
+    let contender = |one: &Contender| json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) });
+    json!({
+        "name": lock.name, "holder": contender(&lock.holder), "since_ms": lock.since_ms, "token": lock.holder.revision,
+        "waiters": lock.waiters.iter().map(contender).collect::<Value>(),
+    })
+}
+
+async fn names(store: &Client) -> folkmoot_client::Result<Vec<String>> {
+    Ok(store.locks("").await?.into_iter().map(|lock| lock.name).collect())
+}
+
+impl LocksArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let store = context.store().await?;
+        let locks = store.locks(&self.prefix).await?;
+        if locks.is_empty() {
+            let others = if self.prefix.is_empty() { Ok(Vec::new()) } else { names(&store).await };
+            note_empty("no held lock or election found", "others", others);
+        }
+        let table = || list::draw(["NAME", "HOLDER", "SINCE", "TOKEN", "WAITERS"], locks.iter().map(row));
+        context.printer.print(table, || locks.iter().map(document).collect())
+    }
+}
+
+impl LeaderArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let Some(leader) = context.store().await?.leader(&self.name).await? else {
+            return Err(Failure::new(format!(
+                "election has no leader, `folkmoot locks` lists all that have one; name={:?}",
+                self.name
+            )));
+        };
+        let [key, value] = [&leader.key, &leader.value].map(|bytes| String::from_utf8_lossy(bytes));
+        context.printer.print(
+            || plain::lines([&leader.value]),
+            || json!({ "key": key, "value": value, "token": leader.token }),
+        )
+    }
+}

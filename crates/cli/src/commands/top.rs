@@ -1,0 +1,89 @@
+//! The current load: `top`.
+
+use std::time::Duration;
+
+use clap::Args;
+use folkmoot_client::Activity;
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::Context;
+use super::endpoint::endpoints;
+use crate::args::duration;
+use crate::failure::{Failure, Result};
+use crate::output::{list, note, plain};
+
+/// Measure the busiest clients and key prefixes of each endpoint
+///
+/// Needs the role root. Not available on etcd. Tables show rates, JSON the counts.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot top
+  folkmoot top --cluster --duration 30s            all members, for longer")]
+pub struct TopArgs {
+    /// Length of the measurement, up to 1m
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    duration: Duration,
+    /// Number of clients and of prefixes for each endpoint, up to 100
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    limit: usize,
+    /// Use the client URLs of all members instead of --endpoints
+    #[arg(long)]
+    cluster: bool,
+}
+
+impl TopArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let (endpoints, duration) =
+            (endpoints(context, self.cluster).await?, self.duration.max(Duration::from_millis(1)));
+        let measure = async |endpoint: &String| {
+            Ok::<_, Failure>(context.member(endpoint).await?.top(endpoint, duration).await?)
+        };
+        let mut measured = Vec::new();
+        for (endpoint, result) in endpoints.iter().zip(join_all(endpoints.iter().map(measure)).await) {
+            match result {
+                Ok(mut activity) => {
+                    activity.clients.truncate(self.limit);
+                    activity.prefixes.truncate(self.limit);
+                    measured.push((endpoint.clone(), activity));
+                }
+                Err(failure) => note(&format!("{endpoint}: {}", failure.message())),
+            }
+        }
+        let document = |(endpoint, Activity { clients, prefixes }): &_| json!({ "endpoint": endpoint, "seconds": duration.as_secs_f64(), "clients": clients, "prefixes": prefixes });
+        context.printer.print(
+            || tables(&measured, duration.as_secs_f64()),
+            || measured.iter().map(document).collect(),
+        )?;
+        if measured.len() == endpoints.len() { Ok(()) } else { Err(Failure::silent(1)) }
+    }
+}
+
+fn tables(measured: &[(String, Activity)], seconds: f64) -> Vec<u8> {
+    let rate = |count: i64| format!("{:.1}", count as f64 / seconds);
+    let size = |bytes: i64| plain::size((bytes as f64 / seconds) as u64);
+    let (mut clients, mut prefixes) = (Vec::new(), Vec::new());
+    for (endpoint, activity) in measured {
+        clients.extend(activity.clients.iter().map(|one| {
+            [
+                endpoint.clone(),
+                one.address.clone(),
+                one.user.clone(),
+                rate(one.calls),
+                size(one.received_bytes),
+                size(one.sent_bytes),
+                one.connections.to_string(),
+                one.watches.to_string(),
+            ]
+        }));
+        prefixes.extend(activity.prefixes.iter().map(|one| {
+            [endpoint.clone(), one.prefix.clone(), rate(one.reads), rate(one.writes), size(one.written_bytes)]
+        }));
+    }
+    let clients = list::draw(
+        ["ENDPOINT", "CLIENT", "USER", "CALLS/S", "IN/S", "OUT/S", "CONNECTIONS", "WATCHES"],
+        clients,
+    );
+    [clients, list::draw(["ENDPOINT", "PREFIX", "READS/S", "WRITES/S", "WRITTEN/S"], prefixes)].join(&b'\n')
+}

@@ -1,0 +1,184 @@
+"""Configuration and history from the command line, with real child processes."""
+
+import json
+import re
+import signal
+import socket
+import subprocess
+
+import pytest
+from stage import HERE, PATIENCE, kill, request, until
+from test_consumers import GATEWAYS
+
+both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
+
+
+def read(stage, *words):
+    return json.loads(stage.cli(*words, "-w", "json"))
+
+
+def refusal(stage, *words):
+    result = subprocess.run(
+        [*stage.folkmoot, "--command-timeout=60s", *words], capture_output=True, text=True, check=False
+    )
+    assert result.returncode != 0, result.stdout
+    return result.stdout + result.stderr
+
+
+def start(stage, name, *words):
+    return stage.start(name, *stage.folkmoot, "--command-timeout=60s", *words)
+
+
+def until_current(stage, namespace):
+    until(lambda: [reader["state"] for reader in read(stage, "config", "readers", namespace)] == ["current"])
+
+
+@both_stores
+def test_cf_16_a_folder_is_one_release_and_no_command_prints_its_secret(stage):
+    schema = stage.write("schema.json", {"properties": {"db": {"properties": {"pin": {"format": "password"}}}}})
+    file = stage.write("shop/db.yaml", "pin: hunter2")
+    stage.write("shop/.hidden", "")
+    stage.cli("config", "set", "shop", "old", "1")
+    apply = ["config", "apply", stage.folder / "shop", "--schema", schema]
+    outputs = [stage.cli(*apply, "--dry-run")]
+    assert [read(stage, *apply)["release"] for _ in range(2)] == [2, None]
+    assert read(stage, "config", "get", "shop", "--tree", "--show-secrets") == {"db": {"pin": "hunter2"}}
+    stage.write("shop/db.yaml", "pin: hunter3")
+    for form in "simple", "json":
+        outputs += [
+            stage.cli("config", *words.split(), "shop", "-w", form)
+            for words in ("get", "get --tree", "diff", "history")
+        ]
+        outputs += [
+            refusal(stage, "config", *words, "-w", form)
+            for words in (["get", "shop", "db.yaml"], ["diff", "shop", "db.yaml", file])
+        ]
+    start(stage, "watch", "config", "watch", "shop")
+    outputs.append(until(lambda: stage.log("watch")))
+    assert all("db" in output and "hunter" not in output for output in outputs), outputs
+
+
+@both_stores
+def test_exec_restarts_only_for_a_usable_change_and_a_dead_reader_is_named(stage):
+    stage.cli("config", "set", "shop", "limits/rps", "010")
+    script = "echo rps=$LIMITS_RPS; test $LIMITS_RPS != bad && sleep 600"
+    process = start(stage, "exec", "config", "exec", "shop", "--id=one", "--min-uptime=5s", "--", "sh", "-c", script)
+    until(lambda: "rps=010" in stage.log("exec"))
+    until_current(stage, "shop")
+    assert 'rejected=["one"]' in refusal(stage, "config", "set", "shop", "limits_rps", "5", "--rollback-on-reject")
+    assert "command failed" in refusal(stage, "config", "set", "shop", "limits/rps", "bad", "--rollback-on-reject")
+    until(lambda: stage.log("exec").count("rps=010") == 2)
+    stage.cli("config", "set", "shop", "limits/rps", "20", "--wait")
+    until(lambda: re.findall("rps=(.*)", stage.log("exec")) == ["010", "bad", "010", "20"])
+    process.send_signal(signal.SIGSTOP)
+    assert 'gone=["one"]' in refusal(stage, "config", "rollback", "shop", "--wait", "--timeout=2m")
+
+
+def test_exec_reads_plain_keys_and_signals(stage):
+    stage.cli("put", "/myapp/db", "")
+    stage.cli("put", "/myapp/db/host", "h")
+    script = "trap 'exit 7' HUP; echo host=$DB_HOST; while sleep 0.1; do :; done"
+    process = start(stage, "exec", "config", "exec", "/myapp/", "--signal=HUP", "--", "sh", "-c", script)
+    until(lambda: "host=h" in stage.log("exec"))
+    stage.cli("put", "/myapp/db/host", "other")
+    assert process.wait(PATIENCE) == 7
+
+
+@both_stores
+def test_render_replaces_no_file_if_any_template_or_check_fails(stage):
+    stage.cli("config", "set", "c", "_.yaml", "{a: true, b: 1}")
+    stage.cli("put", "k/x", "<y>")
+    stage.write("a.j2", "{{ config('c').a }} {{ keys('k/').x }} {{ key('none') | default('-') }} {{ services() }}\n")
+    stage.write("b.j2", "{{ config('c').b }}")
+    stage.write("b", "")
+    (stage.folder / "b").chmod(0o640)
+    flags = ["--check=! grep -q bad $FOLKMOOT_FILE", "--reload=cat a b >> reloads", "--interval=10ms"]
+    process = start(stage, "render", "render", "a.j2:a", "b.j2:b", *flags)
+    until_current(stage, "c")
+    for value, reason in ("{a: 2, b: bad}", "check of b failed"), ("{a: 2}", "template=b.j2 line=1"):
+        assert reason in refusal(stage, "config", "set", "c", "_.yaml", value, "--wait")
+        assert (stage.folder / "a").read_text() == "true <y> - []\n"
+    stage.cli("config", "set", "c", "_.yaml", "{a: 3, b: 4}", "--wait")
+    assert (stage.folder / "reloads").read_text() == "true <y> - []\n13 <y> - []\n4"
+    assert [(stage.folder / name).stat().st_mode & 0o777 for name in "ab"] == [0o600, 0o640]
+    process.terminate()
+    assert process.wait(PATIENCE) == 0
+    assert not list(stage.folder.glob(".folkmoot-*"))
+
+
+def test_render_shows_whole_transactions_and_repeats_a_failed_reload(stage):
+    stage.write("t.j2", "{% for name in 'abcdef' %}{{ key(name) | default(0) }}{% endfor %}\n")
+    assert start(stage, "render", "render", "t.j2:out", "--once", "--reload=false").wait(PATIENCE) == 1
+    start(stage, "reloads", "render", "t.j2:out", "--reload=cat out", "--interval=1ms")
+    for digit in range(9):
+        until(lambda digit=digit: str(digit) * 6 in stage.log("reloads"))
+        puts = "".join(f"put {name} {digit + 1}\n" for name in "abcdef")
+        subprocess.run([*stage.folkmoot, "txn"], input=f"\n{puts}\n\n", text=True, check=True)
+    assert all(len(set(line)) == 1 for line in stage.log("reloads").split() if line.isdigit())
+
+
+@pytest.mark.soak
+def test_nginx_follows_the_rendered_file_and_never_gets_a_bad_one(stage):
+    template = re.search(r"```jinja\n(.*?)```", (HERE / "../../docs/templates.md").read_text(), re.DOTALL)[1]
+    stage.write("nginx.j2", template.replace("8000", str(stage.front)))
+    stage.cli("config", "set", "edge", "timeout", "5s")
+    assert start(stage, "render", "render", "nginx.j2:nginx.conf", "--once").wait(PATIENCE) == 0
+    command = GATEWAYS["nginx"](stage.folder / "nginx.conf")
+    nginx = stage.start("nginx", *command)
+    until(lambda: request(stage.front, "/").status == 502)
+    check = f"--check={command[0]} -e stderr -t -c $FOLKMOOT_FILE"
+    start(stage, "render", "render", "nginx.j2:nginx.conf", check, f"--reload=kill -HUP {nginx.pid}")
+    for name in "first", "second":
+        _, port = stage.start_backend("http", name)
+        registration = start(stage, "register", "registry", "register", "api", f"127.0.0.1:{port}")
+        until(lambda name=name: request(stage.front, "/").body == name)
+        assert "rolled it back" in refusal(stage, "config", "set", "edge", "timeout", "soon", "--rollback-on-reject")
+        assert "soon" not in (stage.folder / "nginx.conf").read_text()
+        assert request(stage.front, "/").status == 200
+        registration.terminate()
+
+
+def test_cf_17_rights_limit_reports_history_and_activity(stage):
+    setup = """config set shop rps 1; put other x; user add root:pw; user grant-role root root; user add ann:pw; role add ann
+        user grant-role ann ann; role grant-permission ann read config/shop/items/ --prefix; auth enable"""
+    for words in re.split("[;\n]", setup):
+        stage.cli(*words.split())
+    start(stage, "exec", "--user=ann:pw", "config", "exec", "shop", "--", "sh", "-c", "echo rps=$RPS; sleep 600")
+    until(lambda: "rps=1" in stage.log("exec"))
+    stage.cli("--user=root:pw", "config", "set", "shop", "rps", "2", "--wait")
+    until(lambda: "rps=2" in stage.log("exec"))
+    assert [one["user"] for one in read(stage, "--user=ann:pw", "history", "config/shop/items/rps")] == ["root", ""]
+    for words in ["history", "other"], ["get", "other", "--at=1s ago"], ["undo", "config/shop/items/rps"], ["top"]:
+        assert "permission denied" in refusal(stage, "--user=ann:pw", *words)
+    stage.cli("--user=root:pw", "role", "permit", "ann", "--config=shop")
+    start(stage, "exec", "--user=ann:pw", "config", "exec", "shop", "--", "sleep", "600")
+    until(lambda: read(stage, "--user=ann:pw", "config", "readers", "shop"))
+
+
+def test_the_past_of_a_key_survives_a_crash_and_ends_at_a_compaction(stage):
+    for words in "put k one", "put k two", "del k":
+        stage.cli(*words.split())
+    before = stage.cli("history", "k")
+    kill(stage.store)
+    stage.start_store()
+    assert stage.cli("history", "k") == before
+    first = " ".join(before.splitlines()[-1].split()[1:3])
+    assert stage.cli("get", "k", "--at", first) == "k\none\n"
+    stage.cli("undo", "k")
+    assert stage.cli("get", "k") == "k\ntwo\n"
+    stage.cli("compact", str(stage.revision()))
+    assert "compacted" in refusal(stage, "get", "k", "--at", first)
+    assert "compacted" in refusal(stage, "undo", "k")
+    stage.start("load", "sh", "-c", 'while "$@" put jobs/a/1 x; do :; done', "sh", *stage.folkmoot)
+    until(lambda: "jobs/a/ " in stage.cli("top", "--duration=200ms"))
+
+
+def test_m_14_a_lock_is_held_since_its_predecessor_left(stage):
+    first = start(stage, "first", "lock", "--ttl=600", "import")
+    key = until(lambda: stage.log("first")).strip()
+    second = start(stage, "second", "lock", "--ttl=600", "import")
+    until(lambda: read(stage, "locks")[0]["waiters"])
+    first.terminate()
+    until(lambda: stage.log("second"))
+    assert stage.cli("leader", "import") == f"{socket.gethostname()}:{second.pid}\n"
+    assert read(stage, "locks")[0]["since_ms"] == read(stage, "history", key)[0]["time_ms"]
