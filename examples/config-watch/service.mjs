@@ -24,7 +24,7 @@ const [endpoints = '127.0.0.1:2379', cacheDir] = process.argv.slice(2)
 const client = Client.create({ endpoints })
 const config = await client
   .config('example-shop')
-  .typed(settings, { validate, cacheDir, initialTimeoutMs: 2000 })
+  .typed(settings, { validate, cacheDir, initialTimeoutMs: 2000, id: 'node' })
 for await (const event of config.watch()) {
   if (event.type === 'changed') {
     console.log(`using ${JSON.stringify(event.value)} from ${event.source}`)

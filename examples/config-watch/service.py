@@ -31,7 +31,9 @@ async def main(endpoints: str, cache: str) -> None:
     # No `async with`: it would wait for the store, and the service must be able to start without it.
     client = folkmoot.Client(endpoints)
     shop = client.config("example-shop")
-    async with shop.typed(Settings, validate=validate, cache_dir=cache, initial_timeout=2) as config:
+    async with shop.typed(
+        Settings, validate=validate, cache_dir=cache, initial_timeout=2, id="python"
+    ) as config:
         async for event in config.events():
             if isinstance(event, folkmoot.ConfigChange):
                 print(f"using {json.dumps(asdict(event.new))} from {event.source}", flush=True)
