@@ -29,6 +29,8 @@ nav:
           - Discover services: ../examples/gateway/README.md
           - Reload configuration: ../examples/config-watch/README.md
           - Write configuration items: config-items.md
+          - Release, stage and roll back: releases.md
+          - Variables and templates: templates.md
           - Elect a leader: ../examples/leader-election/README.md
           - Credentials and rights: rights.md
       - Discovery without an SDK:
@@ -46,6 +48,7 @@ nav:
       - Run Folkmoot:
           - Start a cluster: cluster.md
           - Monitor, back up and repair: operations.md
+          - Everyday questions: history.md
           - Secure a cluster: security.md
           - Choose a storage engine: engines.md
           - Replace etcd in Kubernetes: kubernetes.md
