@@ -381,7 +381,7 @@ impl Publish {
         let has_effect =
             self.schema.is_some() || self.rollout().is_some() || !matches!(self.action, Action::Change);
         if self.changes.is_empty() && (*replace || !has_effect) {
-            return Err(Error::invalid("publication has no items"));
+            return Err(Error::invalid("publication must have an item count=0"));
         }
         // A replacement may repeat any number of unchanged items.
         if *replace { Ok(()) } else { self.check_changes(&self.changes) }

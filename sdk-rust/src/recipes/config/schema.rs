@@ -83,10 +83,12 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     for items in states {
         let (mut tree, alternative) =
             (tree::build(items, Reading::Default)?, tree::build(items, Reading::Alternative)?);
-        Walk::default().secrets(&schema, &tree)?;
+        let secrets = Walk::default().secrets(&schema, &tree)?;
         loop {
             let (mut faults, mut mistyped) = (BTreeSet::new(), Vec::new());
-            validator.iter_errors(&tree).for_each(|error| collect(&error, &mut faults, &mut mistyped));
+            validator
+                .iter_errors(&tree)
+                .for_each(|error| collect(&error, &secrets, &mut faults, &mut mistyped));
             if faults.is_empty() {
                 break;
             }
@@ -120,7 +122,12 @@ fn describe(error: &ValidationError<'_>) -> String {
 }
 
 /// Adds the innermost faults of an error, and the paths of the values that may fit in their other reading.
-fn collect(error: &ValidationError<'_>, faults: &mut BTreeSet<String>, mistyped: &mut Vec<String>) {
+fn collect(
+    error: &ValidationError<'_>,
+    secrets: &BTreeSet<String>,
+    faults: &mut BTreeSet<String>,
+    mistyped: &mut Vec<String>,
+) {
     if let Kind::AnyOf { context } | Kind::OneOfNotValid { context } = error.kind() {
         // An optional value is a choice between its type and null. Only the branch of its type says what is wrong.
         let is_other_type = |inner: &ValidationError<'_>| {
@@ -131,7 +138,7 @@ fn collect(error: &ValidationError<'_>, faults: &mut BTreeSet<String>, mistyped:
             .filter(|branch| !branch.is_empty())
             .min_by_key(|branch| (branch.iter().any(is_other_type), branch.len()))
         {
-            return nearest.iter().for_each(|inner| collect(inner, faults, mistyped));
+            return nearest.iter().for_each(|inner| collect(inner, secrets, faults, mistyped));
         }
     }
     let is_other_type = |choice: &Value| choice.is_string() != error.instance().is_string();
@@ -142,7 +149,14 @@ fn collect(error: &ValidationError<'_>, faults: &mut BTreeSet<String>, mistyped:
         _ => false,
     };
     mistyped.extend(may_fit.then(|| path_of(error)));
-    faults.insert(describe(error));
+    // The names within a secret are secret too, as in a map of tokens.
+    let at =
+        format!("{}{}", error.instance_path().as_str(), if error.instance().is_object() { "/" } else { "" });
+    let secret = at.match_indices('/').map(|(end, _)| &at[..end]).find(|parent| secrets.contains(*parent));
+    faults.insert(match secret {
+        Some(secret) => format!("a part of the secret is invalid path={:?}", secret.trim_start_matches('/')),
+        None => describe(error),
+    });
 }
 
 /// Returns whether a subschema marks its value as a secret.
@@ -264,6 +278,16 @@ mod tests {
         let text = fault(&schema, &[("db/share", "77.50"), ("v", "hunter2")]);
         assert!(text.contains(r#"maximum of 1 path="db/share""#) && text.contains(r#"path="v""#), "{text}");
         assert!(!text.contains("77") && !text.contains("hunter2"), "{text}");
+    }
+
+    #[test]
+    fn cf_16_a_fault_names_nothing_within_a_secret() {
+        for rule in [json!(false), json!({ "type": "integer" })] {
+            let schema =
+                json!({ "properties": { "db": { "writeOnly": true, "additionalProperties": rule } } });
+            let text = fault(&schema, &[("db.json", r#"{"hunter2": "x"}"#)]);
+            assert!(text.contains(r#"path="db""#) && !text.contains("hunter2"), "{text}");
+        }
     }
 
     #[test]

@@ -62,11 +62,21 @@ fn marks_any(schema: &Value) -> bool {
 impl Config {
     /// Reads which values are secret: those that the schema marks, or has marked in a kept release.
     pub async fn secrets(&self) -> Result<Secrets> {
-        if is_plain(&self.namespace) {
-            Ok(Secrets::default())
-        } else {
-            Ok(self.snapshot().await?.secrets(None))
+        if !is_plain(&self.namespace) {
+            return Ok(self.snapshot().await?.secrets(None));
         }
+        // Plain keys may be the stored form of namespaces, where the secrets have other places.
+        let covered = match self.namespace.strip_prefix("config/").and_then(|rest| rest.split('/').next()) {
+            None => Vec::new(),
+            Some("") => self.client.configs().await?,
+            Some(name) => vec![name.to_owned()],
+        };
+        for name in covered {
+            if !self.client.config(name).snapshot().await?.secrets(None).is_empty() {
+                return Ok(Secrets { schemas: vec![None], ..Secrets::default() });
+            }
+        }
+        Ok(Secrets::default())
     }
 }
 

@@ -115,7 +115,11 @@ pub fn note_event(event: &ConfigEvent<Value>) {
 }
 
 async fn note_missing(store: &Client, things: &str) {
-    note_empty(&format!("configuration namespace has no {things}"), "namespaces", store.configs().await);
+    note_empty(
+        &format!("configuration namespace has no {things}"),
+        "existing_namespaces",
+        store.configs().await,
+    );
 }
 
 fn no_item(path: &str) -> Failure {

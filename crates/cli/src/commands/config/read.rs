@@ -114,6 +114,15 @@ async fn get(context: &Context, namespace: &str, path: Option<String>, secrets: 
         .print(|| [value, end].concat(), || with_value(json!({ "path": path, "revision": revision }), value))
 }
 
+/// Cuts a path where the tree has no more names, because those within a secret are hidden too.
+fn shown_part<'a>(tree: &Value, path: &'a str) -> &'a str {
+    let mut parents = path.match_indices('/').map(|(end, _)| &path[..end]);
+    let is_hidden = |parent: &&str| {
+        tree.pointer(&format!("/{}", parent.replace('~', "~0"))).is_some_and(Value::is_string)
+    };
+    parents.find(is_hidden).unwrap_or(path)
+}
+
 struct TreeView {
     store: Client,
     namespace: String,
@@ -147,6 +156,8 @@ impl TreeView {
                 ConfigEvent::Changed(change) => {
                     let (tree, revision, paths) =
                         (self.shown(&change.new).await?, change.revision, change.changed_paths);
+                    let mut paths: Vec<_> = paths.iter().map(|path| shown_part(&tree, path)).collect();
+                    paths.dedup();
                     printer.print(
                         || plain::lines([format!("revision {revision}: {}\n{tree:#}", paths.join(" "))]),
                         || json!({ "revision": revision, "changed": paths, "config": tree }),
