@@ -53,6 +53,7 @@ def test_cf_16_a_folder_is_one_release_and_no_command_prints_its_secret(stage):
             refusal(stage, "config", *words, "-w", form)
             for words in (["get", "shop", "db.yaml"], ["diff", "shop", "db.yaml", file])
         ]
+    outputs += [stage.cli("config", "get", prefix) for prefix in ("config/", "config/shop/items/")]
     start(stage, "watch", "config", "watch", "shop")
     outputs.append(until(lambda: stage.log("watch")))
     assert all("db" in output and "hunter" not in output for output in outputs), outputs
@@ -115,6 +116,18 @@ def test_render_shows_whole_transactions_and_repeats_a_failed_reload(stage):
         puts = "".join(f"put {name} {digit + 1}\n" for name in "abcdef")
         subprocess.run([*stage.folkmoot, "txn"], input=f"\n{puts}\n\n", text=True, check=True)
     assert all(len(set(line)) == 1 for line in stage.log("reloads").split() if line.isdigit())
+
+
+def test_no_undefined_value_reaches_a_file(stage):
+    def words(expression):
+        return "render", "--once", stage.write("t.j2", "{{ " + expression + " }}") + f":{stage.folder}/out"
+
+    stage.cli(*words("[1, 2] | join('-') | string | tojson(indent=2)"))
+    for value in "key('none')", "config('empty')", "[key('none')]", "[{'a': key('none')}]":
+        for suffix in "", "| tojson", "| join", "| string":
+            assert "undefined" in refusal(stage, *words(value + suffix))
+    assert "same file" in refusal(stage, *words("1"), words("1")[-1])
+    assert (stage.folder / "out").read_text() == '"1-2"'
 
 
 @pytest.mark.soak

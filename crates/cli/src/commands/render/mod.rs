@@ -3,6 +3,7 @@
 mod sources;
 mod templates;
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -77,8 +78,21 @@ fn pair(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
     Ok((template.to_owned(), file.into()))
 }
 
+fn target_of(file: &Path) -> io::Result<PathBuf> {
+    file.canonicalize().or_else(|_| std::path::absolute(file))
+}
+
 impl RenderArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let mut targets = BTreeSet::new();
+        for (_, file) in &self.files {
+            if !targets.insert(target_of(file)?) {
+                return Err(Failure::usage(format!(
+                    "two templates have the same file; file={}",
+                    file.display()
+                )));
+            }
+        }
         let templates = Templates::load(
             self.files.iter().map(|(template, _)| template.clone()).collect(),
             &self.namespace,
@@ -161,7 +175,7 @@ impl RenderArgs {
 
     /// Writes `text` beside the file, unless the file has it. Also returns the file's path without links.
     fn stage(&self, file: &Path, text: &str) -> io::Result<Option<(TempPath, PathBuf)>> {
-        let target = file.canonicalize().or_else(|_| std::path::absolute(file))?;
+        let target = target_of(file)?;
         let old = fs::metadata(&target).ok();
         if old.as_ref().is_some_and(|old| !old.is_file()) {
             return Err(io::Error::other("not a regular file"));

@@ -56,14 +56,14 @@ impl<'a> Sources<'a> {
         (self.revision, self.has_gap) = (0, false);
     }
 
-    /// Returns the value of a source, and follows it from now on. A missing key is null.
+    /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are null.
     pub async fn value(&mut self, source: &Source) -> Result<Value> {
         if !self.feeds.contains_key(source) {
             self.feeds.insert(source.clone(), self.open(source).await?);
             self.has_gap |= self.revision > 0;
         }
         if let Feed::Config(_, current) = &self.feeds[source] {
-            return Ok(Value::clone(&current.new));
+            return Ok(current.new.as_object().filter(|tree| !tree.is_empty()).cloned().into());
         }
         // The watches advance one by one, so their contents could show half a transaction.
         let response = self.store.get(Get::new(keys_of(source)).at_revision(self.revision)).await?;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Serde, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use minijinja::value::{Rest, Serde, ValueKind, ValueOrKwargs};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters};
 use parking_lot::Mutex;
 
 use super::sources::{Kind, Source, Sources};
@@ -57,8 +57,20 @@ impl Templates {
         // Jinja would print Python's `True`.
         environment.set_formatter(|out, state, value| match value.kind() {
             ValueKind::Bool => Ok(write!(out, "{}", value.is_true())?),
-            _ => minijinja::escape_formatter(out, state, value),
+            _ => check_parts(value).and_then(|()| minijinja::escape_formatter(out, state, value)),
         });
+        // These filters would turn an undefined value into text, even in the strict mode.
+        for (name, filter) in [
+            ("tojson", Value::from_function(filters::tojson)),
+            ("join", Value::from_function(filters::join)),
+            ("string", Value::from_function(filters::string)),
+        ] {
+            environment.add_filter(name, move |state: &mut State, arguments: Rest<ValueOrKwargs>| {
+                let arguments = arguments.into_values();
+                arguments.iter().try_for_each(check_defined)?;
+                filter.call(state, &arguments)
+            });
+        }
         for (function, kind) in [("config", Kind::Config), ("key", Kind::Key), ("keys", Kind::Keys)] {
             let requests = requests.clone();
             environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
@@ -100,6 +112,18 @@ impl Templates {
                 self.requests.0.lock().insert(source, Some(value));
             }
         }
+    }
+}
+
+fn check_defined(value: &Value) -> std::result::Result<(), Error> {
+    if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { check_parts(value) }
+}
+
+fn check_parts(value: &Value) -> std::result::Result<(), Error> {
+    match value.kind() {
+        ValueKind::Map => value.try_iter()?.try_for_each(|key| check_defined(&value.get_item(&key)?)),
+        ValueKind::Seq | ValueKind::Iterable => value.try_iter()?.try_for_each(|item| check_defined(&item)),
+        _ => Ok(()),
     }
 }
 
