@@ -255,7 +255,7 @@ async def test_an_invalid_configuration_is_rejected_before_it_is_published(clien
     config = client.config("gw")
     with pytest.raises(InvalidConfig):
         await config.set("broken.json", "{")
-    with pytest.raises(ValueError, match="1048576"):
+    with pytest.raises(ValueError, match="716800"):
         await config.set("large.txt", "x" * (1 << 20) + "x")
     with pytest.raises(ValueError, match="count=0"):
         await config.publish({})

@@ -3,11 +3,10 @@
 #![cfg(feature = "config")]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::{self, eventually, soon};
-use folkmoot_client::recipes::config::{ConfigEvent, ConfigWatch, Source};
+use folkmoot_client::recipes::config::{ConfigEvent, ConfigWatch, ReaderState, Source};
 use folkmoot_client::{Client, ErrorKind};
 use folkmoot_harness::Faults;
 use futures_util::StreamExt as _;
@@ -94,24 +93,17 @@ on_each! {
         let client = server.client().await;
         let config = client.config("gw");
         config.publish().set("timeout_ms", "1").commit().await.unwrap();
-        let taken = Arc::new(AtomicUsize::new(0));
-        let counted = taken.clone();
-        let count = move |_: Option<&Gateway>, _: &Gateway| {
-            counted.fetch_add(1, Ordering::SeqCst);
-            Ok::<_, &str>(())
-        };
-        let opened = config.typed::<Gateway>().validate(count).open().await.unwrap();
+        let opened = config.typed::<Gateway>().open().await.unwrap();
         let mut watch = opened.clone();
         changed(&mut watch, "the first value").await;
         for _ in 0..2 {
-            let before = taken.load(Ordering::SeqCst);
             client.put("config/gw/items/timeout_ms", "bad").await.unwrap();
             let event = soon("a refusal", watch.next()).await.unwrap();
             assert!(matches!(event, ConfigEvent::Rejected(_)), "{event:?}");
             // Restoring the valid value clears the rejection without producing an event.
             client.put("config/gw/items/timeout_ms", "1").await.unwrap();
             eventually("the rejection to be cleared", async || {
-                (taken.load(Ordering::SeqCst) > before).then_some(())
+                config.readers().await.unwrap().pop().filter(|reader| reader.state == ReaderState::Current)
             })
             .await;
         }

@@ -7,6 +7,7 @@ use ::bytes::{Buf as _, BufMut as _, Bytes};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::folkmootpb::{RevisionAtRequest, TopRequest, VersionsRequest};
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
@@ -169,6 +170,17 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
             &pb::LeaseRevokeRequest { id: 8 },
             [NO_USER, BAD_TOKEN, DENIED, DENIED, "", "etcdserver: requested lease not found"],
         ),
+        row(
+            "/folkmootpb.History/Versions",
+            &VersionsRequest { key: bytes("k/a"), max_revision: 9, limit: 1 },
+            READERS,
+        ),
+        row(
+            "/folkmootpb.History/RevisionAt",
+            &RevisionAtRequest { key: bytes("k/a"), time_ms: i64::MAX },
+            READERS,
+        ),
+        row("/folkmootpb.Activity/Top", &TopRequest { duration_ms: 1, limit: 1 }, ROOT),
         row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
         row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
         row("/v3electionpb.Election/Campaign", &campaign, WRITERS),

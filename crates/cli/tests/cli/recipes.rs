@@ -318,7 +318,9 @@ fn foreign_records_are_listed_and_invalid_ones_counted() {
 #[test]
 fn configuration_is_set_read_and_removed() {
     let server = Server::start();
-    assert!(server.text(["config", "set", "gw", "debug", "true"]).starts_with("published at revision "));
+    assert!(
+        server.text(["config", "set", "gw", "debug", "true"]).starts_with("release 1 published at revision ")
+    );
     let yaml = "rps: 10\nburst: 20\n";
     text(&server.run_with(["config", "set", "gw", "limits.yaml"], yaml));
     assert_eq!(server.text(["config", "get", "gw", "limits.yaml"]), yaml);
