@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -139,7 +140,7 @@ def test_nginx_follows_the_rendered_file_and_never_gets_a_bad_one(stage):
     command = GATEWAYS["nginx"](stage.folder / "nginx.conf")
     nginx = stage.start("nginx", *command)
     until(lambda: request(stage.front, "/").status == 502)
-    check = f"--check={command[0]} -e stderr -t -c $FOLKMOOT_FILE"
+    check = f"--check={shlex.join(map(str, command))} -t -c $FOLKMOOT_FILE"
     start(stage, "render", "render", "nginx.j2:nginx.conf", check, f"--reload=kill -HUP {nginx.pid}")
     for name in "first", "second":
         _, port = stage.start_backend("http", name)
