@@ -79,8 +79,8 @@ def test_exec_restarts_only_for_a_usable_change_and_a_dead_reader_is_named(stage
 def test_exec_reads_plain_keys_and_signals(stage):
     stage.cli("put", "/myapp/db", "")
     stage.cli("put", "/myapp/db/host", "h")
-    script = "trap 'exit 7' HUP; echo host=$DB_HOST; while sleep 0.1; do :; done"
-    process = start(stage, "exec", "config", "exec", "/myapp/", "--signal=HUP", "--", "sh", "-c", script)
+    script = "trap 'exit 7' USR1; echo host=$DB_HOST; while sleep 0.1; do :; done"
+    process = start(stage, "exec", "config", "exec", "/myapp/", "--signal=USR1", "--", "sh", "-c", script)
     until(lambda: "host=h" in stage.log("exec"))
     stage.cli("put", "/myapp/db/host", "other")
     assert process.wait(PATIENCE) == 7
