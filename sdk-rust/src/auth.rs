@@ -66,6 +66,7 @@ macro_rules! messages {
 }
 
 messages! {
+    once authenticate(AuthenticateRequest) -> AuthenticateResponse;
     once auth_enable(AuthEnableRequest) -> AuthEnableResponse;
     once auth_disable(AuthDisableRequest) -> AuthDisableResponse;
     read auth_status(AuthStatusRequest) -> AuthStatusResponse;

@@ -154,6 +154,8 @@ impl Default for ClientBuilder {
             auto_sync: None,
             zone: environment::variable("ZONE"),
             runtime: None,
+            sockets: None,
+            author: None,
         };
         Self { endpoints: None, namespace: Vec::new(), options, reads_environment: true }
     }
@@ -257,6 +259,20 @@ impl ClientBuilder {
     /// If called outside a tokio runtime.
     pub fn on_current_runtime(mut self) -> Self {
         self.options.runtime = Some(tokio::runtime::Handle::current());
+        self
+    }
+
+    /// Supplies the connections to the one endpoint.
+    #[doc(hidden)]
+    pub fn sockets(mut self, sockets: crate::embedding::SocketSource) -> Self {
+        self.options.sockets = Some(sockets);
+        self
+    }
+
+    /// Sets the author of releases, for a client that acts on behalf of another user.
+    #[doc(hidden)]
+    pub fn author(mut self, author: String) -> Self {
+        self.options.author = Some(author);
         self
     }
 

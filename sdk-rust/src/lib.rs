@@ -42,6 +42,8 @@ mod backoff;
 mod client;
 mod clock;
 mod cluster;
+#[doc(hidden)]
+pub mod embedding;
 mod environment;
 mod error;
 #[cfg(feature = "uniffi")]

@@ -42,21 +42,28 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn locks(&self, prefix: &str) -> Result<Vec<LockStatus>> {
+        self.locks_in(vec![Keys::prefix(prefix)], usize::MAX).await
+    }
+
+    /// As [`Client::locks`], for the first `limit` locks with keys in `ranges`.
+    #[doc(hidden)]
+    pub async fn locks_in(&self, mut ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
-        let (mut names, mut keys) = (BTreeSet::new(), Keys::prefix(prefix));
-        loop {
+        let mut names = BTreeSet::new();
+        while let Some(mut keys) = ranges.pop() {
             let page = self.get(Get::new(keys.clone()).keys_only().limit(PAGE_KEYS)).await?;
             for (kv, (name, lease)) in page.kvs.iter().filter_map(|kv| Some((kv, split(kv)?))) {
                 if kv.lease == lease || leases.as_ref().is_none_or(|leases| leases.contains(&lease)) {
                     names.insert(name.to_owned());
                 }
             }
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { continue };
             keys.key = [&last.key[..], b"\0"].concat().into();
+            ranges.push(keys);
         }
         let reads = stream::iter(names).map(|name| self.lock_status(name)).buffered(CONCURRENT_READS);
-        Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+        reads.try_filter_map(|lock| std::future::ready(Ok(lock))).take(limit).try_collect().await
     }
 
     async fn queue_at(&self, name: &str, revision: i64) -> Result<Vec<Contender>> {

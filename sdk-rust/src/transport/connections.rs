@@ -73,7 +73,8 @@ impl Connections {
             None => runtime::private()?,
         };
         let encrypted = options.endpoints.iter().any(ConfiguredEndpoint::is_encrypted);
-        let dialer = Dialer::new(encrypted, options.tls.as_ref(), options.connect_timeout)?;
+        let mut dialer = Dialer::new(encrypted, options.tls.as_ref(), options.connect_timeout)?;
+        dialer.sockets = options.sockets.clone();
         let links = {
             let _entered = handle.enter();
             let targets = options.endpoints.iter().map(ConfiguredEndpoint::placeholder);
@@ -311,7 +312,7 @@ impl Connections {
         let mut request = Request::new(body);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         if let Some(token) = token {
-            request.metadata_mut().insert("token", (**token).clone());
+            request.metadata_mut().insert(super::token::header_of(token), (**token).clone());
         }
         request
     }
@@ -335,7 +336,7 @@ impl Connections {
         let send = |link: Arc<Link>, token: UsedToken, attempt_timeout| {
             let mut request = Request::new(message.clone());
             if let Some(token) = token {
-                request.metadata_mut().insert("token", (*token).clone());
+                request.metadata_mut().insert(super::token::header_of(&token), (*token).clone());
             }
             let response = rpc(link.channel.clone(), request);
             async move {

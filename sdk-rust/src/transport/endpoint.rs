@@ -330,6 +330,8 @@ pub(crate) fn normalize(endpoint: &str, tls: bool) -> Result<String> {
 /// Creates connections to members.
 #[derive(Debug)]
 pub(crate) struct Dialer {
+    /// Replaces all plain connections.
+    pub sockets: Option<crate::embedding::SocketSource>,
     connect_timeout: Duration,
     /// For all TLS connections; `None` if there are none.
     #[cfg(feature = "tls")]
@@ -347,12 +349,12 @@ impl Dialer {
             true => Some(Arc::new(Certificates::load(tls.cloned().unwrap_or_default())?)),
             false => None,
         };
-        Ok(Self { connect_timeout, certificates })
+        Ok(Self { sockets: None, connect_timeout, certificates })
     }
 
     #[cfg(not(feature = "tls"))]
     pub fn new(_encrypted: bool, _tls: Option<&Tls>, connect_timeout: Duration) -> Result<Self> {
-        Ok(Self { connect_timeout })
+        Ok(Self { sockets: None, connect_timeout })
     }
 
     fn endpoint(&self, url: &str, origin: &str) -> Result<Endpoint> {
@@ -431,16 +433,18 @@ impl Dialer {
             let channel = endpoint.connect_with_connector_lazy(connector);
             return Ok(Link { name, target: target.clone(), channel, kv_channel, attempts });
         }
-        let (channel, kv_channel) = match target.unix_sockets() {
-            Some(sockets) => (
-                self.endpoint(&target.origin, &target.origin)?.connect_with_connector_lazy(sockets.clone()),
-                UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout),
-            ),
-            None => (
-                self.plain(target)?.connect_lazy(),
-                UnaryChannel::new(&origin, self.tcp(), parse(&target.url)?, self.connect_timeout),
-            ),
-        };
+        let (channel, kv_channel) =
+            match self.sockets.clone().map(Sockets::Supplied).or_else(|| target.unix_sockets()) {
+                Some(sockets) => (
+                    self.endpoint(&target.origin, &target.origin)?
+                        .connect_with_connector_lazy(sockets.clone()),
+                    UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout),
+                ),
+                None => (
+                    self.plain(target)?.connect_lazy(),
+                    UnaryChannel::new(&origin, self.tcp(), parse(&target.url)?, self.connect_timeout),
+                ),
+            };
         Ok(Link {
             name,
             target: target.clone(),

@@ -30,5 +30,7 @@ pub(crate) use self::call::{CallOptions, Safety};
 pub(crate) use self::connections::Connections;
 pub(crate) use self::login::RENEWALS_MAX;
 pub(crate) use self::revision_tracker::{Consistency, Freshness, Mark};
+pub use self::token::ANONYMOUS;
 pub(crate) use self::token::UsedToken;
 pub(crate) use self::unary_channel::Method;
+pub use self::unary_channel::Socket;

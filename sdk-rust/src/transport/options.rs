@@ -48,6 +48,10 @@ pub(crate) struct Options {
     pub zone: Option<String>,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
+    /// Replaces the connections to the one endpoint.
+    pub sockets: Option<crate::embedding::SocketSource>,
+    /// Author of releases, in place of the user of this process.
+    pub author: Option<String>,
 }
 
 impl std::fmt::Debug for Options {

@@ -40,6 +40,7 @@ pub(super) enum Sockets {
     #[cfg(feature = "tls")]
     Tcp(HttpConnector, Uri),
     Unix(String),
+    Supplied(crate::embedding::SocketSource),
 }
 
 /// Ignores the URI that is passed in, which cannot hold a path to a socket.
@@ -67,6 +68,7 @@ impl Sockets {
                 Box::new(tcp.call(url).await?.into_inner())
             }
             Self::Unix(path) => open_unix(path).await?,
+            Self::Supplied(source) => source.0()?,
         };
         Ok(TokioIo::new(socket))
     }

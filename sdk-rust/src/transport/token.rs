@@ -16,6 +16,14 @@ pub(crate) struct TokenStore {
 /// The token that a call was sent with.
 pub(crate) type UsedToken = Option<Arc<MetadataValue<Ascii>>>;
 
+/// A token for no user at all. Without a token, a store takes the user from the client certificate.
+pub const ANONYMOUS: &str = "*/*";
+
+/// Returns the header for a token. etcd and Folkmoot ignore the certificate of a call with the gateway's header.
+pub(super) fn header_of(token: &MetadataValue<Ascii>) -> &'static str {
+    if token == ANONYMOUS { "grpcgateway-accept" } else { "token" }
+}
+
 /// Omits the token.
 impl std::fmt::Debug for TokenStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -37,7 +37,7 @@ use super::token::UsedToken;
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// The byte stream of a connection.
-pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for S {}
 
 /// Function that opens a connection.
@@ -254,9 +254,9 @@ impl UnaryChannel {
         *request.uri_mut() = Uri::from_parts(uri).expect("it has all parts");
         *request.headers_mut() = self.headers.clone();
         if let Some(token) = token
-            && let Ok(token) = HeaderValue::from_bytes(token.as_encoded_bytes())
+            && let Ok(value) = HeaderValue::from_bytes(token.as_encoded_bytes())
         {
-            request.headers_mut().insert("token", token);
+            request.headers_mut().insert(super::token::header_of(token), value);
         }
         request
     }
@@ -423,6 +423,9 @@ async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
         // Fails only if the stream has ended, which makes flow control irrelevant.
         let _ = body.flow_control().release_capacity(piece.len());
         if whole.is_empty() && pieces.is_empty() {
+            if let Some([_, length @ ..]) = piece.first_chunk::<PREFIX_BYTES>() {
+                crate::embedding::count_read(u32::from_be_bytes(*length) as usize)?;
+            }
             whole = piece;
             continue;
         }

@@ -103,9 +103,7 @@ impl Client {
     pub async fn configs(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for name in self.folders("config/").await? {
-            if check_namespace(&name).is_ok()
-                && self.get(Get::new(live_keys(&name)).count_only()).await?.count > 0
-            {
+            if self.config(&name).exists().await? {
                 names.push(name);
             }
         }
@@ -114,6 +112,13 @@ impl Client {
 }
 
 impl Config {
+    /// Returns whether the namespace has items or releases.
+    #[doc(hidden)]
+    pub async fn exists(&self) -> Result<bool> {
+        Ok(check_namespace(&self.namespace).is_ok()
+            && self.client.get(Get::new(live_keys(&self.namespace)).count_only()).await?.count > 0)
+    }
+
     fn key(&self, path: &str) -> Result<String> {
         check_namespace(&self.namespace)?;
         if path.is_empty() || path.starts_with('/') {

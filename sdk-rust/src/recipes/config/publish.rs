@@ -537,13 +537,14 @@ impl Publish {
             Some(value) => Put::new(key, value).into(),
             None => Delete::new(key).into(),
         });
+        let options = &config.client.connections()?.options;
         let record = Record {
             kind,
             target,
             time_ms: UNIX_EPOCH.elapsed().ok().map(|since| since.as_millis() as i64),
-            author: environment::author(
-                config.client.connections()?.options.credentials.as_ref().map(|(user, _)| user.clone()),
-            ),
+            author: options.author.clone().unwrap_or_else(|| {
+                environment::author(options.credentials.as_ref().map(|(user, _)| user.clone()))
+            }),
             message: self.options.message.clone(),
             changes: ledger::digests(&changes),
             secrets,

@@ -1,0 +1,86 @@
+//! Support for a server that calls the store on behalf of its own clients, as the console does. Not a stable API.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
+use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
+use futures_util::{StreamExt as _, stream};
+use tonic::{Code, Status};
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::Keys;
+pub use crate::transport::{ANONYMOUS, Socket};
+use crate::transport::{CallOptions, status};
+
+const OVER_LIMIT: &str = "data exceeds the limit of one request, select fewer keys";
+/// Larger watch responses count as a change without being received.
+const EVENTS_BYTES_MAX: usize = 16 << 10;
+
+tokio::task_local! {
+    static BYTES_LEFT: Cell<usize>;
+}
+
+/// Opens the sockets of a `unix:` endpoint, in place of its path.
+#[derive(Clone)]
+pub struct SocketSource(pub Arc<dyn Fn() -> std::io::Result<Box<dyn Socket>> + Send + Sync>);
+
+impl std::fmt::Debug for SocketSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SocketSource")
+    }
+}
+
+/// Runs `work`, whose key-value calls fail once their responses together exceed `bytes`. An inner limit replaces it.
+pub fn limit_reads<F: Future>(bytes: usize, work: F) -> impl Future<Output = F::Output> {
+    BYTES_LEFT.scope(Cell::new(bytes), work)
+}
+
+/// Returns whether a call failed because of [`limit_reads`].
+pub fn is_over_limit(error: &Error) -> bool {
+    error.message() == OVER_LIMIT
+}
+
+/// Counts a response against the limit of the current task, if it has one.
+pub(crate) fn count_read(bytes: usize) -> Result<(), Status> {
+    match BYTES_LEFT.try_with(|left| left.get().checked_sub(bytes).map(|rest| left.set(rest))) {
+        Ok(None) => Err(Status::resource_exhausted(OVER_LIMIT)),
+        _ => Ok(()),
+    }
+}
+
+/// Waits up to `timeout` for a change in `ranges` after the revision `after`; with 0, returns at once. Returns a recent
+/// revision for the next call. Unlike a watcher, it needs no memory for a large revision.
+pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Duration) -> Result<i64> {
+    let start_revision = if after > 0 { after.saturating_add(1) } else { 0 };
+    let requests = Vec::from_iter(ranges.iter().map(|keys| {
+        let (key, range_end) = keys.wire(client.keys());
+        let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    }));
+    let rpc = |channel, mut request: tonic::Request<Vec<pb::WatchRequest>>| async move {
+        request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+        let request = request.map(|requests| stream::iter(requests).chain(stream::pending()));
+        WatchClient::new(channel).max_decoding_message_size(EVENTS_BYTES_MAX).watch(request).await
+    };
+    let mut responses = client.connections()?.unary(CallOptions::read(), requests, rpc).await?;
+    let (mut revision, until) = (after, tokio::time::Instant::now() + timeout);
+    while let Ok(Some(response)) = tokio::time::timeout_at(until, responses.next()).await {
+        let response = match response {
+            Err(status) if status.code() == Code::OutOfRange => break,
+            response => response.map_err(|error| status::error(error, ""))?,
+        };
+        if response.canceled && response.compact_revision == 0 {
+            return Err(Error::new(ErrorKind::FailedPrecondition, response.cancel_reason));
+        }
+        revision = response.header.map_or(revision, |header| header.revision);
+        // After a restore, `after` may lie in the future.
+        if !response.created || after <= 0 || revision < after {
+            break;
+        }
+    }
+    Ok(revision)
+}
