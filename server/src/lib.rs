@@ -36,5 +36,5 @@ pub use member::StartError;
 pub use offline::backup::back_up;
 pub use offline::restore::{RestoreChanges, RestoreError, Restored, restore};
 pub use offline::{convert, defragment};
-pub use os::raise_file_limit;
+pub use os::{raise_file_limit, resident_bytes};
 pub use server::{RunError, Server, run};

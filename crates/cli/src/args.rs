@@ -11,6 +11,7 @@ use crate::agent::{AgentArgs, DevArgs};
 use crate::client::{ConnectOptions, TlsOptions, split_endpoints};
 use crate::commands::local::{CompletionArgs, VersionArgs};
 use crate::commands::{ClientCommand, Context};
+use crate::console::ConsoleArgs;
 use crate::etcd_tools;
 use crate::etcdctl_flags::EtcdctlFlags;
 use crate::failure::{EtcdExit, Failure, Result};
@@ -62,6 +63,7 @@ pub enum Command {
     Serve(ServeArgs),
     Agent(Box<AgentArgs>),
     Dev(DevArgs),
+    Console(ConsoleArgs),
     #[command(flatten)]
     Client(Box<ClientCommand>),
     Completion(CompletionArgs),

@@ -48,7 +48,7 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
-    fn for_library(&self) -> Tls {
+    pub fn for_library(&self) -> Tls {
         let tls = match &self.authorities {
             _ if self.skip_verify => Tls::skip_verify(),
             Some(file) => Tls::from_files(file),

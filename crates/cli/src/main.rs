@@ -21,6 +21,7 @@ mod child;
 mod client;
 mod command_line;
 mod commands;
+mod console;
 mod etcd_tools;
 mod etcdctl_flags;
 mod failure;
@@ -70,6 +71,7 @@ fn run_command(cli: Cli) -> Result<()> {
         )),
         Command::Dev(_) => Err(Failure::usage("dev must be the first word")),
         Command::Agent(args) => args.run(&cli.globals),
+        Command::Console(args) => args.run(&cli.globals),
         Command::Completion(args) => args.run::<Cli>(cli.globals.printer()?),
         Command::Version(args) => args.run(cli.globals.printer()?),
         Command::Client(command) => {

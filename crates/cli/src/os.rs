@@ -14,6 +14,11 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
+/// Makes this process the first that Linux kills when memory runs out.
+pub fn prefer_for_oom_killer() {
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+}
+
 /// Locks all current and future pages of this process in RAM as they are touched.
 #[cfg(target_os = "linux")]
 pub fn lock_memory() -> io::Result<()> {

@@ -5,6 +5,7 @@
 //! Neither accesses disk or network.
 
 mod client_limits;
+pub mod console;
 mod discovery;
 mod duration;
 mod gates;
@@ -192,6 +193,10 @@ pub struct Config {
     pub tracing: Tracing,
     /// `--enable-grpc-gateway`: serve the API as JSON over HTTP.
     pub enable_grpc_gateway: bool,
+    /// `--console`, if it is given. The binary reads it to create [`Config::console`].
+    pub console_mode: Option<console::ConsoleMode>,
+    /// The web console; `None` serves none.
+    pub console: Option<std::sync::Arc<dyn console::Console>>,
     /// `--cors`: foreign origins whose web pages may send requests; `*` for all.
     pub cors: Vec<String>,
     /// `--host-whitelist`: values of the `Host` header that are accepted without TLS; `*` for all. If it is empty, only
@@ -278,6 +283,8 @@ impl Default for Config {
             enable_pprof: false,
             tracing: Tracing::default(),
             enable_grpc_gateway: true,
+            console_mode: None,
+            console: None,
             cors: Vec::new(),
             host_whitelist: Vec::new(),
             memory_mlock: false,

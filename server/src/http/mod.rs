@@ -5,6 +5,7 @@
 //! through tonic.
 
 mod authority;
+mod console;
 mod fair;
 mod frames;
 mod hpack;

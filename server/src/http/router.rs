@@ -27,6 +27,7 @@ use prost::Message;
 use tonic::Status;
 use tower::Service as _;
 
+use super::console::{self, is_for_console};
 use super::frames::FIELD_BYTES;
 use super::listener::Serves;
 use super::request_body::{RequestBody, decode, receive_bytes};
@@ -193,6 +194,16 @@ impl hyper::service::Service<Request<Incoming>> for Router {
                 ));
                 let response = services.handle(method, request).await;
                 Ok(SentBody::wrap(response, RequestContext::take(), method.is_some()))
+            });
+        }
+        if let Some(handler) = &services.node.settings().config.console
+            && serves != Serves::Metrics
+            && is_for_console(&request)
+        {
+            let (handler, router) = (Arc::clone(handler), self.clone());
+            return boxed_call(call, move || async move {
+                let response = console::respond(&*handler, &router, unbox(request)).await;
+                Ok(SentBody::wrap(response, RequestContext::take(), false))
             });
         }
         let websocket = Arc::clone(&self.websocket);

@@ -35,6 +35,8 @@ pub mod txn;
 pub mod user;
 pub mod watch;
 
+pub use inspect::advise;
+
 /// Connection options and printer of a client command.
 pub struct Context {
     /// Endpoints, timeouts, encryption and credentials.

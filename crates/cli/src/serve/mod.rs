@@ -160,6 +160,7 @@ fn serve(mut config: Config, agent: Option<DevAgent>) -> Result<()> {
         }
     }
     discovery::resolve(&mut config)?;
+    config.console = crate::console::of_member(&config);
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let shown = (config.log_format == LogFormat::Console).then(|| config.clone());
     let data_dir = config.data_dir.clone();
@@ -221,8 +222,11 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
     };
     let (data_dir, program) = (std::path::absolute(&config.data_dir), program.display());
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
+    let has_console =
+        config.console.is_some() && url.starts_with("http") && config.listen_client_http_urls.is_empty();
+    let console = if has_console { format!("The console is at {url}/console/\n") } else { String::new() };
     format!(
-        "\nFolkmoot is ready for clients at {address}. Its data is in {data_dir}.\n\
+        "\nFolkmoot is ready for clients at {address}. Its data is in {data_dir}.\n{console}\
          Try it in another shell:\n\n    {program} {options}put hello world\n    {program} {options}get hello\n\n"
     )
 }

@@ -62,15 +62,16 @@ pub fn of(members: &[MemberReport], revision: i64, alarms: &[AlarmMember]) -> Ve
 /// Counts the voters, too, because members report a leader for some time after it has lost its majority.
 fn no_quorum(members: &[MemberReport]) -> Option<Advice> {
     let voters = || members.iter().filter(|member| !member.member.is_learner && !member.member.is_observer);
-    let (responding, count) = (voters().filter(|voter| voter.status().is_ok()).count(), voters().count());
-    let mut leaders = members.iter().filter_map(|member| member.status().ok()).map(|status| status.leader);
+    let (responding, count) =
+        (voters().filter(|voter| voter.is_unknown || voter.status().is_ok()).count(), voters().count());
+    let leaders = members.iter().filter_map(|member| member.status().ok()).map(|status| status.leader);
     let problem = if 2 * responding <= count {
         format!(
             "only {responding} of {count} voters respond, and without a majority the cluster has no leader and \
              accepts no writes: start the others; if they are lost for good, restart the member with the highest \
              Raft index with --force-new-cluster"
         )
-    } else if leaders.all(|leader| leader == 0) {
+    } else if leaders.max() == Some(0) {
         "the cluster has no leader and accepts no writes: check the connections between the members".into()
     } else {
         return None;
@@ -79,7 +80,7 @@ fn no_quorum(members: &[MemberReport]) -> Option<Advice> {
 }
 
 fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
-    let reason = member.status().err()?;
+    let reason = member.status().err().filter(|_| !member.is_unknown)?;
     let (label, id) = (member.label(), member.member.id);
     if !can_commit {
         return Some(advice(

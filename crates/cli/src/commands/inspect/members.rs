@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use folkmoot_client::{Client, ClientActivity, Get, Keys};
+use folkmoot_console::MemberState;
 use folkmoot_proto::etcdserverpb::{HashKvRequest, HashKvResponse, Member, StatusResponse};
 use futures_util::future::join_all;
 
@@ -26,19 +27,38 @@ pub struct MemberReport {
     pub hash: Option<Finding<HashKvResponse>>,
     /// Its busiest clients. Empty if the member runs etcd, or if the user lacks the role `root`.
     pub clients: Vec<ClientActivity>,
+    /// Whether it could not be queried from here, and so must not count as failed.
+    pub is_unknown: bool,
 }
 
 /// A member that responds.
 struct ReachableMember {
     endpoint: String,
     status: StatusResponse,
-    /// `None` only in tests.
+    /// `None` if the status comes from elsewhere.
     client: Option<Client>,
 }
 
 impl MemberReport {
     fn new(member: Member, reached: Finding<ReachableMember>) -> Self {
-        Self { member, reached, keys: Err("not requested".into()), hash: None, clients: Vec::new() }
+        Self {
+            member,
+            reached,
+            keys: Err("not requested".into()),
+            hash: None,
+            clients: Vec::new(),
+            is_unknown: false,
+        }
+    }
+
+    /// Converts a finding of the console.
+    pub fn of_state(member: Member, state: MemberState) -> Self {
+        let (is_unknown, endpoint) = (matches!(state, MemberState::Unknown(_)), member.client_urls.join(","));
+        let reached = match state {
+            MemberState::Up(status) => Ok(ReachableMember { endpoint, status, client: None }),
+            MemberState::Down(reason) | MemberState::Unknown(reason) => Err(reason),
+        };
+        Self { is_unknown, ..Self::new(member, reached) }
     }
 
     /// Returns the status of the member, or the reason why it does not respond.

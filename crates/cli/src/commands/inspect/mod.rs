@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmRequest, MemberListRequest};
+use folkmoot_console::MemberState;
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmRequest, Member, MemberListRequest};
 
 use super::Context;
 use crate::args::duration;
@@ -69,9 +70,8 @@ impl InspectArgs {
         // Use a serializable read, so that the command also works without a leader.
         let list = messages.member_list(MemberListRequest { linearizable: false }).await?.members;
         let mut members = members::reach(context, list).await?;
-        let revisions =
-            members.iter().filter_map(|member| member.status().ok()?.header).map(|header| header.revision);
-        let revision = revisions.min().ok_or_else(|| Failure::new("no member responds with its status"))?;
+        let revision =
+            common_revision(&members).ok_or_else(|| Failure::new("no member responds with its status"))?;
         let ((), alarms) = tokio::join!(
             members::compare(&mut members, revision, !self.no_hash),
             messages.alarm(AlarmRequest::default()),
@@ -87,6 +87,18 @@ impl InspectArgs {
         let limits = sample::Limits { keys: self.max_keys, time: self.max_time, largest: self.top };
         sample::read(store, &self.prefix, revision, limits).await
     }
+}
+
+/// Returns the problems and commands that follow from the status of the members alone, for the console.
+pub fn advise(members: &[(Member, MemberState)], alarms: &[AlarmMember]) -> Vec<(String, String)> {
+    let members =
+        Vec::from_iter(members.iter().cloned().map(|(member, state)| MemberReport::of_state(member, state)));
+    let all = advice::of(&members, common_revision(&members).unwrap_or(0), alarms);
+    all.into_iter().map(|advice| (advice.problem, advice.command)).collect()
+}
+
+fn common_revision(members: &[MemberReport]) -> Option<i64> {
+    members.iter().filter_map(|member| member.status().ok()?.header).map(|header| header.revision).min()
 }
 
 fn reason(failure: Failure) -> String {

@@ -7,6 +7,7 @@
 //! Ignoring a setting (with `warns`) is allowed only if doing so cannot affect data, identity, addresses or security.
 //! Every other setting must be either honoured or rejected.
 
+use folkmoot_server::config::console::ConsoleMode;
 use folkmoot_server::config::{Gate, LogRotation, Quota};
 
 use super::value::{
@@ -316,6 +317,18 @@ settings! {
             |config, text| only(&["basic", "extensive", ""], text).map(|()| config.extensive_metrics = text == "extensive");
         "enable-grpc-gateway" SWITCH "true" "Serve the API as JSON over HTTP" =>
             |config, text| switch_into(&mut config.enable_grpc_gateway, text);
+        "console" "on|read-only|off" "" "Serve the web console at /console/; on by default, unless the gateway is off"
+            differs "not in etcd" => |config, text| {
+                config.console_mode = match text {
+                    "" => None,
+                    // YAML reads `on` and `off` as booleans.
+                    "on" | "true" => Some(ConsoleMode::On),
+                    "read-only" => Some(ConsoleMode::ReadOnly),
+                    "off" | "false" => Some(ConsoleMode::Off),
+                    _ => return only(&["on", "read-only", "off"], text),
+                };
+                Ok(())
+            };
         "enable-pprof" SWITCH "false" "Serve profiles under /debug/pprof/"
             differs "only the profiles of processor time and of memory by part of the server" =>
             |config, text| switch_into(&mut config.enable_pprof, text);

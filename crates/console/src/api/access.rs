@@ -1,0 +1,180 @@
+//! The caller's login, and users and roles.
+
+use std::collections::BTreeMap;
+
+use folkmoot_client::{Access, Client, ErrorKind, Get, Keys, Permission};
+use folkmoot_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, AuthenticateRequest};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Nothing;
+use crate::caller::{Caller, Login};
+use crate::error::{Error, Result};
+use crate::key::{Key, Range};
+
+const ROOT: &str = "root";
+const CONCURRENT_READS: usize = 16;
+
+#[derive(Deserialize)]
+pub struct Credentials {
+    user: String,
+    password: String,
+}
+
+pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials) -> Result<Option<Login>> {
+    match caller.store()?.messages().authenticate(AuthenticateRequest { name: user.clone(), password }).await
+    {
+        Ok(response) => Ok(Some(Login { user, token: response.token })),
+        Err(error) if error.message().ends_with("authentication is not enabled") => Ok(None),
+        Err(error) => Err(Error { maybe_applied: false, ..error.into() }),
+    }
+}
+
+/// Fails with `AuthFailed` unless the store accepts the client's login, or needs none. Works without a quorum.
+pub async fn check_login(store: &Client) -> folkmoot_client::Result<()> {
+    // A transaction without keys needs a user, but no permission.
+    match store.txn().commit().await {
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the permissions of each role of a user.
+async fn permissions(
+    store: &Client,
+    user: &str,
+) -> folkmoot_client::Result<BTreeMap<String, Vec<Permission>>> {
+    let reads = stream::iter(store.auth().user_roles(user).await?).map(|role| of_role(store, role));
+    reads.buffered(CONCURRENT_READS).try_collect().await
+}
+
+async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(String, Vec<Permission>)> {
+    // The role `root` has all rights, and need not exist.
+    let (key, range_end) = Keys::all().bounds();
+    let permissions = match &*role {
+        ROOT => vec![Permission { access: Access::ReadWrite, key, range_end }],
+        _ => store.auth().role_permissions(&role).await?,
+    };
+    Ok((role, permissions))
+}
+
+/// Returns the caller and its rights, so that the pages offer only actions that can succeed.
+pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
+    let is_read_only = caller.shared.config.is_read_only;
+    let mut session = json!({ "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null });
+    let refusal = match caller.anonymous().store()?.get(Get::new("\0").count_only().serializable()).await {
+        Err(error) if error.kind() == ErrorKind::AuthFailed => error,
+        response => return Ok(response.map(|_| session)?),
+    };
+    let user = &caller.identity.login.as_ref().ok_or(refusal)?.user;
+    session["user"] = json!(user);
+    let roles = match permissions(&caller.store()?, user).await {
+        Ok(roles) if !roles.contains_key(ROOT) => roles,
+        Err(error) if error.kind() == ErrorKind::AuthFailed => return Err(error.into()),
+        // Without a quorum the roles are unknown, and the overview is needed most.
+        _ => return Ok(session),
+    };
+    session["is_root"] = json!(false);
+    for (name, other) in [("readable", Access::Write), ("writable", Access::Read)] {
+        let granted = roles.values().flatten().filter(|permission| permission.access != other);
+        session[name] = json!(Range::union(granted.map(Range::of_permission).collect()));
+    }
+    Ok(session)
+}
+
+fn describe(permission: &Permission) -> Value {
+    let Permission { access, key, range_end } = permission;
+    let kind = match (&key[..], &range_end[..]) {
+        (b"" | b"\0", b"\0") => "all",
+        (_, b"") => "key",
+        (_, end) if Keys::prefix(key).bounds().1 == end => "prefix",
+        (_, b"\0") => "from",
+        _ => "range",
+    };
+    json!({ "access": format!("{access:?}").to_lowercase(), "kind": kind, "key": Key::of(key), "end": Key::of(range_end) })
+}
+
+#[derive(Deserialize)]
+pub struct List {
+    /// Lists only this user and its roles, which needs no role `root`.
+    only: Option<String>,
+}
+
+pub async fn list(caller: &Caller, List { only }: List) -> Result<Value> {
+    let store = &caller.store()?;
+    let (roles, users) = match only {
+        Some(user) => (store.auth().user_roles(&user).await?, vec![user]),
+        None => (store.auth().roles().await?, store.auth().users().await?),
+    };
+    let users = stream::iter(users).map(|name| async move {
+        store.auth().user_roles(&name).await.map(|roles| json!({ "name": name, "roles": roles }))
+    });
+    let users: Vec<_> = users.buffered(CONCURRENT_READS).try_collect().await?;
+    let roles = stream::iter(roles).map(|role| of_role(store, role)).buffered(CONCURRENT_READS);
+    let roles = roles.map_ok(
+        |(name, all)| json!({ "name": name, "permissions": Value::from_iter(all.iter().map(describe)) }),
+    );
+    let roles: Vec<_> = roles.try_collect().await?;
+    Ok(json!({ "users": users, "roles": roles }))
+}
+
+#[derive(Deserialize)]
+pub struct Explain {
+    user: String,
+    key: Key,
+}
+
+/// Returns the permissions of a user that cover a key.
+pub async fn explain(caller: &Caller, Explain { user, key }: Explain) -> Result<Vec<Value>> {
+    let mut reasons = Vec::new();
+    for (role, all) in permissions(&caller.store()?, &user).await? {
+        let covering = all.iter().filter(|permission| Range::of_permission(permission).contains(&key));
+        reasons
+            .extend(covering.map(|permission| json!({ "role": role, "permission": describe(permission) })));
+    }
+    Ok(reasons)
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum Change {
+    AddUser { user: String, password: String },
+    SetPassword { user: String, password: String },
+    DeleteUser { user: String },
+    GrantRole { user: String, role: String },
+    RevokeRole { user: String, role: String },
+    AddRole { role: String },
+    DeleteRole { role: String },
+    Grant { role: String, access: String, key: Key, is_prefix: bool },
+    Revoke { role: String, key: Key, end: Key },
+}
+
+pub async fn change(caller: &Caller, change: Change) -> Result<()> {
+    let store = caller.store()?;
+    let auth = store.auth();
+    Ok(match change {
+        Change::AddUser { user, password } => auth.user_add(&user, Some(&password)).await,
+        Change::SetPassword { user, password } => auth.user_change_password(&user, &password).await,
+        Change::DeleteUser { user } => auth.user_delete(&user).await,
+        Change::GrantRole { user, role } => auth.user_grant_role(&user, &role).await,
+        Change::RevokeRole { user, role } => auth.user_revoke_role(&user, &role).await,
+        Change::AddRole { role } => auth.role_add(&role).await,
+        Change::DeleteRole { role } => auth.role_delete(&role).await,
+        Change::Grant { role, access, key, is_prefix } => {
+            let access = match &*access {
+                "read" => Access::Read,
+                "write" => Access::Write,
+                "readwrite" => Access::ReadWrite,
+                _ => return Err(Error::invalid("access must be read, write or readwrite")),
+            };
+            auth.role_grant(&role, if is_prefix { Keys::prefix(key.0) } else { Keys::one(key.0) }, access)
+                .await
+        }
+        Change::Revoke { role, key, end } => {
+            let request =
+                AuthRoleRevokePermissionRequest { role, key: key.0.into(), range_end: end.0.into() };
+            store.messages().role_revoke_permission(request).await.map(drop)
+        }
+    }?)
+}

@@ -1,0 +1,223 @@
+//! Members, their load, and changes of the cluster. Ids are hexadecimal texts, as on the command line.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use folkmoot_client::{Client, ErrorKind};
+use folkmoot_proto::etcdserverpb::{AlarmRequest, Member, MemberListRequest, StatusResponse};
+use futures_util::future::join_all;
+use futures_util::{Stream, StreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{Nothing, short};
+use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER};
+use crate::error::{Error, Result};
+use crate::{MemberState, metrics};
+
+const CONCURRENT_MEMBERS: usize = 5;
+const CLIENTS_MAX: usize = 200;
+/// Time after which a silent member is probed. The SDK would retry a refused connection until its timeout.
+const PROBE_AFTER: Duration = Duration::from_millis(100);
+
+/// A member that responds.
+#[derive(Clone)]
+struct Reached {
+    client: Client,
+    endpoint: String,
+    status: StatusResponse,
+}
+
+impl Reached {
+    fn id(&self) -> u64 {
+        self.status.header.map_or(0, |header| header.member_id)
+    }
+}
+
+async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
+    let client = caller.client(&[endpoint.to_owned()])?;
+    let (endpoint, messages) = (client.endpoints()?.pop().unwrap_or_default(), client.messages());
+    let probe = async {
+        tokio::time::sleep(PROBE_AFTER).await;
+        folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await
+    };
+    let status = tokio::select! {
+        status = messages.status(&endpoint) => status?,
+        Err(error) = probe, if endpoint != OWN_MEMBER => return Err(error.into()),
+        () = tokio::time::sleep(CONNECT_TIMEOUT) => return Err(Error::new(ErrorKind::Unavailable, "no response in time")),
+    };
+    Ok(Reached { client, endpoint, status })
+}
+
+/// Tries the configured endpoints first, because the advertised URLs may not be reachable from here.
+async fn reach_member(caller: &Caller, member: &Member, given: &[Result<Reached>]) -> Result<Reached> {
+    if let Some(reached) = given.iter().flatten().find(|reached| reached.id() == member.id) {
+        return Ok(reached.clone());
+    }
+    let mut last = Error::new(ErrorKind::Unavailable, "not started yet");
+    for url in &member.client_urls {
+        last = match reach(caller, url).await {
+            Ok(reached) if reached.id() == member.id => return Ok(reached),
+            Ok(_) => Error::invalid(format!("client URL leads to another member url={url}")),
+            Err(error) => error,
+        };
+    }
+    Err(last)
+}
+
+/// Requests the status of all members. Works without a leader.
+async fn members(caller: &Caller) -> Result<Vec<(Member, Result<Reached>)>> {
+    let store = caller.store()?;
+    let mut members = store.messages().member_list(MemberListRequest { linearizable: false }).await?.members;
+    members.sort_by_key(|member| (member.name.is_empty(), member.name.clone()));
+    let given = &join_all(store.endpoints()?.iter().map(|endpoint| reach(caller, endpoint))).await;
+    let members = stream::iter(members).map(|member| async move {
+        let reached = reach_member(caller, &member, given).await;
+        (member, reached)
+    });
+    Ok(members.buffered(CONCURRENT_MEMBERS).collect().await)
+}
+
+fn state_of(reached: Result<Reached>) -> MemberState {
+    match reached {
+        Ok(reached) => MemberState::Up(reached.status),
+        Err(Error { code, message, .. })
+            if code == ErrorKind::Unavailable.code() && !message.contains("certificate") =>
+        {
+            MemberState::Down(message)
+        }
+        Err(error) => MemberState::Unknown(error.message),
+    }
+}
+
+fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
+fn describe(member: &Member, state: &MemberState) -> Value {
+    let (state, reason, status) = match state {
+        MemberState::Up(status) => ("up", "", Some(status)),
+        MemberState::Down(reason) => ("down", &**reason, None),
+        MemberState::Unknown(reason) => ("unknown", &**reason, None),
+    };
+    let status = status.map(|status| {
+        json!({
+            "version": status.version, "leader": hex(status.leader), "term": status.raft_term,
+            "index": status.raft_index, "applied_index": status.raft_applied_index,
+            "revision": status.header.map_or(0, |header| header.revision),
+            "size_bytes": status.db_size, "quota_bytes": status.db_size_quota,
+        })
+    });
+    let role = match member {
+        Member { is_observer: true, .. } => "observer",
+        Member { is_learner: true, .. } => "learner",
+        _ => "voter",
+    };
+    json!({
+        "id": hex(member.id), "name": short(member.name.as_bytes()), "zone": member.zone, "role": role,
+        "client_urls": member.client_urls, "peer_urls": member.peer_urls,
+        "state": state, "reason": reason, "status": status,
+    })
+}
+
+pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
+    let members = members(caller).await?;
+    // etcd appends each request for the alarms to its log.
+    let has_alarm = |reached: &&Reached| reached.status.errors.iter().any(|error| error.contains("alarm"));
+    let mut alarms = Vec::new();
+    if members.iter().flat_map(|(_, reached)| reached).any(|reached| has_alarm(&reached))
+        && let Ok(Ok(response)) =
+            timeout(CONNECT_TIMEOUT, caller.store()?.messages().alarm(AlarmRequest::default())).await
+    {
+        alarms = response.alarms;
+    }
+    let members = Vec::from_iter(members.into_iter().map(|(member, reached)| (member, state_of(reached))));
+    let advice = (caller.shared.config.advise)(&members, &alarms).into_iter();
+    let alarms = alarms
+        .iter()
+        .map(|alarm| json!({ "member": hex(alarm.member_id), "kind": alarm.alarm().as_str_name() }));
+    Ok(json!({
+        "members": Value::from_iter(members.iter().map(|(member, state)| describe(member, state))),
+        "alarms": Value::from_iter(alarms),
+        "advice": Value::from_iter(advice.map(|(problem, command)| json!({ "problem": problem, "command": command }))),
+    }))
+}
+
+#[derive(Deserialize)]
+pub struct Activity {
+    /// Needs the role `root`.
+    with_clients: bool,
+}
+
+/// Returns the counters of each member that responds, and of its clients.
+pub async fn activity(caller: &Caller, Activity { with_clients }: Activity) -> Result<Vec<Value>> {
+    let mut all = Vec::new();
+    for (member, reached) in members(caller).await? {
+        let Ok(Reached { client, endpoint, .. }) = reached else { continue };
+        let counters = metrics::read(caller, &endpoint).await;
+        let top = if with_clients { client.top(&endpoint, Duration::ZERO).await.ok() } else { None };
+        let clients = top.as_ref().map(|top| &top.clients[..top.clients.len().min(CLIENTS_MAX)]);
+        all.push(json!({ "member": hex(member.id), "counters": counters, "clients": clients }));
+    }
+    Ok(all)
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum Change {
+    /// Adds a learner, so that a mistyped URL cannot cost the quorum.
+    Add {
+        peer_url: String,
+    },
+    Promote {
+        id: String,
+    },
+    Remove {
+        id: String,
+    },
+    MoveLeader {
+        id: String,
+    },
+    Disarm,
+}
+
+pub async fn change(caller: &Caller, change: Change) -> Result<()> {
+    let store = caller.store()?;
+    let parse = |id: String| {
+        u64::from_str_radix(&id, 16).map_err(|_| Error::invalid("member id must be hexadecimal"))
+    };
+    match change {
+        Change::Add { peer_url } => drop(store.member_add(vec![peer_url], true).await?),
+        Change::Promote { id } => drop(store.member_promote(parse(id)?).await?),
+        Change::Remove { id } => drop(store.member_remove(parse(id)?).await?),
+        Change::MoveLeader { id } => {
+            let members = members(caller).await?;
+            let leader = members
+                .iter()
+                .flat_map(|(_, reached)| reached)
+                .find(|reached| reached.status.leader == reached.id());
+            let text = "console cannot reach the leader, open the leader's own console";
+            let leader = leader.ok_or_else(|| Error::new(ErrorKind::FailedPrecondition, text))?;
+            leader.client.move_leader(&leader.endpoint, parse(id)?).await?;
+        }
+        Change::Disarm => {
+            for alarm in store.alarms().await? {
+                store.alarm_disarm(alarm).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the pieces of a backup from the voter that has applied most.
+pub async fn snapshot(
+    caller: &Caller,
+) -> Result<impl Stream<Item = folkmoot_client::Result<Bytes>> + Send + Unpin + use<>> {
+    let members = members(caller).await?;
+    let voters = members.iter().flat_map(|(_, reached)| reached).filter(|reached| !reached.status.is_learner);
+    let newest =
+        voters.max_by_key(|reached| (reached.status.raft_applied_index, reached.endpoint == OWN_MEMBER));
+    let newest = newest.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no voter responds"))?;
+    Ok(newest.client.snapshot(&newest.endpoint).await?)
+}

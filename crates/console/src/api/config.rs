@@ -1,0 +1,186 @@
+//! Configurations with their releases and readers. All calls but `list` run in a worker.
+
+use std::collections::BTreeMap;
+
+use folkmoot_client::ErrorKind;
+use folkmoot_client::recipes::config::{ItemChange, Publish, Release, ReleaseKind, Secrets};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::caller::Caller;
+use crate::error::{Error, Result};
+use crate::scan::{Readable, Scan};
+use crate::secret::is_secret;
+
+const PREFIX: &str = "config/";
+const NAMESPACES_MAX: usize = 2000;
+
+#[derive(Deserialize)]
+pub struct List {
+    #[serde(default)]
+    readable: Readable,
+}
+
+pub async fn list(caller: &Caller, List { readable }: List) -> Result<Value> {
+    let (store, mut names) = (caller.store()?, Vec::new());
+    let scan = Scan::new(&store, readable.within(PREFIX.as_bytes()), false);
+    let (children, next) = scan.children(PREFIX.len(), NAMESPACES_MAX).await?;
+    for child in &children {
+        let name = str::from_utf8(&child.0[PREFIX.len()..]).ok().and_then(|name| name.strip_suffix('/'));
+        if let Some(name) = name {
+            match store.config(name).exists().await {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                exists => names.extend(exists?.then_some(name)),
+            }
+        }
+    }
+    Ok(json!({ "names": names, "is_partial": next.is_some() }))
+}
+
+#[derive(Deserialize)]
+pub struct Namespace {
+    namespace: String,
+    reveal: bool,
+}
+
+pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Value> {
+    let config = caller.store()?.config(namespace);
+    let (items, revision) = config.items().await?;
+    let mut items = BTreeMap::from_iter(items.into_iter().map(|(path, value)| (path, (value, false))));
+    let releases = config.history().await?;
+    let last =
+        releases.iter().find(|release| !matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside));
+    let rollout = last.filter(|release| release.kind == ReleaseKind::Rollout);
+    // A further change joins the rollout, so its edit must begin with the staged text.
+    if let Some(rollout) = rollout {
+        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), true).await? {
+            match after {
+                Some(text) => items.insert(path, (text.into(), true)),
+                None => items.remove(&path),
+            };
+        }
+    }
+    let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
+    let items = Value::from_iter(items.iter().map(|(path, (value, is_staged))| {
+        let hidden = secrets.hide_item(path, value).or_else(|| guess(path, value).filter(|_| !reveal));
+        json!({
+            "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
+            "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
+        })
+    }));
+    let (schema, readers) = (config.schema().await?, config.readers().await?);
+    Ok(json!({
+        "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
+        "readers": readers,
+    }))
+}
+
+/// Hides an item that looks like a secret, although no schema marks it.
+fn guess(path: &str, value: &[u8]) -> Option<String> {
+    is_secret(path.as_bytes(), value).then(|| "***".into())
+}
+
+#[derive(Deserialize)]
+pub struct Diff {
+    namespace: String,
+    before: Option<i64>,
+    after: i64,
+    reveal: bool,
+}
+
+pub async fn diff(
+    caller: &Caller,
+    Diff { namespace, before, after, reveal }: Diff,
+) -> Result<Vec<ItemChange>> {
+    let mut changes = caller.store()?.config(namespace).diff(before, Some(after), reveal).await?;
+    for ItemChange { path, before, after } in changes.iter_mut().filter(|_| !reveal) {
+        for text in before.iter_mut().chain(after).filter(|text| !text.contains("\"***\"")) {
+            *text = guess(path, text.as_bytes()).unwrap_or_else(|| std::mem::take(text));
+        }
+    }
+    Ok(changes)
+}
+
+#[derive(Deserialize)]
+pub struct Draft {
+    namespace: String,
+    /// New texts by path; `None` removes an item.
+    items: BTreeMap<String, Option<String>>,
+    /// A new schema; an empty text removes it.
+    schema: Option<String>,
+    /// Revision at which the edit began.
+    based_on: i64,
+    message: String,
+    labels: BTreeMap<String, String>,
+    percent: Option<u8>,
+}
+
+async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
+    let config = caller.store()?.config(draft.namespace);
+    let mut publish = config.publish().based_on(draft.based_on).message(draft.message);
+    for (path, text) in draft.items {
+        publish = match text {
+            Some(text) => publish.set(path, text),
+            None => publish.remove(path),
+        };
+    }
+    if let Some(schema) = &draft.schema {
+        // `based_on` covers only the items.
+        if config
+            .history()
+            .await?
+            .iter()
+            .any(|release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on)
+        {
+            return Err(superseded());
+        }
+        publish = publish.schema(Some(&**schema).filter(|schema| !schema.trim().is_empty()));
+    }
+    let publish = draft.percent.into_iter().fold(publish, Publish::percent);
+    Ok(draft.labels.into_iter().fold(publish, |publish, (name, value)| publish.label(name, value)))
+}
+
+fn superseded() -> Error {
+    Error::new(ErrorKind::Conflict, "another release has followed, review it first")
+}
+
+/// Makes all checks of a publication, and writes nothing.
+pub async fn preview(caller: &Caller, draft: Draft) -> Result<()> {
+    Ok(publication(caller, draft).await?.preview(false).await.map(drop)?)
+}
+
+pub async fn publish(caller: &Caller, draft: Draft) -> Result<Option<Release>> {
+    Ok(publication(caller, draft).await?.release().await?)
+}
+
+#[derive(Deserialize)]
+pub struct Conclude {
+    namespace: String,
+    /// The newest release that the user has seen.
+    newest: i64,
+    message: String,
+    action: Action,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Promote,
+    Abort,
+    Rollback(i64),
+}
+
+pub async fn conclude(
+    caller: &Caller,
+    Conclude { namespace, newest, message, action }: Conclude,
+) -> Result<Release> {
+    let config = caller.store()?.config(namespace);
+    if config.history().await?.first().is_some_and(|release| release.number != newest) {
+        return Err(superseded());
+    }
+    Ok(match action {
+        Action::Promote => config.promote(&message).await,
+        Action::Abort => config.abort(&message).await,
+        Action::Rollback(to) => config.rollback(Some(to), &message).await,
+    }?)
+}

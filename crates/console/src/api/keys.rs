@@ -1,0 +1,218 @@
+//! The tree of keys, the search, and the history of a key. Values are in Base64.
+
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use folkmoot_client::{
+    Client, Compare, Delete, ErrorKind, Get, Is, KeyValue, KeyVersion, Op, Put, embedding,
+};
+use memchr::memmem::Finder;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::caller::Caller;
+use crate::error::{Error, Result};
+use crate::key::{Key, Range};
+use crate::scan::{Readable, Scan};
+use crate::secret::is_secret;
+
+const WAIT: Duration = Duration::from_secs(10);
+const CHILDREN_MAX: usize = 200;
+const MATCHES_MAX: usize = 50;
+/// A search returns after this time, and the browser continues it. Other calls get their turn in between.
+const SEARCH_STEP: Duration = Duration::from_millis(100);
+/// Bytes of a value on each side of a match.
+const CONTEXT_BYTES: usize = 40;
+const TEXT_BYTES_MAX: usize = 1024;
+const VERSIONS_MAX: usize = 20;
+/// A response ends with the match or the version that exceeds this size.
+const RESPONSE_BYTES: usize = 2 << 20;
+
+#[derive(Deserialize)]
+pub struct Changed {
+    prefix: Key,
+    after: i64,
+    #[serde(default)]
+    readable: Readable,
+}
+
+/// Waits a while for a change below a prefix. Returns the `after` of the next call.
+pub async fn changed(caller: &Caller, Changed { prefix, after, readable }: Changed) -> Result<i64> {
+    let ranges = Vec::from_iter(readable.within(&prefix.0).iter().map(Range::keys));
+    if ranges.is_empty() {
+        return Err(Error::new(ErrorKind::PermissionDenied, "user may read no key with this prefix"));
+    }
+    Ok(embedding::changed(&caller.store()?, &ranges, after, WAIT).await?)
+}
+
+#[derive(Deserialize)]
+pub struct Selection {
+    prefix: Key,
+    /// The `next` of the previous response.
+    from: Option<Key>,
+    /// The text to search for.
+    #[serde(default)]
+    text: String,
+    #[serde(default)]
+    readable: Readable,
+}
+
+impl Selection {
+    fn scan<'a>(&self, store: &'a Client, has_values: bool) -> Scan<'a> {
+        let mut scan = Scan::new(store, self.readable.within(&self.prefix.0), has_values);
+        scan.seek(self.from.clone().unwrap_or_default());
+        scan
+    }
+}
+
+pub async fn list(caller: &Caller, selection: Selection) -> Result<Value> {
+    let store = caller.store()?;
+    let (children, next) =
+        selection.scan(&store, false).children(selection.prefix.0.len(), CHILDREN_MAX).await?;
+    Ok(json!({ "children": children, "next": next }))
+}
+
+/// Takes one step of a search in keys and values. ASCII letters match in either case.
+pub async fn search(caller: &Caller, selection: Selection) -> Result<Value> {
+    if selection.text.len() > TEXT_BYTES_MAX {
+        return Err(Error::invalid(format!("search text exceeds {TEXT_BYTES_MAX} bytes")));
+    }
+    let (store, text) = (caller.store()?, Key::from(selection.text.clone()).0.to_ascii_lowercase());
+    let (finder, mut lower) = (Finder::new(&text), Vec::new());
+    let mut find = |bytes: &[u8]| {
+        bytes.clone_into(&mut lower);
+        lower.make_ascii_lowercase();
+        finder.find(&lower)
+    };
+    let (mut scan, start) = (selection.scan(&store, true), Instant::now());
+    let (mut matches, mut bytes) = (Vec::new(), 0);
+    let next = 'scan: loop {
+        let Some(page) = scan.next().await? else { break None };
+        for (index, KeyValue { key, value, .. }) in page.iter().enumerate() {
+            let Some(at) = find(value).or_else(|| find(key).map(|_| 0)) else { continue };
+            if matches.len() == MATCHES_MAX || bytes > RESPONSE_BYTES {
+                scan.keys -= page.len() - index;
+                break 'scan Some(Key::of(key));
+            }
+            let around =
+                &value[at.saturating_sub(CONTEXT_BYTES)..value.len().min(at + text.len() + CONTEXT_BYTES)];
+            let excerpt = (!is_secret(key, value)).then(|| String::from_utf8_lossy(around));
+            matches.push(json!({ "key": Key::of(key), "excerpt": excerpt }));
+            bytes += key.len();
+        }
+        if !page.is_empty() && start.elapsed() >= SEARCH_STEP {
+            break scan.position().cloned();
+        }
+    };
+    Ok(json!({ "matches": matches, "next": next, "keys": scan.keys, "bytes": scan.bytes }))
+}
+
+#[derive(Deserialize)]
+pub struct History {
+    key: Key,
+    /// Newest revision to return; 0 for the current one.
+    until: i64,
+    reveal: bool,
+}
+
+/// Returns the last change of a key up to a revision. On etcd it has no time and no author, and is never a deletion.
+async fn version_at(store: &Client, key: &[u8], revision: i64) -> Result<Option<KeyVersion>> {
+    let found = match store.history_at(key, revision, 1).await {
+        Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
+            store.get(Get::new(key).at_revision(revision)).await.map(|mut response| {
+                let KeyValue { mod_revision: revision, value, lease, .. } = response.kvs.pop()?;
+                let (user, address) = Default::default();
+                Some(KeyVersion { revision, value: Some(value), lease, time_ms: None, user, address })
+            })
+        }
+        versions => versions.map(|mut versions| versions.pop()),
+    };
+    match found {
+        Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(None),
+        found => Ok(found?),
+    }
+}
+
+/// Returns versions of a key, newest first, and whether the list ends at a limit, a compaction or the first version.
+pub async fn history(caller: &Caller, History { key, mut until, reveal }: History) -> Result<Value> {
+    let (store, mut versions, mut bytes) = (caller.store()?, Vec::new(), 0);
+    let end = loop {
+        let Some(version) = version_at(&store, &key.0, until).await? else {
+            let before = store.get(Get::new(&key.0[..]).count_only().at_revision(until.max(1))).await;
+            let is_compacted = before.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. }));
+            break if is_compacted { "compaction" } else { "start" };
+        };
+        if versions.len() == VERSIONS_MAX || bytes > RESPONSE_BYTES {
+            break "limit";
+        }
+        (until, bytes) =
+            (version.revision - 1, bytes + version.value.as_ref().map_or(0, |value| value.len()));
+        versions.push(version);
+    };
+    let is_hidden =
+        !reveal && versions.iter().flat_map(|version| &version.value).any(|value| is_secret(&key.0, value));
+    let versions = versions.iter().map(|version| {
+        json!({
+            "revision": version.revision, "time_ms": version.time_ms, "author": version.author(),
+            "lease": (version.lease != 0).then(|| format!("{:x}", version.lease)),
+            "size_bytes": version.value.as_ref().map(|value| value.len()),
+            "value": version.value.as_ref().filter(|_| !is_hidden).map(|value| BASE64_STANDARD.encode(value)),
+        })
+    });
+    Ok(json!({ "versions": Value::from_iter(versions), "end": end, "is_hidden": is_hidden }))
+}
+
+#[derive(Deserialize)]
+pub struct Write {
+    key: Key,
+    /// Revision of the value that the user has seen; 0 if the key did not exist.
+    based_on: i64,
+    change: Change,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Change {
+    Put(String),
+    /// Returns to the value and the lease of this revision.
+    Restore(i64),
+    Delete,
+}
+
+/// Changes a key, unless another client has changed it since the user saw it.
+pub async fn write(caller: &Caller, Write { key: Key(key), based_on, change }: Write) -> Result<()> {
+    let (store, key) = (caller.store()?, &key[..]);
+    let op: Op = match change {
+        Change::Put(value) => {
+            let put = Put::new(
+                key,
+                BASE64_STANDARD.decode(value).map_err(|_| Error::invalid("value is not Base64"))?,
+            );
+            if based_on == 0 { put } else { put.keep_lease() }.into()
+        }
+        Change::Restore(to) => match version_at(&store, key, to).await? {
+            Some(KeyVersion { revision, value: Some(value), lease, .. }) if revision == to => {
+                Put::new(key, value).lease(lease).into()
+            }
+            _ => {
+                return Err(Error::new(
+                    ErrorKind::NotFound,
+                    format!("version has been compacted revision={to}"),
+                ));
+            }
+        },
+        Change::Delete => Delete::new(key).into(),
+    };
+    match store.txn().when(Compare::mod_revision(key, Is::Equal, based_on)).and_then(op).commit().await {
+        Ok(response) if response.succeeded => Ok(()),
+        Ok(_) => {
+            Err(Error::new(ErrorKind::Conflict, "another client has changed the key, and nothing was saved"))
+        }
+        Err(error) if error.kind() == ErrorKind::LeaseNotFound => Err(Error::new(
+            error.kind(),
+            "the lease of this version has ended, save its value to keep it without one",
+        )),
+        Err(error) => Err(error.into()),
+    }
+}

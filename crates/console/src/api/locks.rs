@@ -1,0 +1,63 @@
+//! Locks and elections.
+
+use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
+use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::short;
+use crate::caller::Caller;
+use crate::error::{Error, Result};
+use crate::key::{Key, Range};
+use crate::scan::Readable;
+
+const LOCKS_MAX: usize = 500;
+const WAITERS_MAX: usize = 20;
+const CONCURRENT_READS: usize = 16;
+
+#[derive(Deserialize)]
+pub struct List {
+    prefix: String,
+    #[serde(default)]
+    readable: Readable,
+}
+
+pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Value> {
+    let store = caller.store()?;
+    let ranges = readable.within(prefix.as_bytes()).iter().map(Range::keys).collect();
+    let mut locks = store.locks_in(ranges, LOCKS_MAX + 1).await?;
+    let is_partial = locks.len() > LOCKS_MAX;
+    locks.truncate(LOCKS_MAX);
+    let locks: Vec<_> =
+        stream::iter(locks).map(|lock| describe(&store, lock)).buffered(CONCURRENT_READS).collect().await;
+    Ok(json!({ "locks": locks, "is_partial": is_partial }))
+}
+
+fn owner(contender: &Contender) -> String {
+    if contender.owner.is_empty() { format!("lease {:x}", contender.lease) } else { short(&contender.owner) }
+}
+
+async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters }: LockStatus) -> Value {
+    let lease = store.lease_ttl(holder.lease, false).await.ok().flatten();
+    json!({
+        "name": short(name.as_bytes()), "key": Key::of(&holder.key), "holder": owner(&holder),
+        "token": holder.revision, "since_ms": since_ms,
+        "lease": lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() })),
+        "waiter_count": waiters.len(), "waiters": Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner)),
+    })
+}
+
+#[derive(Deserialize)]
+pub struct Release {
+    key: Key,
+    token: i64,
+}
+
+/// Breaks a lock, if it still has the holder that the user has seen. The holder keeps its session and its other locks.
+pub async fn release(caller: &Caller, Release { key: Key(key), token }: Release) -> Result<()> {
+    let is_held = Compare::create_revision(&key[..], Is::Equal, token);
+    match caller.store()?.txn().when(is_held).delete(&key[..]).commit().await?.succeeded {
+        true => Ok(()),
+        false => Err(Error::new(ErrorKind::Conflict, "this holder has already released the lock")),
+    }
+}

@@ -1,0 +1,51 @@
+//! The embedded files of the web application.
+
+use std::io::Read as _;
+
+use bytes::Bytes;
+use folkmoot_client::ErrorKind;
+use http::{HeaderValue, Response, header};
+
+use crate::Body;
+use crate::error::{Error, Result};
+use crate::web::content;
+
+/// Names, and contents in gzip.
+const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+const HTML: &str = "text/html; charset=utf-8";
+const NOT_BUILT: &str = "<!doctype html><html lang=\"en\"><title>Folkmoot</title><h1>The console is not built</h1>\
+    <p>This binary was compiled without the pages of the console. <code>make build</code> includes them.</html>";
+
+/// Returns the file `name`, or the page for an empty name.
+pub fn respond(name: &str, accepts_gzip: bool) -> Result<Response<Body>> {
+    if FILES.is_empty() {
+        return Ok(content(HTML, NOT_BUILT));
+    }
+    let name = if name.is_empty() { "index.html" } else { name };
+    let file = FILES.iter().find(|file| file.0 == name);
+    let (_, packed) = file.ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file, reload the page"))?;
+    let kind = match name.rsplit('.').next() {
+        Some("html") => HTML,
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    };
+    let mut response = content(kind, if accepts_gzip { Bytes::from_static(packed) } else { unpack(packed)? });
+    let headers = response.headers_mut();
+    headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
+    if accepts_gzip {
+        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    // These names end with a hash of their content.
+    if name.contains('-') {
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
+    }
+    Ok(response)
+}
+
+fn unpack(packed: &[u8]) -> std::io::Result<Bytes> {
+    let mut plain = Vec::new();
+    flate2::read::GzDecoder::new(packed).read_to_end(&mut plain)?;
+    Ok(plain.into())
+}

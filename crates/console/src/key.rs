@@ -1,0 +1,167 @@
+//! Keys as text, and ranges of keys.
+
+use std::fmt::{self, Write as _};
+
+use folkmoot_client::{Keys, Permission};
+use serde::{Deserialize, Serialize};
+
+/// Any bytes as a text that people can read and type: `\xNN` for a byte that is not visible text, and `\\`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct Key(pub Vec<u8>);
+
+impl Key {
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(bytes.into())
+    }
+
+    /// Returns the first key after `key`.
+    pub fn after(key: &[u8]) -> Self {
+        Self([key, b"\0"].concat())
+    }
+}
+
+/// These characters would let two keys look the same, or reverse the text around them.
+fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let escape = |f: &mut fmt::Formatter<'_>, bytes: &[u8]| {
+            bytes.iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))
+        };
+        for chunk in self.0.utf8_chunks() {
+            for c in chunk.valid().chars() {
+                match c {
+                    '\\' => f.write_str("\\\\")?,
+                    _ if is_invisible(c) => escape(f, c.encode_utf8(&mut [0; 4]).as_bytes())?,
+                    _ => f.write_char(c)?,
+                }
+            }
+            escape(f, chunk.invalid())?;
+        }
+        Ok(())
+    }
+}
+
+impl From<Key> for String {
+    fn from(key: Key) -> Self {
+        key.to_string()
+    }
+}
+
+/// A backslash that begins no escape stands for itself.
+impl From<String> for Key {
+    fn from(text: String) -> Self {
+        let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
+        let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+        loop {
+            let (byte, length) = match rest {
+                [] => return Self(bytes),
+                [b'\\', b'\\', ..] => (b'\\', 2),
+                [b'\\', b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                    (digit(high) << 4 | digit(low), 4)
+                }
+                [byte, ..] => (*byte, 1),
+            };
+            bytes.push(byte);
+            rest = &rest[length..];
+        }
+    }
+}
+
+/// The keys from `start` to before `end`; `None` for no upper bound.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    pub start: Key,
+    pub end: Option<Key>,
+}
+
+impl Range {
+    pub fn prefix(prefix: &[u8]) -> Self {
+        let (start, end) = Keys::prefix(prefix).bounds();
+        Self::of_wire(&start, &end)
+    }
+
+    pub fn of_wire(key: &[u8], range_end: &[u8]) -> Self {
+        let end = match range_end {
+            b"" => Some(Key::after(key)),
+            b"\0" => None,
+            end => Some(Key::of(end)),
+        };
+        Self { start: Key::of(key), end }
+    }
+
+    pub fn of_permission(permission: &Permission) -> Self {
+        Self::of_wire(&permission.key, &permission.range_end)
+    }
+
+    pub fn contains(&self, key: &Key) -> bool {
+        self.start <= *key && self.end.as_ref().is_none_or(|end| key < end)
+    }
+
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        let both = Self {
+            start: (&self.start).max(&other.start).clone(),
+            end: self.end.iter().chain(&other.end).min().cloned(),
+        };
+        both.contains(&both.start).then_some(both)
+    }
+
+    /// Returns sorted ranges that neither overlap nor touch.
+    pub fn union(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort_by(|one, other| one.start.cmp(&other.start));
+        ranges.dedup_by(|next, last| {
+            let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
+            if touches {
+                last.end = last.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
+            }
+            touches
+        });
+        ranges
+    }
+
+    pub fn keys(&self) -> Keys {
+        match &self.end {
+            Some(end) if *end == Key::after(&self.start.0) => Keys::one(&self.start.0),
+            Some(end) => Keys::range::<&[u8]>(&self.start.0[..]..&end.0[..]),
+            None => Keys::range::<&[u8]>(&self.start.0[..]..),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Key> {
+        vec(select(&b"\0ab\xff"[..]), 1..3).prop_map(Key)
+    }
+
+    fn range() -> impl Strategy<Value = Range> {
+        (key(), proptest::option::of(key())).prop_map(|(start, end)| Range { start, end })
+    }
+
+    proptest! {
+        #[test]
+        fn every_key_returns_unchanged_from_its_visible_text(bytes in vec(select(&b"\\\\xx0a\n\0\xe2\x80\xae\xc3\xff"[..]), 0..12)) {
+            let text = Key::of(&bytes).to_string();
+            prop_assert!(!text.contains(is_invisible));
+            prop_assert_eq!(Key::from(text).0, bytes);
+        }
+
+        #[test]
+        fn union_and_intersection_contain_the_right_keys_once(ranges in vec(range(), 2..6), key in key()) {
+            let both = ranges[0].intersection(&ranges[1]).is_some_and(|both| both.contains(&key));
+            prop_assert_eq!(both, ranges[0].contains(&key) && ranges[1].contains(&key));
+            let count = |ranges: &[Range]| ranges.iter().filter(|range| range.contains(&key)).count();
+            prop_assert_eq!(count(&ranges).min(1), count(&Range::union(ranges)));
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The rules of HTTP: routes, the check of the origin, the cookie, and the security headers.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use folkmoot_client::ErrorKind;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+
+use crate::caller::{Caller, Identity, Login};
+use crate::error::{Error, Result};
+use crate::{Body, Connect, Shared, api, files};
+
+pub const JSON: &str = "application/json";
+
+const POLICY: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("cross-origin-resource-policy", "same-origin"),
+    // With `no-referrer`, browsers would also withhold the origin of a form.
+    ("referrer-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+pub async fn route(
+    shared: Arc<Shared>,
+    request: Request<Bytes>,
+    address: Option<IpAddr>,
+    connect: Option<Connect>,
+) -> Result<Response<Body>> {
+    let path = match request.uri().path() {
+        // The address is relative, so that it works behind a proxy that adds a prefix.
+        "/" | "/console" => return Ok(redirect("console/")),
+        path => path.strip_prefix("/console/").unwrap_or(path),
+    };
+    let Some(name) = path.strip_prefix("api/") else {
+        return files::respond(
+            path,
+            text(&request, "accept-encoding").is_some_and(|list| list.contains("gzip")),
+        );
+    };
+    if !is_from_own_page(&request) {
+        return Err(Error::new(
+            ErrorKind::PermissionDenied,
+            "only the pages of this console may call its API",
+        ));
+    }
+    let caller = Caller::new(shared, Identity { login: login_of(&request), address }, connect);
+    match name {
+        "login" => with_login(&request, api::log_in(&caller, request.body()).await?),
+        "logout" => with_login(&request, None),
+        "backup" => api::backup(&caller).await,
+        _ => Ok(content(JSON, api::call(&caller, name, request.body()).await?)),
+    }
+}
+
+fn text<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or(""))
+}
+
+/// Returns the host and the port that the browser addressed.
+pub fn authority<B>(request: &Request<B>) -> &str {
+    request
+        .uri()
+        .authority()
+        .map(|authority| authority.as_str())
+        .or_else(|| text(request, "host"))
+        .unwrap_or("")
+}
+
+/// A browser adds `Origin` to each POST, and `Sec-Fetch-Site` except on plain HTTP. A page can forge neither.
+fn is_from_own_page<B>(request: &Request<B>) -> bool {
+    let origin = text(request, "origin").and_then(|origin| origin.split_once("://"));
+    request.method() == Method::POST
+        && match text(request, "sec-fetch-site") {
+            Some(site) => site == "same-origin",
+            None => origin.is_some_and(|(_, page)| page.eq_ignore_ascii_case(authority(request))),
+        }
+}
+
+/// Browsers share cookies among the ports of a host, which may belong to different clusters.
+fn cookie_name<B>(request: &Request<B>) -> String {
+    let port = authority(request).rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    format!("folkmoot-{}", port.unwrap_or(0))
+}
+
+fn login_of<B>(request: &Request<B>) -> Option<Login> {
+    let start = cookie_name(request) + "=";
+    let mut cookies = request
+        .headers()
+        .get_all(header::COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
+    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()
+}
+
+/// Sets the cookie, or removes it. Without a `Path`, the browser sends it only to the folder of the API.
+fn with_login<B>(request: &Request<B>, login: Option<Login>) -> Result<Response<Body>> {
+    let value = match login {
+        Some(login) => BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&login)?),
+        None => "; Max-Age=0".into(),
+    };
+    let secure = if text(request, "origin").is_some_and(|origin| origin.starts_with("https:")) {
+        "; Secure"
+    } else {
+        ""
+    };
+    let cookie = format!("{}={value}; HttpOnly; SameSite=Strict{secure}", cookie_name(request));
+    let mut response = content(JSON, "null");
+    response.headers_mut().insert(header::SET_COOKIE, cookie.try_into().expect("is ASCII"));
+    Ok(response)
+}
+
+pub fn content(kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
+    let bytes = bytes.into();
+    let length = bytes.len();
+    let mut response = Response::new(Body::new(Full::new(bytes)));
+    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+fn redirect(to: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::FOUND;
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(to));
+    response
+}
+
+pub fn failure(error: Error) -> Response<Body> {
+    let mut response = content(JSON, serde_json::json!(error).to_string());
+    *response.status_mut() = match &*error.code {
+        "AUTH_FAILED" => StatusCode::UNAUTHORIZED,
+        "PERMISSION_DENIED" => StatusCode::FORBIDDEN,
+        "NOT_FOUND" => StatusCode::NOT_FOUND,
+        "CONFLICT" => StatusCode::CONFLICT,
+        "UNAVAILABLE" | "DEADLINE_EXCEEDED" | "AMBIGUOUS" => StatusCode::SERVICE_UNAVAILABLE,
+        "INTERNAL" => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => StatusCode::BAD_REQUEST,
+    };
+    response
+}
+
+pub fn with_policy(mut response: Response<Body>) -> Response<Body> {
+    for (name, value) in POLICY {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_post_from_the_same_origin_reaches_the_api() {
+        for (method, origin, site, is_accepted) in [
+            ("POST", "http://store:2379", "", true),
+            ("POST", "https://proxy", "same-origin", true),
+            ("GET", "http://store:2379", "same-origin", false),
+            ("POST", "http://store:2379", "same-site", false),
+            ("POST", "http://store:8080", "", false),
+            ("POST", "http://store:2379.example", "", false),
+            ("POST", "null", "", false),
+            ("POST", "", "", false),
+        ] {
+            let headers = [("host", "store:2379"), ("origin", origin), ("sec-fetch-site", site)];
+            let given = headers.into_iter().filter(|(_, value)| !value.is_empty());
+            let request = given.fold(Request::builder().method(method), |request, (name, value)| {
+                request.header(name, value)
+            });
+            assert_eq!(is_from_own_page(&request.body(()).unwrap()), is_accepted, "{method} {origin} {site}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs a call in a process of its own. A few bytes of YAML or of a schema can take gigabytes to evaluate, and only a
+//! process can be stopped at a limit.
+//!
+//! A member is too large to fork, and `posix_spawn` passes only the three standard streams. Standard error therefore
+//! carries the call and its result. The other two are the SDK's two connections to the member.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use folkmoot_client::ErrorKind;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::caller::{Caller, Identity, register};
+use crate::error::{Error, Result};
+use crate::{Connect, Console, api};
+
+const RESULT_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Job {
+    identity: Identity,
+    name: String,
+    arguments: String,
+}
+
+/// Runs a call in a worker, and returns its JSON. Dropping the future kills the worker.
+pub async fn call(caller: &Caller, name: &str, arguments: &[u8], is_change: bool) -> Result<String> {
+    let arguments =
+        String::from_utf8(arguments.into()).map_err(|_| Error::invalid("request is not UTF-8"))?;
+    let job = serde_json::to_vec(&Job { identity: caller.identity.clone(), name: name.into(), arguments })?;
+    let connection = || match &caller.connect {
+        Some(connect) => connect().map(|socket| OwnedFd::from(socket).into()),
+        None => Ok(Stdio::null()),
+    };
+    let (own, other) = UnixStream::pair()?;
+    let _worker = tokio::process::Command::from((caller.shared.config.worker)()?)
+        .stdin(connection()?)
+        .stdout(connection()?)
+        .stderr(OwnedFd::from(other))
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| {
+            Error::new(ErrorKind::Internal, format!("cannot start the console's worker: {error}"))
+        })?;
+    let (mut own, mut result) = (register(own)?, Vec::new());
+    own.write_all(&job).await?;
+    own.shutdown().await?;
+    own.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
+    // Log lines may precede the result.
+    let result = result.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    serde_json::from_slice(result).unwrap_or_else(|_| {
+        let text = "configuration takes too much memory for the console, use folkmoot config";
+        Err(Error { maybe_applied: is_change, ..Error::new(ErrorKind::ResourceExhausted, text) })
+    })
+}
+
+impl Console {
+    /// Runs one call as the [worker](crate::Config::worker) of another process. The process must exit afterwards.
+    ///
+    /// # Errors
+    /// If the standard streams do not come from a console.
+    pub fn work(self) -> io::Result<()> {
+        let (mut parent, mut job) =
+            (UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?), Vec::new());
+        parent.read_to_end(&mut job)?;
+        let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
+        let sockets = Mutex::new(vec![
+            io::stdin().as_fd().try_clone_to_owned()?,
+            io::stdout().as_fd().try_clone_to_owned()?,
+        ]);
+        let connect: Connect =
+            Arc::new(move || Ok(sockets.lock().pop().ok_or(io::ErrorKind::ConnectionReset)?.into()));
+        let connect = self.0.config.endpoints.is_empty().then_some(connect);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result =
+            runtime.block_on(api::run(&Caller::new(self.0, identity, connect), &name, arguments.as_bytes()));
+        runtime.shutdown_background();
+        parent.write_all(&serde_json::to_vec(&result)?)
+    }
+}

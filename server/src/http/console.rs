@@ -1,0 +1,100 @@
+//! Passes requests to the web console, and serves its calls as those of any other client.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use folkmoot_tls::Acceptor;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+
+use super::listener::{Serves, Service};
+use super::router::Router;
+use super::serve::spawn_connection;
+use crate::config::console::{Connect, Console};
+use crate::limits::{Charge, Limit, limited_for};
+use crate::wire::{ResponseBody, plain_text};
+
+/// Returns whether a request is for the console. As in etcd, `/` does not exist for programs other than browsers.
+pub fn is_for_console<B>(request: &Request<B>) -> bool {
+    match request.uri().path() {
+        "/" => request
+            .headers()
+            .get(header::ACCEPT)
+            .is_some_and(|types| types.as_bytes().starts_with(b"text/html")),
+        path => path == "/console" || path.starts_with("/console/"),
+    }
+}
+
+/// Receives the body of a request, and returns the console's response.
+pub async fn respond(
+    console: &dyn Console,
+    router: &Router,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
+    let ((head, body), usage) = (request.into_parts(), router.usage());
+    // Values arrive in Base64.
+    let bytes_max = router.node().settings().config.max_request_bytes.saturating_mul(2).max(64 << 10);
+    let mut charge = usage.charge(0);
+    let body = match receive(body, bytes_max, router.node().limits().idle_timeout, &mut charge).await {
+        Ok(body) => body,
+        Err((status, text)) => return plain_text(status, format!("{text}\n")),
+    };
+    let address = usage.peer.map(|peer| peer.ip().to_canonical());
+    let response =
+        console.respond(Request::from_parts(head, body), address, connector(router.clone(), usage.peer));
+    response.await.map(ResponseBody::Tonic)
+}
+
+async fn receive(
+    mut body: Incoming,
+    bytes_max: usize,
+    idle_timeout: Duration,
+    charge: &mut Charge,
+) -> Result<Bytes, (StatusCode, &'static str)> {
+    let mut received = BytesMut::new();
+    loop {
+        let data = match tokio::time::timeout(idle_timeout, body.frame()).await {
+            Ok(None) => return Ok(received.freeze()),
+            Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+            Ok(Some(Err(_))) => return Err((StatusCode::BAD_REQUEST, "request is incomplete")),
+            Err(_) => {
+                limited_for(Limit::SlowBodies, charge.usage().peer);
+                return Err((StatusCode::REQUEST_TIMEOUT, "request is incomplete, send it without a pause"));
+            }
+        };
+        charge.usage().body_read(1, data.len());
+        if received.len() + data.len() > bytes_max {
+            return Err((StatusCode::PAYLOAD_TOO_LARGE, "request is too large, see --max-request-bytes"));
+        }
+        received.extend_from_slice(&data);
+        charge.raise_to(received.capacity());
+    }
+}
+
+/// The connections carry no certificate for the same reason as calls of the gateway: it could belong to a proxy.
+fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
+    let runtime = tokio::runtime::Handle::current();
+    Arc::new(move || {
+        let admitted = router.node().budgets().connections.admit(peer, 0).map_err(|limit| {
+            limited_for(limit, peer);
+            io::Error::other("member has too many connections")
+        })?;
+        let (own, other) = UnixStream::pair()?;
+        own.set_nonblocking(true)?;
+        let _inside = runtime.enter();
+        let service = Arc::new(Service::new(Acceptor::plain(), Serves::Everything));
+        spawn_connection(
+            tokio::net::UnixStream::from_std(own)?.into(),
+            admitted,
+            service,
+            router.clone(),
+            (),
+        );
+        Ok(other)
+    })
+}
