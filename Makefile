@@ -29,7 +29,7 @@ MEMBERS ?= 3
 
 ##@ Folkmoot
 
-run: build ## start a member on 127.0.0.1:2379, and an agent (ROCKSDB=no needs no C++ compiler)
+run: build ## start a member on 127.0.0.1:2379 with its console, and an agent (ROCKSDB=no needs no C++ compiler)
 	$(FOLKMOOT) dev $(ARGS)
 
 cluster: build ## start three members on this machine (MEMBERS=5 for five)
@@ -42,13 +42,13 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 	scripts/check-macos
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
-# tests that compute; the tests that wait for real deadlines; and chaos, which limits the time without a write. The
-# simulator has no real clock, and gets the CPU time that the others leave.
+# tests that compute; the tests that wait for real deadlines; the browser, which does both; and chaos, which limits the
+# time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
-	python-lint node-lint examples-lint \
+	python-lint node-lint console-lint examples-lint \
 	then conformance discovery python-test node-test examples-test software deadlines jvm compat ruby tour \
-	then chaos
+	then console-test then chaos
 test: export ROUNDS = 2
 # More scenarios at a time would starve the other parts of CPU time.
 test: export SCENARIO_JOBS = 4
@@ -86,13 +86,14 @@ verify: lint ffi-dev generators docs-check ## check lints, generated code, links
 	scripts/wording
 	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
 
-fix: generators python-sync ## format, apply lint fixes and generate code
+fix: console/node_modules/.ready generators python-sync ## format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
 	$(MAKE) ffi-dev
 	scripts/bindings $(BINDGEN) $(LIBRARY)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	$(IN_CONSOLE) npm run --silent format
 
 clean:
 	$(CARGO) clean
@@ -108,7 +109,7 @@ setup-test: setup
 	@scripts/setup test
 
 # The server and its command line. ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
-build: setup
+build: setup console
 ifeq ($(ROCKSDB),no)
 	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
 	$(CARGO) build --release --locked -p folkmoot --no-default-features
@@ -117,7 +118,7 @@ else
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot
 endif
 
-lint:
+lint: console
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --release --locked $(ALL) --all-targets -- -D warnings
 
@@ -130,4 +131,4 @@ BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
 include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-swift/sdk.mk examples/examples.mk scripts/packages.mk testing/testing.mk docs/docs.mk
+include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testing/testing.mk docs/docs.mk

@@ -30,10 +30,10 @@ STORES ?= embedded etcd
 SCENARIO_JOBS ?= 6
 
 # All binaries, including those for tests.
-tools: setup
+tools: setup console
 	$(CARGO) build --release --locked $(ALL)
 
-programs: setup
+programs: setup console
 	$(CARGO) build --release --locked $(ALL) --lib --bins --tests --examples
 
 # Downloads and compiles the parts of the SDKs that do not need cargo.

@@ -1,0 +1,219 @@
+/** The calls of the backend. `crates/console/src/api` implements and describes them. */
+
+/** Any bytes as text, with `\xNN` and `\\`. */
+export type Key = string
+export type Range = { start: Key; end: Key | null }
+export type Session = {
+  user: string | null
+  is_root: boolean
+  is_read_only: boolean
+  readable: Range[] | null
+  writable: Range[] | null
+}
+export type Permission = { access: string; kind: 'all' | 'key' | 'prefix' | 'from' | 'range'; key: Key; end: Key }
+export type Member = {
+  id: string
+  name: string
+  zone: string
+  role: 'voter' | 'learner' | 'observer'
+  client_urls: string[]
+  peer_urls: string[]
+  state: 'up' | 'down' | 'unknown'
+  reason: string
+  status: {
+    version: string
+    leader: string
+    term: number
+    index: number
+    applied_index: number
+    revision: number
+    size_bytes: number
+    quota_bytes: number
+  } | null
+}
+export type Cluster = {
+  members: Member[]
+  alarms: { member: string; kind: string }[]
+  advice: { problem: string; command: string }[]
+}
+export type Histogram = { seconds: number; buckets: Record<string, number> }
+export type Traffic = {
+  address: string
+  user: string
+  calls: number
+  sent_bytes: number
+  connections: number
+  watches: number
+}
+export type Activity = {
+  member: string
+  counters: { reads: number; writes: number; requests: Histogram; syncs: Histogram } | null
+  clients: Traffic[] | null
+}
+export type Service = {
+  namespace: string
+  name: string
+  up: number
+  degraded: number
+  down: number
+  paused: number
+  versions: string[]
+  zones: string[]
+}
+export type Health = 'STARTING' | 'UP' | 'DEGRADED' | 'DRAINING' | 'DOWN' | 'MAINTENANCE'
+export type Instance = {
+  id: string
+  addr: string
+  port: number
+  weight: number
+  health: Health
+  version: string
+  zone: string
+  tags: string[]
+  checks?: { id: string; name: string; status: Health }[]
+}
+export type Lock = {
+  name: string
+  key: Key
+  holder: string
+  token: number
+  since_ms: number | null
+  lease: { left_s: number; ttl_s: number } | null
+  waiter_count: number
+  waiters: string[]
+}
+/** A deletion has no size. A hidden version has no value. */
+export type Version = {
+  revision: number
+  time_ms: number | null
+  author: string
+  lease: string | null
+  size_bytes: number | null
+  value: string | null
+}
+export type Match = { key: Key; excerpt: string | null }
+export type Release = {
+  number: number
+  kind: string
+  target: string
+  time_ms: number | null
+  author: string
+  message: string
+  paths: string[]
+}
+export type Reader = {
+  id: string
+  process: string
+  labels: Record<string, string>
+  release: number
+  state: 'current' | 'lagging' | 'rejected' | 'gone'
+  reason: string
+}
+export type Configuration = {
+  items: { path: string; text: string; is_hidden: boolean; is_staged: boolean }[]
+  revision: number
+  schema: string | null
+  releases: Release[]
+  rollout: Release | null
+  readers: Reader[]
+}
+export type ItemChange = { path: string; before: string | null; after: string | null }
+export type Audience = { labels: Record<string, string>; percent?: number }
+export type Publication = Audience & {
+  namespace: string
+  items: Record<string, string | null>
+  schema?: string
+  based_on: number
+  message: string
+}
+
+type Rows<T> = { rows: T[]; unreadable: number; is_partial: boolean }
+type Action = { action: string } & Record<string, string | boolean>
+
+/** The arguments and the result of each call. */
+export type Calls = {
+  login: [{ user: string; password: string }, null]
+  logout: [object, null]
+  'access/session': [object, Session]
+  'access/list': [
+    { only: string | null },
+    { users: { name: string; roles: string[] }[]; roles: { name: string; permissions: Permission[] }[] },
+  ]
+  'access/explain': [{ user: string; key: Key }, { role: string; permission: Permission }[]]
+  'access/change': [Action, null]
+  'cluster/status': [object, Cluster]
+  'cluster/activity': [{ with_clients: boolean }, Activity[]]
+  'cluster/change': [Action, null]
+  'config/list': [object, { names: string[]; is_partial: boolean }]
+  'config/get': [{ namespace: string; reveal: boolean }, Configuration]
+  'config/diff': [{ namespace: string; before?: number; after: number; reveal: boolean }, ItemChange[]]
+  'config/preview': [Publication, null]
+  'config/publish': [Publication, Release | null]
+  'config/conclude': [
+    { namespace: string; newest: number; message: string; action: 'promote' | 'abort' | { rollback: number } },
+    Release,
+  ]
+  'keys/changed': [{ prefix: Key; after: number }, number]
+  'keys/list': [{ prefix: Key; from: Key | null }, { children: Key[]; next: Key | null }]
+  'keys/search': [
+    { prefix: Key; from: Key | null; text: string },
+    { matches: Match[]; next: Key | null; keys: number; bytes: number },
+  ]
+  'keys/history': [
+    { key: Key; until: number; reveal: boolean },
+    { versions: Version[]; end: 'limit' | 'compaction' | 'start'; is_hidden: boolean },
+  ]
+  'keys/write': [{ key: Key; based_on: number; change: 'delete' | { put: string } | { restore: number } }, null]
+  'locks/list': [{ prefix: string }, { locks: Lock[]; is_partial: boolean }]
+  'locks/release': [{ key: Key; token: number }, null]
+  'services/list': [object, Rows<Service>]
+  /** Each row is an `Instance` as JSON. */
+  'services/instances': [{ namespace: string; service: string }, Rows<string>]
+  'services/drain': [{ namespace: string; service: string; id: string; undo: boolean }, null]
+}
+
+/** A failed call, with a code of the SDKs, or `UNREACHABLE` if the backend did not respond. */
+export class Failure extends Error {
+  constructor(
+    readonly code: string,
+    message: string,
+    readonly maybeApplied = false,
+  ) {
+    super(message)
+  }
+
+  static of(error: unknown): Failure {
+    return error instanceof Failure
+      ? error
+      : new Failure('INVALID_ARGUMENT', error instanceof Error ? error.message : String(error))
+  }
+}
+
+/** Longer than the backend's own timeouts. */
+const TIMEOUT_MS = 45_000
+
+export async function post<N extends keyof Calls>(
+  name: N,
+  args: Calls[N][0],
+  signal?: AbortSignal,
+): Promise<Calls[N][1]> {
+  let response: Response, text: string
+  try {
+    const signals = [AbortSignal.timeout(TIMEOUT_MS), ...(signal ? [signal] : [])]
+    response = await fetch(`api/${name}`, {
+      method: 'POST',
+      body: JSON.stringify(args),
+      signal: AbortSignal.any(signals),
+    })
+    text = await response.text()
+  } catch {
+    throw new Failure('UNREACHABLE', `no response from ${location.host}`)
+  }
+  // The member's own checks, and proxies, respond with text.
+  if (!response.headers.get('content-type')?.startsWith('application/json')) {
+    throw new Failure(response.status < 500 ? 'INVALID_ARGUMENT' : 'UNREACHABLE', text.slice(0, 300))
+  }
+  const result = JSON.parse(text)
+  if (!response.ok) throw new Failure(result.code, result.message, result.maybe_applied)
+  return result
+}

@@ -1,0 +1,67 @@
+<script lang="ts">
+  import { app, confirm, drafts, link } from '../lib/app.svelte'
+  import { changes, Live } from '../lib/live.svelte'
+  import Empty from '../parts/Empty.svelte'
+  import Loaded from '../parts/Loaded.svelte'
+  import Namespace from './configuration/Namespace.svelte'
+
+  const list = new Live(
+    'config/list',
+    () => ({}),
+    changes(() => 'config/'),
+  )
+  const namespace = $derived(app.params.get('namespace'))
+  const names = $derived(
+    [...new Set([...(list.data?.names ?? []), ...drafts.configs.keys(), ...(namespace ? [namespace] : [])])].sort(),
+  )
+  const open = (namespace: string) => (location.hash = link('configuration', { namespace }))
+
+  $effect(() => {
+    if (!namespace && list.data && names[0]) location.replace(link('configuration', { namespace: names[0] }))
+  })
+
+  const create = () =>
+    confirm({
+      title: 'New namespace',
+      text: 'A namespace holds the configuration of one service. It exists from its first release.',
+      fields: { name: { label: 'Name', placeholder: 'shop' } },
+      button: 'Continue',
+      run: ({ name }) => open(name),
+    })
+</script>
+
+<div class="row">
+  <h1>Configuration</h1>
+  {#if namespace}
+    <select aria-label="Namespace" bind:value={() => namespace, open}>
+      {#each names as name (name)}<option value={name}>
+          {name.slice(0, 60)}{drafts.configs.has(name) ? ' (edited)' : ''}
+        </option>{/each}
+    </select>
+  {/if}
+  <span class="grow muted">{list.data?.is_partial ? 'The list shows only the first namespaces.' : ''}</span>
+  {#if !app.session?.is_read_only && app.session?.writable?.length !== 0}<button onclick={create}>
+      New namespace
+    </button>{/if}
+</div>
+{#each namespace ? [namespace] : [] as own (own)}
+  <Namespace namespace={own} />
+{:else}
+  <Loaded from={list}>
+    {#if !names.length}
+      <Empty
+        title={app.session?.readable ? 'No configuration that you may read' : 'No configuration yet'}
+        text="Each change is a release that you can stage and take back."
+        commands={["folkmoot config set shop rps 100 -m 'first release'"]}
+      />
+    {/if}
+  </Loaded>
+{/each}
+
+<style>
+  select {
+    min-width: 140px;
+    margin-left: var(--s2);
+    font-weight: 600;
+  }
+</style>

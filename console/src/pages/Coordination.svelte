@@ -1,0 +1,77 @@
+<script lang="ts">
+  import type { Lock } from '../lib/api'
+  import { app, call, confirm, mayWrite, param } from '../lib/app.svelte'
+  import { sh } from '../lib/format'
+  import { every, Live } from '../lib/live.svelte'
+  import Bar from '../parts/Bar.svelte'
+  import Empty from '../parts/Empty.svelte'
+  import Loaded from '../parts/Loaded.svelte'
+  import Table from '../parts/Table.svelte'
+  import Time from '../parts/Time.svelte'
+
+  const prefix = param('prefix')
+  // A keepalive changes no key, so a watch would not update the time left.
+  const list = new Live('locks/list', () => ({ prefix: prefix.value }), every(700))
+
+  const release = ({ name, key, token, holder, waiters }: Lock) =>
+    confirm({
+      title: `Break ${name}`,
+      text: `${holder} loses it${waiters[0] ? `, and ${waiters[0]} gets it` : ''}. The old holder’s fenced writes fail at once, but its other work continues until it notices.`,
+      button: 'Break',
+      isDangerous: true,
+      command: () => sh`folkmoot del -- ${{ key }}`,
+      run: () => call('locks/release', { key, token }),
+      done: 'Lock broken',
+    })
+</script>
+
+<div class="row">
+  <h1 class="grow">Coordination</h1>
+  <input type="search" aria-label="Prefix" placeholder="Prefix" bind:value={prefix.value} />
+</div>
+<Loaded from={list}>
+  {#snippet children({ locks, is_partial })}
+    {#if locks.length || prefix.value}
+      <section class="card">
+        <header><h2>Locks and elections</h2></header>
+        <Table
+          label="Locks and elections"
+          titles={['Name', 'Holder', 'Since', '>Token', 'Time left', 'Waiters, in order', 'Actions']}
+          rows={locks}
+          id={({ key }) => key}
+        >
+          {#snippet cells(lock)}
+            <td><strong>{lock.name}</strong></td><td>{lock.holder}</td><td><Time ms={lock.since_ms} /></td><td
+              class="end"
+            >
+              {lock.token}
+            </td>
+            <td>
+              {#if lock.lease}<Bar total={lock.lease.ttl_s} parts={{ accent: lock.lease.left_s }} />{lock.lease.left_s} s{:else}–{/if}
+            </td>
+            <td class="wrap">
+              {#each lock.waiters as waiter}<span class="tag">{waiter}</span>{:else}<span class="muted">
+                  none
+                </span>{/each}
+              {#if lock.waiter_count > lock.waiters.length}and {lock.waiter_count - lock.waiters.length} more{/if}
+            </td>
+            <td class="end">
+              {#if mayWrite(lock.key)}<button onclick={() => release(lock)}>Break</button>{/if}
+            </td>
+          {/snippet}
+        </Table>
+        {#if is_partial}<footer>More locks are held. Enter a prefix to see them.</footer>{/if}
+      </section>
+      <p class="muted small">A holder renews its time while it lives. The fencing token grows with each new holder.</p>
+    {:else}
+      <Empty
+        title={app.session?.readable ? 'No locks that you may read' : 'No lock is held'}
+        text="Locks and elections appear here with their queues, also those of etcd’s clients."
+        commands={['folkmoot lock deploy', 'folkmoot elect scheduler host-a']}
+      />
+    {/if}
+  {/snippet}
+</Loaded>
+{#if list.error?.code === 'RESOURCE_EXHAUSTED'}<p>
+    This page reads the names of all keys. In a large store, enter a prefix.
+  </p>{/if}

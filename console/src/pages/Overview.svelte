@@ -1,0 +1,150 @@
+<script lang="ts">
+  import { untrack } from 'svelte'
+  import type { Activity } from '../lib/api'
+  import { app } from '../lib/app.svelte'
+  import { leaderOf, rates } from '../lib/cluster'
+  import { count, number, size } from '../lib/format'
+  import { every, Live } from '../lib/live.svelte'
+  import Bar from '../parts/Bar.svelte'
+  import Chart from '../parts/Chart.svelte'
+  import Command from '../parts/Command.svelte'
+  import Loaded from '../parts/Loaded.svelte'
+  import MemberState from '../parts/MemberState.svelte'
+  import Status from '../parts/Status.svelte'
+  import Table from '../parts/Table.svelte'
+  import Tiles from '../parts/Tiles.svelte'
+
+  const CHART_SECONDS = 300
+  const cluster = new Live('cluster/status', () => ({}), every(700))
+  const activity = new Live('cluster/activity', () => ({ with_clients: !!app.session?.is_root }), every(1500))
+
+  let samples = $state.raw<(ReturnType<typeof rates> & { time: number })[]>([])
+  let last: { data: Activity[]; time: number } | undefined
+  $effect(() => {
+    const [data, time] = [activity.data, Date.now() / 1000]
+    const recent = untrack(() => samples).filter((sample) => sample.time > time - CHART_SECONDS)
+    if (data && last) samples = [...recent, { time, ...rates(last.data, data, time - last.time) }]
+    last = data && { data, time }
+  })
+  const times = $derived(samples.map(({ time }) => time))
+  const column = (name: 'reads' | 'writes' | 'mean' | 'p99') => samples.map((sample) => sample[name])
+
+  const members = $derived(cluster.data?.members ?? [])
+  const leader = $derived(leaderOf(members))
+  const unknown = $derived(members.find(({ state }) => state === 'unknown'))
+  const most = (name: 'index' | 'term' | 'revision' | 'size_bytes' | 'quota_bytes') =>
+    Math.max(0, ...members.map(({ status }) => status?.[name] ?? 0))
+  const spare = $derived.by(() => {
+    const voters = members.filter(({ role }) => role === 'voter')
+    return voters.filter(({ state }) => state === 'up').length - Math.floor(voters.length / 2) - 1
+  })
+</script>
+
+<div class="row">
+  <h1 class="grow">Overview</h1>
+  {#if cluster.data && !cluster.error && !unknown && !cluster.data.advice.length}<Status
+      tone="ok"
+      text="The cluster is healthy"
+    />{/if}
+</div>
+<Loaded from={cluster}>
+  {#snippet children({ advice })}
+    {#if advice.length}
+      <section class="card">
+        <header><h2>Needs attention</h2></header>
+        <div class="stack pad">
+          {#each advice as { problem, command }}<Status tone={leader ? 'warn' : 'bad'} text={problem} /><Command
+              text={command}
+            />{/each}
+        </div>
+      </section>
+    {/if}
+    <Tiles
+      tiles={[
+        [
+          'Members up',
+          `${members.filter(({ state }) => state === 'up').length} of ${members.length}`,
+          unknown
+            ? 'others unknown'
+            : spare < 0
+              ? 'no quorum'
+              : `tolerates ${spare ? count(spare, 'failure') : 'no failure'}`,
+        ],
+        ['Leader', leader?.name ?? 'None', `term ${number(most('term'))}`],
+        ['Revision', number(most('revision')), `log index ${number(most('index'))}`],
+        [
+          'Database',
+          size(most('size_bytes')),
+          most('quota_bytes') ? `quota ${size(most('quota_bytes'))}` : 'no quota reported',
+        ],
+      ]}
+    />
+    {#if activity.data?.every(({ counters }) => !counters)}
+      <p class="muted">No member serves /metrics at its client address, so there are no charts.</p>
+    {:else}
+      <div class="columns">
+        <Chart
+          title="Requests"
+          unit="/s"
+          {times}
+          series={{ 'Writes and txns': column('writes'), Reads: column('reads') }}
+        />
+        <Chart
+          title={samples.at(-1)?.source === 'syncs' ? 'Latency of disk syncs' : 'Latency'}
+          unit=" ms"
+          {times}
+          series={{ Mean: column('mean'), p99: column('p99') }}
+        />
+      </div>
+    {/if}
+    <section class="card">
+      <header><h2>Members</h2></header>
+      <Table
+        label="Members"
+        titles={['Name', 'State', 'Role', 'Address', 'Disk and quota', '>Lag in entries']}
+        rows={members}
+        id={(member) => member.id}
+      >
+        {#snippet cells(member)}
+          <MemberState {member} {leader} />
+          <td class="mono">{member.client_urls.join(' ')}</td>
+          {#if member.status}
+            {const { size_bytes, quota_bytes, applied_index } = $derived(member.status)}
+            <td>
+              {#if quota_bytes > 0}<Bar total={quota_bytes} parts={{ accent: size_bytes }} />{/if}{size(size_bytes)}
+            </td>
+            <td class="end">{number(Math.max(0, most('index') - applied_index))}</td>
+          {:else}
+            <td colspan="2" class="muted wrap">{member.reason}</td>
+          {/if}
+        {/snippet}
+      </Table>
+      {#if unknown}<footer>
+          This console cannot query all members. <code>folkmoot console --endpoints …</code> can, with
+          <code>--cacert</code>
+          and <code>--cert</code>.
+        </footer>{/if}
+    </section>
+    <section class="card">
+      <header><h2>Busiest clients</h2></header>
+      <Table
+        label="Busiest clients"
+        titles={['Address', 'User', '>Calls per second', '>Sent per second', '>Connections', '>Watches']}
+        rows={samples.at(-1)?.clients ?? []}
+        id={({ user, address }) => `${user}@${address}`}
+        portion={8}
+        empty={!app.session?.is_root
+          ? 'This list needs the role root.'
+          : activity.data?.every(({ clients }) => !clients)
+            ? 'etcd does not count its clients.'
+            : 'Measuring…'}
+      >
+        {#snippet cells(client)}
+          <td class="mono">{client.address || 'Unix socket'}</td><td>{client.user || '–'}</td>
+          <td class="end">{number(client.calls)}</td><td class="end">{size(client.sent_bytes)}</td>
+          <td class="end">{number(client.connections)}</td><td class="end">{number(client.watches)}</td>
+        {/snippet}
+      </Table>
+    </section>
+  {/snippet}
+</Loaded>

@@ -1,0 +1,102 @@
+/** The dialogs that change users and roles. */
+
+import type { Permission } from '../../lib/api'
+import { call, confirm } from '../../lib/app.svelte'
+import { sh } from '../../lib/format'
+
+const change = (action: string, args: Record<string, string | boolean>) => call('access/change', { action, ...args })
+const password = { label: 'Password', isPassword: true }
+
+export const addUser = () =>
+  confirm({
+    title: 'Add a user',
+    fields: { user: { label: 'Name' }, password },
+    button: 'Add',
+    command: ({ user }) => sh`folkmoot user add ${user || 'NAME'}`,
+    run: (values) => change('add_user', values),
+    done: 'User added',
+  })
+
+export const setPassword = (user: string) =>
+  confirm({
+    title: `Set the password of ${user}`,
+    text: 'Programs with the old password lose their access.',
+    fields: { password },
+    button: 'Set password',
+    isDangerous: true,
+    command: () => sh`folkmoot user passwd ${user}`,
+    run: ({ password }) => change('set_password', { user, password }),
+    done: 'Password set',
+  })
+
+export const addRole = () =>
+  confirm({
+    title: 'Add a role',
+    fields: { role: { label: 'Name' } },
+    button: 'Add',
+    command: ({ role }) => sh`folkmoot role add ${role || 'NAME'}`,
+    run: (values) => change('add_role', values),
+    done: 'Role added',
+  })
+
+export const remove = (kind: 'user' | 'role', name: string) =>
+  confirm({
+    title: `Delete the ${kind} ${name}`,
+    text: 'Programs that rely on it lose their access. This cannot be undone.',
+    button: 'Delete',
+    isDangerous: true,
+    command: () => sh`folkmoot ${kind} delete ${name}`,
+    run: () => change(`delete_${kind}`, { [kind]: name }),
+    done: 'Deleted',
+  })
+
+export const grantRole = (user: string, roles: string[]) =>
+  confirm({
+    title: `Grant a role to ${user}`,
+    fields: { role: { label: 'Role', options: [...roles.filter((role) => role !== 'root'), 'root'] } },
+    button: 'Grant',
+    command: ({ role }) => sh`folkmoot user grant-role ${user} ${role}`,
+    run: ({ role }) => change('grant_role', { user, role }),
+    done: 'Role granted',
+  })
+
+export const revokeRole = (user: string, role: string) =>
+  confirm({
+    title: `Revoke the role ${role} from ${user}`,
+    button: 'Revoke',
+    isDangerous: true,
+    command: () => sh`folkmoot user revoke-role ${user} ${role}`,
+    run: () => change('revoke_role', { user, role }),
+    done: 'Role revoked',
+  })
+
+const PREFIX = 'All keys with this prefix'
+
+export const grant = (role: string) =>
+  confirm({
+    title: `Grant a permission to ${role}`,
+    fields: {
+      key: { label: 'Key or prefix', isOptional: true, placeholder: 'An empty prefix covers all keys' },
+      scope: { label: 'Scope', options: [PREFIX, 'Only this key'] },
+      access: { label: 'Access', options: ['read', 'write', 'readwrite'] },
+    },
+    button: 'Grant',
+    command: ({ key, scope, access }) =>
+      sh`folkmoot role grant-permission ${role} ${access} ${{ key }}` + (scope === PREFIX ? ' --prefix' : ''),
+    run: ({ key, scope, access }) => change('grant', { role, access, key, is_prefix: scope === PREFIX }),
+    done: 'Permission granted',
+  })
+
+export function revoke(role: string, { kind, key, end }: Permission) {
+  const rest = { all: ' --prefix', key: '', prefix: ' --prefix', from: ' --from-key', range: sh` ${{ key: end }}` }[
+    kind
+  ]
+  confirm({
+    title: `Revoke a permission from ${role}`,
+    button: 'Revoke',
+    isDangerous: true,
+    command: () => sh`folkmoot role revoke-permission ${role} ${kind === 'all' ? '' : { key }}` + rest,
+    run: () => change('revoke', { role, key, end }),
+    done: 'Permission revoked',
+  })
+}

@@ -1,0 +1,144 @@
+<!-- @component One configuration: its rollout, and the tabs for items, releases and readers. -->
+<script lang="ts">
+  import type { Configuration } from '../../lib/api'
+  import { app, call, confirm, drafts, here, mayWrite } from '../../lib/app.svelte'
+  import { capital, count, sh, toKey } from '../../lib/format'
+  import { changes, Live } from '../../lib/live.svelte'
+  import Empty from '../../parts/Empty.svelte'
+  import Loaded from '../../parts/Loaded.svelte'
+  import Status from '../../parts/Status.svelte'
+  import Table from '../../parts/Table.svelte'
+  import { audience, audienceOptions } from './audience'
+  import Items from './Items.svelte'
+  import Releases from './Releases.svelte'
+
+  const { namespace }: { namespace: string } = $props()
+  // svelte-ignore state_referenced_locally (each namespace gets its own component)
+  let reveal = $state(drafts.configs.get(namespace)?.reveal ?? false)
+  const prefix = $derived(toKey(`config/${namespace}/`))
+  const live = new Live(
+    'config/get',
+    () => ({ namespace, reveal }),
+    changes(() => prefix),
+  )
+  const mayPublish = $derived(mayWrite(`${prefix}head`))
+  const tab = $derived(app.params.get('tab') ?? 'items')
+  const tones = { current: 'ok', lagging: 'warn', rejected: 'bad', gone: 'idle' } as const
+  const urgency = ['rejected', 'lagging', 'current', 'gone']
+
+  const conclude = ({ releases, rollout }: Configuration, action: 'promote' | 'abort') =>
+    confirm({
+      title: `${capital(action)} release ${rollout!.number}`,
+      text:
+        action === 'promote' ? 'All readers receive these changes.' : 'Its readers return to the items of all others.',
+      changes: action === 'promote' ? call('config/diff', { namespace, after: rollout!.number, reveal }) : undefined,
+      button: capital(action),
+      command: () => sh`folkmoot config ${action} ${namespace}`,
+      run: () => call('config/conclude', { namespace, newest: releases[0]!.number, message: '', action }),
+      done: 'Rollout ended',
+    })
+
+  const retarget = ({ revision, rollout }: Configuration) =>
+    confirm({
+      title: 'Change the readers of the rollout',
+      text: 'A larger share keeps the earlier readers.',
+      fields: { readers: { label: 'Readers', value: rollout!.target, placeholder: 'zone=eu 50%' } },
+      button: 'Apply',
+      command: ({ readers }) => sh`folkmoot config rollout ${namespace}` + audienceOptions(readers),
+      run: ({ readers }) =>
+        call('config/publish', { namespace, items: {}, based_on: revision, message: '', ...audience(readers) }),
+      done: 'Rollout changed',
+    })
+</script>
+
+<Loaded from={live}>
+  {#snippet children(config)}
+    {const { rollout, readers } = $derived(config)}
+    {const rejecting = $derived(readers.filter(({ state }) => state === 'rejected'))}
+    {#if rollout}
+      <div class="notice accent row">
+        <p class="grow">
+          <strong>Release {rollout.number} is staged for {rollout.target}.</strong> It runs on {readers.filter(
+            ({ release }) => release === rollout.number,
+          ).length} of {count(readers.length, 'reader')}.
+        </p>
+        {#if mayPublish}
+          <button class="small" onclick={() => retarget(config)}>Change readers</button>
+          <button class="small" onclick={() => conclude(config, 'abort')}>Abort</button>
+          <button class="small primary" onclick={() => conclude(config, 'promote')}>Promote</button>
+        {/if}
+      </div>
+    {/if}
+    {#if rejecting[0]}
+      <div class="notice bad">
+        <Status
+          tone="bad"
+          text="{count(rejecting.length, 'reader')} rejected the newest release. {rejecting[0]
+            .id}: {rejecting[0].reason.slice(0, 300)}"
+        />
+      </div>
+    {/if}
+    <nav class="row" aria-label="Configuration">
+      {#each ['items', 'releases', 'readers'] as const as name}
+        <a href={here({ tab: name })} aria-current={name === tab}>
+          {capital(name)} <span class="tag">{config[name].length}</span>
+        </a>
+      {/each}
+      <span class="grow"></span>
+      <button class="quiet" onclick={() => (reveal = !reveal)}>{reveal ? 'Hide' : 'Show'} secrets</button>
+    </nav>
+    {#if tab === 'releases'}
+      <Releases {namespace} {config} {reveal} {mayPublish} />
+    {:else if tab !== 'readers'}
+      <Items {namespace} {config} {reveal} {mayPublish} />
+    {:else if readers.length}
+      <section class="card">
+        <Table
+          label="Readers"
+          titles={['Reader', 'State', 'Runs', 'Labels', 'Process', 'Reason']}
+          rows={readers.toSorted((a, b) => urgency.indexOf(a.state) - urgency.indexOf(b.state))}
+          id={({ id, process }) => id + process}
+        >
+          {#snippet cells({ id, state, release, labels, process, reason })}
+            <td><strong>{id}</strong></td><td><Status tone={tones[state]} text={capital(state)} /></td>
+            <td>
+              {#if release}<a href={here({ tab: 'releases', release })}>release {release}</a>{:else}–{/if}
+            </td>
+            <td>
+              {#each Object.entries(labels).slice(0, 20) as [name, value]}<span class="tag">{name}={value}</span>{/each}
+            </td>
+            <td class="mono">{process}</td><td class="wrap">{reason || '–'}</td>
+          {/snippet}
+        </Table>
+      </section>
+    {:else}
+      <Empty
+        title="No readers"
+        text="A program reports the release that it runs, or its reason to reject one."
+        commands={[
+          sh`folkmoot config exec ${namespace} -- ./server`,
+          `config = client.config(${JSON.stringify(namespace)}).typed(Settings)`,
+        ]}
+      />
+    {/if}
+  {/snippet}
+</Loaded>
+
+<style>
+  nav {
+    gap: 0 var(--s4);
+    border-bottom: 1px solid var(--line);
+  }
+  nav a {
+    margin-bottom: -1px;
+    padding: var(--s2) 0;
+    border-bottom: 2px solid transparent;
+    color: var(--muted);
+    font-weight: 500;
+    text-decoration: none;
+  }
+  nav a[aria-current='true'] {
+    border-color: var(--accent);
+    color: var(--text);
+  }
+</style>

@@ -1,0 +1,92 @@
+<script lang="ts">
+  import type { Service } from '../../lib/api'
+  import { app, link, param } from '../../lib/app.svelte'
+  import { count, matches, number } from '../../lib/format'
+  import { changes, Live } from '../../lib/live.svelte'
+  import Bar from '../../parts/Bar.svelte'
+  import Empty from '../../parts/Empty.svelte'
+  import Loaded from '../../parts/Loaded.svelte'
+  import Status from '../../parts/Status.svelte'
+  import Table from '../../parts/Table.svelte'
+  import Tiles from '../../parts/Tiles.svelte'
+
+  const services = new Live(
+    'services/list',
+    () => ({}),
+    changes(() => 'services/'),
+  )
+  const filter = param('filter')
+  const states = [
+    { tone: 'bad', text: 'Unavailable' },
+    { tone: 'warn', text: 'Degraded' },
+    { tone: 'ok', text: 'Healthy' },
+  ] as const
+  const rank = ({ up, degraded, down }: Service) => (up + degraded === 0 ? 0 : degraded + down > 0 ? 1 : 2)
+  const total = ({ up, degraded, down, paused }: Service) => up + degraded + down + paused
+  const all = $derived(services.data?.rows.toSorted((a, b) => rank(a) - rank(b)) ?? [])
+  const sum = (of: (service: Service) => number | boolean) =>
+    number(all.reduce((sum, service) => sum + Number(of(service)), 0))
+  const rows = $derived(
+    all.filter((one) =>
+      matches(filter.value, one.name, one.namespace, states[rank(one)].text, ...one.versions, ...one.zones),
+    ),
+  )
+</script>
+
+<div class="row">
+  <h1 class="grow">Services</h1>
+  <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
+</div>
+<Loaded from={services}>
+  {#snippet children({ unreadable, is_partial })}
+    {#if all.length}
+      <Tiles
+        tiles={[
+          [
+            'Services',
+            number(all.length),
+            `in ${count(new Set(all.map(({ namespace }) => namespace)).size, 'namespace')}`,
+          ],
+          ['Instances', sum(total), `${sum(({ up }) => up)} up`],
+          ['Degraded', sum((one) => rank(one) === 1), 'services with a failing instance'],
+          ['Unavailable', sum((one) => rank(one) === 0), 'services without a working one'],
+        ]}
+      />
+      <section class="card">
+        <Table
+          label="Services"
+          titles={['Service', 'Health', 'Instances', 'Namespace', 'Versions', 'Zones']}
+          {rows}
+          id={({ namespace, name }) => `${namespace}/${name}`}
+        >
+          {#snippet cells(service)}
+            {const { namespace, name, up, degraded, down } = $derived(service)}
+            <td><a href={link('services', { namespace, service: name })}>{name}</a></td>
+            <td><Status {...states[rank(service)]} /></td>
+            <td>
+              <Bar total={total(service)} parts={{ ok: up, warn: degraded, bad: down }} />{up} of {total(service)} up
+            </td>
+            <td>{namespace}</td>
+            {#each [service.versions, service.zones] as labels}<td>
+                {#each labels.slice(0, 3) as label}<span class="tag">{label}</span>{/each}{labels.length > 3 ? '…' : ''}
+              </td>{/each}
+          {/snippet}
+        </Table>
+      </section>
+    {:else}
+      <Empty
+        title={app.session?.readable ? 'No services that you may read' : 'No services yet'}
+        text="Register an instance from a shell or from Python. It appears here at once."
+        commands={[
+          'folkmoot registry register api 10.0.0.7:8080',
+          'with client.registry("default").register("api", port=8080):\n    serve()',
+        ]}
+      />
+    {/if}
+    {#if is_partial}<Status
+        tone="warn"
+        text="The registry is too large for the console. Later services are missing."
+      />{/if}
+    {#if unreadable}<p class="muted">{count(unreadable, 'key')} below services/ without a readable instance.</p>{/if}
+  {/snippet}
+</Loaded>

@@ -1,0 +1,85 @@
+<!-- @component The one way to a change: its effect, its fields, its command, and its error. A failure keeps the form. -->
+<script lang="ts">
+  import { untrack } from 'svelte'
+  import { Failure } from '../lib/api'
+  import { type Action, app } from '../lib/app.svelte'
+  import Command from './Command.svelte'
+  import Dialog from './Dialog.svelte'
+  import Diff from './Diff.svelte'
+  import Problem from './Problem.svelte'
+
+  const props: { action: Action } = $props()
+  const action = untrack(() => props.action)
+  const fields = Object.entries(action.fields ?? {})
+  const values = $state(
+    Object.fromEntries(fields.map(([name, field]) => [name, field.value ?? field.options?.[0] ?? ''])),
+  )
+  let error = $state.raw<Failure>()
+  let isRunning = $state(false)
+
+  function onclose() {
+    if (app.action === action) app.action = undefined
+  }
+
+  async function onsubmit(event: Event) {
+    event.preventDefault()
+    isRunning = true
+    error = undefined
+    try {
+      await action.run(values)
+      onclose()
+      app.completed = { message: action.done ?? '' }
+    } catch (thrown) {
+      const { code, message, maybeApplied } = Failure.of(thrown)
+      error = new Failure(
+        code,
+        code === 'AUTH_FAILED' ? 'Your login had expired. Try again.' : message,
+        maybeApplied || code === 'UNREACHABLE',
+      )
+    }
+    isRunning = false
+  }
+</script>
+
+<Dialog label={action.title} width={action.changes ? 760 : 560} onclose={isRunning ? undefined : onclose}>
+  <form class="stack" {onsubmit}>
+    <div>
+      <h2 class="clip">{action.title}</h2>
+      {#if action.text}<p class="muted">{action.text}</p>{/if}
+    </div>
+    {#await action.changes then changes}
+      {#each changes ?? [] as change}<Diff {...change} />{/each}
+    {:catch thrown}
+      <Problem error={Failure.of(thrown)} />
+    {/await}
+    {#each fields as [name, field]}
+      <label>
+        {field.label}
+        {#if field.options}
+          <select data-focus required bind:value={values[name]}>
+            {#each field.options as option}<option value={option}>{option}</option>{/each}
+          </select>
+        {:else}
+          <input
+            data-focus
+            type={field.isPassword ? 'password' : 'text'}
+            autocomplete={field.isPassword ? 'new-password' : 'off'}
+            spellcheck="false"
+            required={!field.isOptional}
+            placeholder={field.placeholder}
+            bind:value={values[name]}
+          />
+        {/if}
+      </label>
+    {/each}
+    {#if action.command}<Command text={action.command(values)} />{/if}
+    <Problem {error} />
+    <div class="row">
+      <span class="grow"></span>
+      <button type="button" data-focus={action.isDangerous || undefined} disabled={isRunning} onclick={onclose}>
+        Cancel
+      </button>
+      <button class={['primary', { bad: action.isDangerous }]} data-focus disabled={isRunning}>{action.button}</button>
+    </div>
+  </form>
+</Dialog>

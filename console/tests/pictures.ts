@@ -1,0 +1,26 @@
+import { DEMO_PAGES, test } from './stage'
+
+test.use({ deviceScaleFactor: 1.5, viewport: { width: 1280, height: 622 } })
+
+test('pictures of the demo', async ({ stage, page }) => {
+  await stage.demo()
+  for (const [name, address, text] of DEMO_PAGES) {
+    await stage.open(address)
+    await page.getByText(text).first().waitFor()
+    // The charts fill while the page is open.
+    if (name === 'overview') {
+      await page.waitForTimeout(33_000)
+      await page.screenshot({ path: '../docs/console.png' })
+    }
+    for (const [colorScheme, width] of [
+      ['light', 400],
+      ['dark', 1280],
+      ['light', 1280],
+    ] as const) {
+      await page.setViewportSize({ width, height: 680 })
+      await page.emulateMedia({ colorScheme })
+      await page.waitForTimeout(name === 'overview' ? 2000 : 200)
+      await page.screenshot({ path: `test-results/${name}-${colorScheme}-${width}.png` })
+    }
+  }
+})

@@ -1,0 +1,208 @@
+/** The console never permits more than the store, and reveals nothing unrequested. */
+
+import { execSync } from 'node:child_process'
+import { readdirSync, readFileSync, statSync } from 'node:fs'
+import { expect, FOLKMOOT, type Stage, test } from './stage'
+
+const TABLE = [...readFileSync('../crates/console/src/api/mod.rs', 'utf8').matchAll(/(READ|CHANGE) \w+ (\w+)::(\w+);/g)]
+const CALLS = ['backup', ...TABLE.map(([, , module, name]) => `${module}/${name}`)]
+const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'READ')
+
+/** Makes a call that would succeed after `prepare` if the caller had the right. */
+function attempt(stage: Stage, name: string, headers = {}) {
+  const action = { 'access/change': 'add_role', 'cluster/change': 'add', 'config/conclude': { rollback: 0 } }[name]
+  const config = {
+    namespace: 'shop',
+    items: { rps: '2' },
+    based_on: 99,
+    message: '',
+    labels: {},
+    newest: 1,
+    after: 1,
+    reveal: true,
+  }
+  const others = {
+    prefix: '',
+    until: 0,
+    user: 'kim',
+    role: 'r',
+    peer_url: 'http://h:1',
+    with_clients: true,
+    service: 'api',
+    id: 'a',
+    undo: false,
+  }
+  return stage.call(name, { action, key: 'team/motd', change: 'delete', token: 2, ...config, ...others }, headers)
+}
+
+async function prepare(stage: Stage) {
+  await stage.run('put team/motd hello')
+  await stage.run('put other/plan hello')
+  await stage.run('config set shop rps 1')
+  await stage.run('put services/shop/api/a', '{"Addr":"10.0.0.1:1","Metadata":{}}')
+}
+
+test('a user who may only read sees only its keys, and cannot write', async ({ stage, page, ui }) => {
+  await stage.members()
+  await prepare(stage)
+  await stage.users(...['team/', 'config/shop/', 'services/'].map((prefix) => `read ${prefix} --prefix`))
+  await stage.open('keys?key=team/motd')
+  await ui.logIn('kim')
+  await expect(ui.editor).toHaveText('hello')
+  await expect(ui.main.getByRole('button')).toHaveText([/Search/, 'config/', 'services/', 'team/', 'Text', 'Hex'])
+  for (const name of CHANGES) expect.soft(await attempt(stage, name), name).toMatchObject({ code: 'PERMISSION_DENIED' })
+  expect((await stage.call('keys/search', { prefix: '', text: 'hello' })).code).toBe('PERMISSION_DENIED')
+  await stage.open('keys?key=other/plan')
+  await expect(ui.main).toContainText('You lack the permission')
+  await stage.open('configuration')
+  await expect(ui.editor).toHaveAttribute('aria-readonly', 'true')
+  expect(await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length])).toEqual(['', 0, 0])
+  expect(await page.context().cookies()).toMatchObject([{ httpOnly: true, sameSite: 'Strict', path: '/console/api' }])
+  await ui.button('Log out').click()
+  await expect(ui.dialog).toContainText('Use your name')
+  for (const name of CALLS)
+    expect.soft((await attempt(stage, name)).message, name).toMatch(/authentication required|user name is empty/)
+})
+
+test('a login that ends during an edit loses nothing, and the change has the browser as its author', async ({
+  stage,
+  ui,
+}) => {
+  await stage.members()
+  await stage.users('readwrite team/ --prefix')
+  await stage.open('keys?key=team/motd')
+  await ui.logIn('kim')
+  await ui.button('Create').click()
+  await ui.type('mine')
+  execSync(`${FOLKMOOT} user passwd kim --interactive=false`, { env: stage.env, input: 'kim\n' })
+  await expect(ui.dialog).toContainText('Your login has expired')
+  await ui.logIn('kim')
+  await ui.button('Review').click()
+  await ui.confirm()
+  expect(await stage.run('history team/motd')).toMatch(/kim.*127\.0\.0\.1.*mine/)
+})
+
+test('a read-only console refuses each change, in a member and on its own', async ({ stage, page, ui }) => {
+  await stage.members(1, ['--console', 'read-only'])
+  await prepare(stage)
+  await stage.run('user add kim --no-password')
+  const state = () => Promise.all(['get --from-key a', 'role list', 'member list'].map((line) => stage.run(line)))
+  const before = await state()
+  for (const isEmbedded of [true, false]) {
+    if (!isEmbedded) await stage.standalone('--read-only')
+    await stage.open('keys?key=team/motd')
+    await expect(ui.editor).toHaveText('hello')
+    await expect(page.getByRole('button', { name: /Edit|Delete|New key/ })).toHaveCount(0)
+    for (const name of CALLS)
+      expect((await attempt(stage, name))?.message, name).toBe(
+        CHANGES.includes(name) ? 'this console is read-only' : undefined,
+      )
+  }
+  expect(await state()).toEqual(before)
+})
+
+for (const flag of ['--console=off', '--enable-grpc-gateway=false']) {
+  test(`${flag} turns the console off`, async ({ stage, page }) => {
+    await stage.members(1, [flag])
+    expect((await page.request.get(`${stage.origin}/console/`)).status()).toBe(404)
+    expect(await stage.call('access/session')).toEqual({ code: 404 })
+  })
+}
+
+test('a page of another origin cannot call the console, even if --cors allows it', async ({ stage, page }) => {
+  await stage.members(1, ['--cors', '*', '--listen-metrics-urls', stage.url(2)])
+  await stage.put('motd', 'hello')
+  expect((await page.goto(`${stage.url(2)}/console/`))!.status()).toBe(404)
+  const write = { key: 'motd', based_on: 2, change: 'delete' }
+  for (const isEmbedded of [true, false]) {
+    if (!isEmbedded) await stage.standalone()
+    const request = { url: `${stage.origin}/console/api/keys/write`, body: JSON.stringify(write) }
+    await page.evaluate(
+      ({ url, body }) => fetch(url, { method: 'POST', mode: 'no-cors', body }).catch(() => {}),
+      request,
+    )
+    await stage.call('keys/write', write, { host: 'rebound.example', origin: 'http://rebound.example' })
+    expect(String(await stage.get('motd'))).toBe('hello')
+  }
+  expect(await stage.call('keys/write', write)).toBeNull()
+})
+
+for (const [store, program] of [
+  ['Folkmoot', FOLKMOOT],
+  ['the packaged etcd', 'etcd'],
+]) {
+  test(`a certificate of root opens the connection to ${store}, but is no login`, async ({ stage, ui }) => {
+    const make = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes`
+    const leaf = `-addext subjectAltName=IP:${stage.host} -addext basicConstraints=CA:false -CA ca -CAkey ca.key`
+    execSync(`${make} -subj /CN=ca -out ca -keyout ca.key && ${make} -subj /CN=root ${leaf} -out cert -keyout key`, {
+      cwd: stage.folder,
+      stdio: 'pipe',
+    })
+    const url = stage.url(1).replace('http', 'https')
+    Object.assign(stage.env, {
+      FOLKMOOT_ENDPOINTS: url,
+      FOLKMOOT_CACERT: 'ca',
+      FOLKMOOT_CERT: 'cert',
+      FOLKMOOT_KEY: 'key',
+    })
+    await stage.members(
+      1,
+      '--cert-file cert --key-file key --trusted-ca-file ca --client-cert-auth'.split(' '),
+      program,
+      'https',
+    )
+    await prepare(stage)
+    await stage.standalone()
+    await stage.open('configuration')
+    await expect(ui.editor).toHaveText('1')
+    expect((await attempt(stage, 'cluster/activity'))[0].counters.writes).toBeGreaterThan(0)
+    await stage.users()
+    for (const name of [...CHANGES, 'keys/history'])
+      expect.soft(await attempt(stage, name), name).toMatchObject({ code: 'AUTH_FAILED' })
+    if (program === FOLKMOOT) {
+      const curl = `curl -s --noproxy '*' --cacert ca --cert cert --key key -H 'origin: ${url}' -d '{"prefix":""}' ${url}/console/api/keys/list`
+      expect(String(execSync(curl, { cwd: stage.folder }))).toContain('AUTH_FAILED')
+    }
+  })
+}
+
+test('a secret reaches the browser only after a request for it', async ({ stage, page, ui }) => {
+  await stage.members()
+  const schema = stage.file('s.json', '{"properties":{"db":{"properties":{"pin":{"writeOnly":true}}}}}')
+  await stage.run('config set shop db.yaml', 'host: a\npin: hunter1', '--schema', schema)
+  await stage.run('config set shop db.yaml', 'host: b\npin: hunter2', '--percent', '5')
+  await stage.run('config set shop mail/password hunter3 --percent 5')
+  await stage.put('/registry/secrets/default/tls', 'hunter4')
+  const { matches } = await stage.call('keys/search', { prefix: '', text: 'hunter' })
+  expect(matches).toHaveLength(6)
+  for (const { key, excerpt } of matches) {
+    expect(
+      [excerpt, (await stage.call('keys/history', { key, until: 0, reveal: false })).versions[0].value],
+      key,
+    ).toEqual([null, null])
+  }
+  for (const name of ['config/get', 'config/diff']) {
+    const text = JSON.stringify(await stage.call(name, { namespace: 'shop', after: 3, reveal: false }))
+    expect(text).toContain('***')
+    expect(text).not.toContain('hunter')
+  }
+  for (const address of ['configuration', 'keys?key=/registry/secrets/default/tls']) {
+    await stage.open(address)
+    await expect(ui.main).toContainText('hidden')
+    await page.getByRole('button', { name: 'Show secret' }).click()
+    await expect(ui.editor).toContainText('hunter')
+  }
+})
+
+test('the first page has less than 150 KB, and all files less than 500 KB', async ({ stage, page, ui }) => {
+  await stage.members()
+  let first = 0
+  page.on(
+    'response',
+    (response) => (first += response.request().method() === 'GET' ? Number(response.headers()['content-length']) : 0),
+  )
+  await stage.open('')
+  await expect(ui.row('m1')).toBeVisible()
+  expect(first).toBeLessThan(150e3)
+  expect(readdirSync('dist/app').reduce((sum, name) => sum + statSync(`dist/app/${name}`).size, 0)).toBeLessThan(500e3)
+})
