@@ -15,6 +15,7 @@ nav:
   - Get started:
       - Overview: ../README.md
       - Five-minute tour: tour.md
+      - The console: console.md
       - Comparison with other stores: comparison.md
       - Your language:
           - All languages: languages.md
