@@ -7,7 +7,7 @@ use std::time::Duration;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tonic::{Code, Status};
 
 use crate::client::Client;
@@ -61,9 +61,13 @@ pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Dura
         let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     }));
+    // An endless request would keep its connection open, also after the client is dropped.
+    let (_until_return, returned) = tokio::sync::oneshot::channel::<()>();
+    let returned = &returned.shared();
     let rpc = |channel, mut request: tonic::Request<Vec<pb::WatchRequest>>| async move {
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-        let request = request.map(|requests| stream::iter(requests).chain(stream::pending()));
+        let request = request
+            .map(|requests| stream::iter(requests).chain(stream::pending()).take_until(returned.clone()));
         WatchClient::new(channel).max_decoding_message_size(EVENTS_BYTES_MAX).watch(request).await
     };
     let mut responses = client.connections()?.unary(CallOptions::read(), requests, rpc).await?;

@@ -80,10 +80,13 @@ async fn receive(
 fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
     let runtime = tokio::runtime::Handle::current();
     Arc::new(move || {
-        let admitted = router.node().budgets().connections.admit(peer, 0).map_err(|limit| {
-            limited_for(limit, peer);
-            io::Error::other("member has too many connections")
-        })?;
+        // The limit of connections also bounds the open files, and both ends are in this process.
+        let admit = || {
+            router.node().budgets().connections.admit(peer, 0).inspect_err(|limit| limited_for(*limit, peer))
+        };
+        let (Ok(admitted), Ok(other_end)) = (admit(), admit()) else {
+            return Err(io::Error::other("member has too many connections"));
+        };
         let (own, other) = UnixStream::pair()?;
         own.set_nonblocking(true)?;
         let _inside = runtime.enter();
@@ -93,7 +96,7 @@ fn connector(router: Router, peer: Option<SocketAddr>) -> Connect {
             admitted,
             service,
             router.clone(),
-            (),
+            other_end,
         );
         Ok(other)
     })
