@@ -104,7 +104,7 @@
       {/if}
     </div>
   </header>
-  <main class="stack">
+  <main class="stack" tabindex="-1">
     {#if app.session}
       <current.Page />
     {:else if !app.needsLogin}
@@ -166,6 +166,7 @@
   main {
     width: 100%;
     max-width: 1440px;
+    outline: 0;
     margin: 0 auto;
     padding: var(--s5);
   }

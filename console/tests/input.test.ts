@@ -36,6 +36,33 @@ test('a save never overwrites an unseen change of a key or of a configuration', 
   }
 })
 
+test('each kind of change invalidates an open publication and an open rollback', async ({ stage }) => {
+  await stage.members()
+  const changes = [
+    'config set shop a 1',
+    'config set shop a 2 --percent 5',
+    'config abort shop',
+    `config schema set shop ${stage.file('s', '{}')}`,
+    'put config/shop/items/b 1',
+    'put config/shop/items/c 1',
+  ]
+  for (const change of changes) {
+    const { revision, state } = await stage.call('config/get', { namespace: 'shop', reveal: false })
+    await stage.run(change)
+    const request = {
+      namespace: 'shop',
+      message: '',
+      items: { z: '1' },
+      labels: {},
+      based_on: revision,
+      seen: state,
+      action: { rollback: 0 },
+    }
+    for (const name of ['config/publish', 'config/conclude'])
+      expect((await stage.call(name, request)).code, change).toBe('CONFLICT')
+  }
+})
+
 test('an edit keeps each other byte of binary, odd and large values', async ({ stage, page, ui }) => {
   await stage.members()
   const bytes = Buffer.from(Array.from({ length: 256 }, (_, byte) => byte))
@@ -118,6 +145,7 @@ test('markup from clients stays text on each page', async ({ stage, page }) => {
 test('a shell reads each word of a shown command unchanged', () => {
   const parts = ['a', ' ', "'", '"', '\\', '$(id)', '`', '\n', '!', '*', '~', ';', 'é', '\x1b', '\\x41', '=', '']
   const words = parts.flatMap((one) => parts.flatMap((two) => parts.map((three) => one + two + three)))
+  for (const word of ['a\0b', '--prefix']) expect(sh`folkmoot del ${word}`, 'is not shown').toContain('\0')
   const input = words.map((word) => sh`printf '%s\\0' ${word}`).join('\n')
   expect(String(execFileSync('bash', { input })).split('\0').slice(0, -1)).toEqual(words)
 })

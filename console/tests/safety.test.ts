@@ -9,7 +9,8 @@ const CALLS = ['backup', ...TABLE.map(([, , module, name]) => `${module}/${name}
 const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'READ')
 
 /** Makes a call that would succeed after `prepare` if the caller had the right. */
-function attempt(stage: Stage, name: string, headers = {}) {
+async function attempt(stage: Stage, name: string) {
+  const { state = '' } = await stage.call('config/get', { namespace: 'shop', reveal: false })
   const action = { 'access/change': 'add_role', 'cluster/change': 'add', 'config/conclude': { rollback: 0 } }[name]
   const config = {
     namespace: 'shop',
@@ -17,7 +18,7 @@ function attempt(stage: Stage, name: string, headers = {}) {
     based_on: 99,
     message: '',
     labels: {},
-    newest: 1,
+    seen: state,
     after: 1,
     reveal: true,
   }
@@ -32,7 +33,7 @@ function attempt(stage: Stage, name: string, headers = {}) {
     id: 'a',
     undo: false,
   }
-  return stage.call(name, { action, key: 'team/motd', change: 'delete', token: 2, ...config, ...others }, headers)
+  return stage.call(name, { action, key: 'team/motd', change: 'delete', token: 2, ...config, ...others })
 }
 
 async function prepare(stage: Stage) {
@@ -157,8 +158,7 @@ for (const [store, program] of [
     await expect(ui.editor).toHaveText('1')
     expect((await attempt(stage, 'cluster/activity'))[0].counters.writes).toBeGreaterThan(0)
     await stage.users()
-    for (const name of [...CHANGES, 'keys/history'])
-      expect.soft(await attempt(stage, name), name).toMatchObject({ code: 'AUTH_FAILED' })
+    for (const name of CALLS) expect.soft(await attempt(stage, name), name).toMatchObject({ code: 'AUTH_FAILED' })
     if (program === FOLKMOOT) {
       const curl = `curl -s --noproxy '*' --cacert ca --cert cert --key key -H 'origin: ${url}' -d '{"prefix":""}' ${url}/console/api/keys/list`
       expect(String(execSync(curl, { cwd: stage.folder }))).toContain('AUTH_FAILED')
@@ -170,7 +170,7 @@ test('a secret reaches the browser only after a request for it', async ({ stage,
   await stage.members()
   const schema = stage.file('s.json', '{"properties":{"db":{"properties":{"pin":{"writeOnly":true}}}}}')
   await stage.run('config set shop db.yaml', 'host: a\npin: hunter1', '--schema', schema)
-  await stage.run('config set shop db.yaml', 'host: b\npin: hunter2', '--percent', '5')
+  await stage.run('config set shop db.yaml', 'host: b\npin: hunter2\nurl: pg://u:hunter5@h', '--percent', '5')
   await stage.run('config set shop mail/password hunter3 --percent 5')
   await stage.put('/registry/secrets/default/tls', 'hunter4')
   const { matches } = await stage.call('keys/search', { prefix: '', text: 'hunter' })
@@ -205,4 +205,15 @@ test('the first page has less than 150 KB, and all files less than 500 KB', asyn
   await expect(ui.row('m1')).toBeVisible()
   expect(first).toBeLessThan(150e3)
   expect(readdirSync('dist/app').reduce((sum, name) => sum + statSync(`dist/app/${name}`).size, 0)).toBeLessThan(500e3)
+})
+
+test('no call leaves a connection or a worker behind', async ({ stage }) => {
+  const [member] = await stage.members()
+  await prepare(stage)
+  const sockets = () =>
+    String(execSync(`ls -l /proc/${member!.pid}/fd || true`, { stdio: 'pipe' })).match(/socket|pidfd/g)!.length
+  await stage.call('access/session')
+  const before = sockets()
+  for (const name of [...CALLS, ...CALLS, ...CALLS]) await attempt(stage, name)
+  await expect.poll(sockets).toBeLessThanOrEqual(before)
 })

@@ -112,7 +112,9 @@ export type Reader = {
 export type Configuration = {
   items: { path: string; text: string; is_hidden: boolean; is_staged: boolean }[]
   revision: number
+  /** `***` if it is hidden. */
   schema: string | null
+  state: string
   releases: Release[]
   rollout: Release | null
   readers: Reader[]
@@ -150,7 +152,7 @@ export type Calls = {
   'config/preview': [Publication, null]
   'config/publish': [Publication, Release | null]
   'config/conclude': [
-    { namespace: string; newest: number; message: string; action: 'promote' | 'abort' | { rollback: number } },
+    { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | { rollback: number } },
     Release,
   ]
   'keys/changed': [{ prefix: Key; after: number }, number]

@@ -49,7 +49,13 @@ class App {
 export const app = new App()
 
 export type KeyDraft = { text: string; isHex: boolean; basedOn: number }
-export type ConfigDraft = { items: Map<string, string | null>; schema?: string; basedOn: number; reveal: boolean }
+export type ConfigDraft = {
+  items: Map<string, string | null>
+  schema?: string
+  basedOn: number
+  reveal: boolean
+  typed?: { message: string; readers: string }
+}
 
 /** Unsaved edits. They outlast a change of the page and a login, and stay in memory because they may hold secrets. */
 export const drafts = { keys: new SvelteMap<Key, KeyDraft>(), configs: new SvelteMap<string, ConfigDraft>() }

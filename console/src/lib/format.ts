@@ -50,10 +50,14 @@ function quote(key: Key): string {
   return `$'${keyBytes(key).replace(/[^ -~]|['\\!]/g, (c) => `\\x${c.charCodeAt(0).toString(16).padStart(2, '0')}`)}'`
 }
 
-/** A template for commands, which quotes each value. A key is passed as `{ key }`. */
+/**
+ * A template for commands, which quotes each value. A key is passed as `{ key }`. The result has a zero byte if no
+ * command can be shown: a shell would end the value at its zero byte, or the program would read it as an option.
+ */
 export function sh(parts: TemplateStringsArray, ...values: (string | number | { key: Key })[]): string {
-  return String.raw(
-    { raw: parts },
-    ...values.map((value) => quote(typeof value === 'object' ? value.key : toKey(String(value)))),
-  )
+  const words = values.map((value, index) => {
+    const key = typeof value === 'object' ? value.key : toKey(String(value))
+    return keyBytes(key).includes('\0') || (key.startsWith('-') && !parts[index]?.endsWith(' -- ')) ? '\0' : quote(key)
+  })
+  return String.raw({ raw: parts }, ...words)
 }

@@ -28,7 +28,7 @@ export function every(ms: number): Trigger {
   return trigger
 }
 
-/** Follows the keys with a prefix. It takes one of the browser's six connections, so components share it. */
+/** Follows the keys with a prefix. It takes one of the browser's six connections, so a page has only one. */
 export function changes(prefix: () => Key): Trigger {
   const trigger = $state({ count: 0 })
   $effect(() => {

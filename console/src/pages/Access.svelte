@@ -115,7 +115,7 @@
                 Grant role
               </button>
               <button onclick={() => actions.setPassword(name)}>Set password</button>
-              <button onclick={() => actions.remove('user', name)}>Delete</button>
+              <button class="bad" onclick={() => actions.remove('user', name)}>Delete</button>
             {/if}
           </td>
         {/snippet}
@@ -144,7 +144,7 @@
           <td class="end">
             {#if app.mayAdminister && name !== 'root'}
               <button onclick={() => actions.grant(name)}>Grant permission</button>
-              <button onclick={() => actions.remove('role', name)}>Delete</button>
+              <button class="bad" onclick={() => actions.remove('role', name)}>Delete</button>
             {/if}
           </td>
         {/snippet}

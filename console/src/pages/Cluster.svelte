@@ -118,7 +118,7 @@
               {:else if member.state !== 'down' && member.role === 'voter' && member !== leader}
                 <button onclick={() => lead(member)}>Make leader</button>
               {/if}
-              <button onclick={() => remove(member)}>Remove</button>
+              <button class="bad" onclick={() => remove(member)}>Remove</button>
             {/if}
           </td>
         {/snippet}
@@ -146,7 +146,7 @@
               text="{kind} at {members.find(({ id }) => id === member)?.name ?? member}: writes fail"
             />
           {:else}
-            <Status tone={leader ? 'ok' : 'idle'} text={leader ? 'No alarm is active' : 'Unknown without a leader'} />
+            <Status tone="ok" text="No alarm is active" />
           {/each}
           <Command text="folkmoot alarm list" />
         </div>

@@ -5,11 +5,8 @@
   import Loaded from '../parts/Loaded.svelte'
   import Namespace from './configuration/Namespace.svelte'
 
-  const list = new Live(
-    'config/list',
-    () => ({}),
-    changes(() => 'config/'),
-  )
+  const trigger = changes(() => 'config/')
+  const list = new Live('config/list', () => ({}), trigger)
   const namespace = $derived(app.params.get('namespace'))
   const names = $derived(
     [...new Set([...(list.data?.names ?? []), ...drafts.configs.keys(), ...(namespace ? [namespace] : [])])].sort(),
@@ -45,7 +42,7 @@
     </button>{/if}
 </div>
 {#each namespace ? [namespace] : [] as own (own)}
-  <Namespace namespace={own} />
+  <Namespace namespace={own} {trigger} />
 {:else}
   <Loaded from={list}>
     {#if !names.length}

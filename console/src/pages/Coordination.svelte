@@ -56,7 +56,7 @@
               {#if lock.waiter_count > lock.waiters.length}and {lock.waiter_count - lock.waiters.length} more{/if}
             </td>
             <td class="end">
-              {#if mayWrite(lock.key)}<button onclick={() => release(lock)}>Break</button>{/if}
+              {#if mayWrite(lock.key)}<button class="bad" onclick={() => release(lock)}>Break</button>{/if}
             </td>
           {/snippet}
         </Table>

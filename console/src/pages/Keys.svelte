@@ -1,12 +1,12 @@
 <script lang="ts">
   import { app, confirm, drafts, link } from '../lib/app.svelte'
-  import { changes } from '../lib/live.svelte'
+  import { every } from '../lib/live.svelte'
   import Empty from '../parts/Empty.svelte'
   import Detail from './keys/Detail.svelte'
   import Tree from './keys/Tree.svelte'
 
   const key = $derived(app.params.get('key') ?? '')
-  const trigger = changes(() => '')
+  const trigger = every(700)
 
   const create = () =>
     confirm({

@@ -4,7 +4,7 @@
   import { app } from '../lib/app.svelte'
   import { leaderOf, rates } from '../lib/cluster'
   import { count, number, size } from '../lib/format'
-  import { every, Live } from '../lib/live.svelte'
+  import { changes, every, Live } from '../lib/live.svelte'
   import Bar from '../parts/Bar.svelte'
   import Chart from '../parts/Chart.svelte'
   import Command from '../parts/Command.svelte'
@@ -17,6 +17,12 @@
   const CHART_SECONDS = 300
   const cluster = new Live('cluster/status', () => ({}), every(700))
   const activity = new Live('cluster/activity', () => ({ with_clients: !!app.session?.is_root }), every(1500))
+  const services = new Live(
+    'services/list',
+    () => ({}),
+    changes(() => 'services/'),
+  )
+  const registered = $derived(services.data?.rows ?? [])
 
   let samples = $state.raw<(ReturnType<typeof rates> & { time: number })[]>([])
   let last: { data: Activity[]; time: number } | undefined
@@ -53,9 +59,10 @@
       <section class="card">
         <header><h2>Needs attention</h2></header>
         <div class="stack pad">
-          {#each advice as { problem, command }}<Status tone={leader ? 'warn' : 'bad'} text={problem} /><Command
-              text={command}
-            />{/each}
+          {#each advice as { problem, command }, index}<Status
+              tone={leader ? 'warn' : 'bad'}
+              text={problem}
+            />{#if command !== advice[index + 1]?.command}<Command text={command} />{/if}{/each}
         </div>
       </section>
     {/if}
@@ -70,8 +77,17 @@
               ? 'no quorum'
               : `tolerates ${spare ? count(spare, 'failure') : 'no failure'}`,
         ],
-        ['Leader', leader?.name ?? 'None', `term ${number(most('term'))}`],
-        ['Revision', number(most('revision')), `log index ${number(most('index'))}`],
+        ['Leader', leader?.name ?? 'None', `term ${number(most('term'))}, revision ${number(most('revision'))}`],
+        [
+          'Services available',
+          services.data && !services.error
+            ? `${number(registered.filter(({ up, degraded }) => up + degraded).length)} of ${number(registered.length)}`
+            : '–',
+          `${count(
+            registered.reduce((sum, { up }) => sum + up, 0),
+            'instance',
+          )} up`,
+        ],
         [
           'Database',
           size(most('size_bytes')),

@@ -4,23 +4,23 @@
   import Copy from '@lucide/svelte/icons/copy'
 
   const { text }: { text: string } = $props()
-  let element: HTMLElement
+  let element = $state<HTMLElement>()
   let copied = $state('')
 
   async function copy() {
     // Plain HTTP has no clipboard. The selection lets the user copy.
-    if (!navigator.clipboard) return getSelection()?.selectAllChildren(element)
+    if (!navigator.clipboard) return getSelection()?.selectAllChildren(element!)
     await navigator.clipboard.writeText(text)
     copied = text
   }
 </script>
 
-<div>
-  <pre class="grow" bind:this={element}>{text}</pre>
-  <button type="button" class="quiet" aria-label="Copy" onclick={copy}>
-    {#if copied === text}<Check />{:else}<Copy />{/if}
-  </button>
-</div>
+{#if !text.includes('\0')}<div>
+    <pre class="grow" bind:this={element}>{text}</pre>
+    <button type="button" class="quiet" aria-label="Copy" onclick={copy}>
+      {#if copied === text}<Check />{:else}<Copy />{/if}
+    </button>
+  </div>{/if}
 
 <style>
   div {

@@ -9,7 +9,10 @@
     const opener = document.activeElement
     dialog.showModal()
     dialog.querySelector<HTMLElement>('[data-focus]')?.focus()
-    return () => opener instanceof HTMLElement && opener.focus()
+    return () =>
+      (opener instanceof HTMLElement && opener.isConnected ? opener : document.querySelector('main'))?.focus({
+        preventScroll: true,
+      })
   }
 </script>
 

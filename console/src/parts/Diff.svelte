@@ -6,7 +6,7 @@
 
   const { path, before, after }: ItemChange = $props()
   const LINES_MAX = 500
-  const COLUMNS_MAX = 1000
+  const COLUMNS = 300
 
   const lines = $derived.by(() => {
     // The patch remarks on a missing last line break. It matters only if it has changed.
@@ -20,15 +20,21 @@
     )
   })
 
-  /** Shortens a long line to the part around its first difference from the line that it replaces. */
-  function excerpt(line: string, index: number): string {
-    if (line.length <= COLUMNS_MAX) return line.slice(1)
-    const other = lines[line[0] === '-' ? index + 1 : index - 1] ?? ''
-    let at = 1
-    while (at < line.length && line[at] === other[at]) at++
-    const from = Math.max(1, at - 100)
-    return `${from > 1 ? '…' : ''}${line.slice(from, from + COLUMNS_MAX)}…`
+  /** Splits a line around the part in which it differs from its counterpart. */
+  function split(line: string, index: number): string[] {
+    const [step, sign] = line[0] === '-' ? [1, '+'] : [-1, '-']
+    const other = lines[index + step] ?? ''
+    if (!'+-'.includes(line.charAt(0)) || other[0] !== sign) return [line.slice(1)]
+    let [start, end] = [1, 0]
+    while (start < line.length && line[start] === other[start]) start++
+    while (start + end < Math.min(line.length, other.length) && line.at(-1 - end) === other.at(-1 - end)) end++
+    return [line.slice(1, start), line.slice(start, line.length - end), line.slice(line.length - end)]
   }
+
+  const shorten = (text: string) =>
+    text.length > 3 * COLUMNS
+      ? `${text.slice(0, COLUMNS)} [${count(text.length - 2 * COLUMNS, 'character')} not shown] ${text.slice(-COLUMNS)}`
+      : text
 </script>
 
 <section class="card">
@@ -38,11 +44,12 @@
       </span>{:else if after === null}<span class="tag bad">removed</span>{/if}
   </header>
   {#each lines.slice(0, LINES_MAX) as line, index}
+    {const [start, changed, end] = $derived(split(line, index).map(shorten))}
     <svelte:element this={line[0] === '+' ? 'ins' : line[0] === '-' ? 'del' : 'div'} class="line mono">
-      <b>{line[0]}</b><span class="grow">{excerpt(line, index)}</span>
+      <b>{line[0]}</b><span class="grow">{start}<mark>{changed}</mark>{end}</span>
     </svelte:element>
   {:else}
-    <p class="pad muted">No visible difference.</p>
+    <p class="pad muted">{after?.includes('***') ? 'A hidden secret changes.' : 'No visible difference.'}</p>
   {/each}
   {#if lines.length > LINES_MAX}<footer>{count(lines.length - LINES_MAX, 'more line')} not shown</footer>{/if}
 </section>
@@ -67,5 +74,9 @@
   del.line {
     background: color-mix(in srgb, var(--bad) 12%, var(--card));
     color: var(--text);
+  }
+  mark {
+    background: color-mix(in srgb, var(--text) 14%, transparent);
+    color: inherit;
   }
 </style>

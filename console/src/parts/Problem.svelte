@@ -18,7 +18,12 @@
 {#if error}
   {const message = $derived(capital(error.message.replace('etcdserver: ', '').slice(0, 2000)))}
   <div class="notice bad" role="alert">
-    <Status tone="bad" text={titles[error.code] ?? message} />
+    <Status
+      tone="bad"
+      text={message.endsWith('for learner')
+        ? 'This member is a learner. Open the console of a voter.'
+        : (titles[error.code] ?? message)}
+    />
     <p class="muted small">
       {#if titles[error.code]}{message}.{/if}
       {#if error.maybeApplied}The change may have taken effect; check before you repeat it.{/if}

@@ -86,10 +86,17 @@
     ]
   })
 
+  // A fast typist presses Enter before the results arrive.
+  let opensFirst = $state(false)
+  $effect(() => {
+    if (opensFirst && results.length) document.getElementById('result-0')?.click()
+  })
+
   const onclose = () => (app.isSearching = false)
 
   function onkeydown(event: KeyboardEvent) {
     const step = { ArrowDown: 1, ArrowUp: -1, Enter: 0 }[event.key]
+    opensFirst = step === 0 && !results.length
     if (step === undefined || !results.length) return
     event.preventDefault()
     selected = (selected + step + results.length) % results.length

@@ -87,8 +87,7 @@ impl Caller {
         }
         let client = builder.connect_lazy()?;
         self.clients.lock().push(client.clone());
-        let token = login.as_ref().map(|login| login.token.trim()).filter(|token| !token.is_empty());
-        client.messages().set_token(token.unwrap_or(ANONYMOUS))?;
+        client.messages().set_token(login.as_ref().map_or(ANONYMOUS, |login| &login.token))?;
         Ok(client)
     }
 }

@@ -11,6 +11,7 @@ mod files;
 mod key;
 mod listen;
 mod metrics;
+mod permits;
 mod scan;
 mod secret;
 mod web;
@@ -35,6 +36,7 @@ pub type Advise = fn(&[(Member, MemberState)], &[AlarmMember]) -> Vec<(String, S
 
 /// The result of a request for a member's status.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "one value for each member")]
 pub enum MemberState {
     /// The member responds.
     Up(StatusResponse),
@@ -66,13 +68,13 @@ pub struct Console(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     config: Config,
-    permits: api::Permits,
+    permits: [permits::Permits; 6],
 }
 
 impl Console {
     /// Creates a console.
     pub fn new(config: Config) -> Self {
-        Self(Arc::new(Shared { config, permits: api::Permits::default() }))
+        Self(Arc::new(Shared { config, permits: api::permits() }))
     }
 
     /// Answers a request of the browser at `address`. Inside a member, `connect` leads to that member. The caller must

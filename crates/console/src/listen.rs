@@ -14,9 +14,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
 use crate::error::{Error, Result};
+use crate::permits::Permits;
 use crate::{Body, Console, web};
 
 const CONNECTIONS_MAX: usize = 256;
@@ -28,13 +28,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 impl Console {
     /// Serves browsers that address it by an IP address, as `localhost`, or by one of `names`. Never returns.
     pub async fn serve(self, listener: TcpListener, acceptor: Acceptor, names: Vec<String>) {
-        let (permits, names) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(names));
+        let (permits, names) = (Permits::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2), Arc::new(names));
         loop {
-            let permit = Arc::clone(&permits).acquire_owned().await;
             let Ok((socket, peer)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            let Some(permit) = permits.acquire(Some(peer.ip()), Duration::ZERO).await else { continue };
             let (console, acceptor, names) = (self.clone(), acceptor.clone(), Arc::clone(&names));
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(socket).await else { return };

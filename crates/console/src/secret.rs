@@ -2,7 +2,7 @@
 
 use memchr::memmem;
 
-const WORDS: [&str; 10] = [
+const WORDS: [&str; 11] = [
     "password",
     "passwd",
     "secret",
@@ -11,9 +11,14 @@ const WORDS: [&str; 10] = [
     "apikey",
     "api_key",
     "api-key",
+    "privatekey",
     "private_key",
     "private-key",
 ];
+/// Keys in PEM, addresses of MySQL, and variables of Kubernetes in protobuf.
+const MARKS: [&str; 4] = ["private key-----", "private key block-----", "@tcp(", "password\x12"];
+/// After one of the words, these name the place of a secret.
+const REFERENCES: [&str; 4] = ["name", "ref", "file", "path"];
 
 /// Returns whether a value stays hidden until the user requests it.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
@@ -22,8 +27,10 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     }
     let (key, value) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
     is_configuration(&key)
-        || memmem::find(&value, b"private key-----").is_some()
-        || memmem::find_iter(&value, "://").any(|at| has_url_password(&value[at + 3..]))
+        || MARKS.iter().any(|mark| memmem::find(&value, mark.as_bytes()).is_some())
+        || ["://", r":\/\/"].iter().any(|start| {
+            memmem::find_iter(&value, start).any(|at| has_url_password(&value[at + start.len()..]))
+        })
         || WORDS.iter().any(|word| {
             memmem::find(&key, word.as_bytes()).is_some()
                 || memmem::find_iter(&value, word).any(|at| is_assigned(&value[at + word.len()..]))
@@ -36,15 +43,20 @@ fn is_configuration(key: &[u8]) -> bool {
     names.next() == Some(b"config") && matches!(names.nth(1), Some(b"items" | b"values" | b"head.staged"))
 }
 
-/// Recognises the rest of `password = x` and `"secret_key": "x"`, but not of `"secret": {`.
+/// Recognises the rest of `password_2 = x` and `"name": "token", "value": "x"`, but not an object or a mask.
 fn is_assigned(rest: &[u8]) -> bool {
-    let rest = ["_access_key", "_key", "key"]
-        .iter()
-        .find_map(|end| rest.strip_prefix(end.as_bytes()))
-        .unwrap_or(rest);
-    let mut rest = rest.iter().take(64).filter(|byte| !b" \t\"'\\".contains(byte));
-    matches!(rest.next(), Some(b':' | b'=' | b'>'))
-        && rest.next().is_some_and(|byte| !b"{},\r\n".contains(byte))
+    let rest = &rest[..rest.len().min(80)];
+    let (name, rest) = rest.split_at(
+        rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte)).count(),
+    );
+    let rest =
+        Vec::from_iter(rest.iter().copied().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'\\'));
+    let rest = &rest[rest.iter().take_while(|byte| b"\"',".contains(byte)).count()..];
+    let value = [":", "=", ">", "value"].iter().find_map(|sign| rest.strip_prefix(sign.as_bytes()));
+    !REFERENCES.iter().any(|end| name.ends_with(end.as_bytes()))
+        && value.is_some_and(|value| {
+            !["{}", "{\"", "\"***\""].iter().any(|start| value.starts_with(start.as_bytes()))
+        })
 }
 
 fn has_url_password(rest: &[u8]) -> bool {
@@ -70,6 +82,11 @@ mod tests {
             ("app", "-----BEGIN EC PRIVATE KEY-----", true),
             ("app", r#"{"f:secret":{},"secretName":"tls"}"#, false),
             ("app", "http://db:5432/@kim", false),
+            ("app", r#"{"name":"DB_PASSWORD","value":"x"}"#, true),
+            ("app", r#"{"privateKey":"{noop}x"}"#, true),
+            ("app", "password_prod:\n  x", true),
+            ("app", r"postgres:\/\/kim:x@db", true),
+            ("app", r#"{"password": "***"}"#, false),
             ("config/version", "42", false),
         ] {
             assert_eq!(is_secret(key.as_bytes(), value.as_bytes()), expected, "{key} {value}");

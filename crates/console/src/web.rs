@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use folkmoot_client::ErrorKind;
+use folkmoot_client::embedding::ANONYMOUS;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 
@@ -100,7 +101,8 @@ fn login_of<B>(request: &Request<B>) -> Option<Login> {
         .iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(start.as_bytes()))?;
-    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()
+    let login: Login = serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(value).ok()?).ok()?;
+    (!["", ANONYMOUS].contains(&login.token.trim())).then_some(login)
 }
 
 /// Sets the cookie, or removes it. Without a `Path`, the browser sends it only to the folder of the API.

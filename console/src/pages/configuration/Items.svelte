@@ -66,20 +66,31 @@
       changes.push({ path: 'Schema', before: config.schema, after: draft.schema.trim() ? draft.schema : null })
     confirm({
       title: `Publish to ${namespace}`,
-      text: config.rollout ? 'The changes join the running rollout.' : undefined,
+      text: config.rollout
+        ? `The changes join the running rollout. Its readers also receive the staged changes of ${config.rollout.paths.join(', ')}.`
+        : undefined,
       changes,
       fields: {
-        message: { label: 'Message', isOptional: true, placeholder: 'The reason for this release' },
+        message: {
+          label: 'Message',
+          value: draft.typed?.message,
+          isOptional: true,
+          placeholder: 'The reason for this release',
+        },
         readers: {
-          label: 'Readers',
+          label: 'Readers: empty for all, or a selection for a staged rollout',
           isOptional: !config.rollout,
-          value: config.rollout?.target,
-          placeholder: 'All. For a staged rollout: 10%, zone=eu or id=web-1',
+          value: draft.typed?.readers || config.rollout?.target,
+          placeholder: '10%, zone=eu or id=web-1',
         },
       },
       button: 'Publish',
-      run: ({ message, readers }) =>
-        call('config/publish', publication(draft, readers, message)).then(() => drafts.configs.delete(namespace)),
+      async run({ message, readers }) {
+        // The next attempt must not fall back to all readers.
+        drafts.configs.set(namespace, { ...draft, typed: { message, readers } })
+        await call('config/publish', publication(draft, readers, message))
+        drafts.configs.delete(namespace)
+      },
       done: 'Published',
     })
   }
@@ -124,7 +135,7 @@
       />
     {:else}
       {const edited = $derived(path === SCHEMA ? draft?.schema : draft?.items.get(path))}
-      {const isHidden = $derived(stored.get(path)?.is_hidden)}
+      {const isHidden = $derived(path === SCHEMA ? config.schema === '***' : stored.get(path)?.is_hidden)}
       {const text = $derived(
         (isHidden ? undefined : edited) ?? (path === SCHEMA ? config.schema : stored.get(path)?.text) ?? '',
       )}
@@ -133,7 +144,7 @@
           <h2 class="mono">{path === SCHEMA ? 'JSON Schema' : path}</h2>
           {#if edited === null}
             <button class="small" onclick={() => change(path, stored.get(path)?.text ?? null)}>Keep</button>
-          {:else if mayPublish && paths.includes(path)}
+          {:else if mayPublish && paths.includes(path) && (edited === undefined || !stored.has(path))}
             <button class="small" onclick={() => change(path, null)}>Remove</button>
           {/if}
         </header>

@@ -3,7 +3,7 @@
   import type { Configuration } from '../../lib/api'
   import { app, call, confirm, drafts, here, mayWrite } from '../../lib/app.svelte'
   import { capital, count, sh, toKey } from '../../lib/format'
-  import { changes, Live } from '../../lib/live.svelte'
+  import { Live, type Trigger } from '../../lib/live.svelte'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
   import Status from '../../parts/Status.svelte'
@@ -12,21 +12,18 @@
   import Items from './Items.svelte'
   import Releases from './Releases.svelte'
 
-  const { namespace }: { namespace: string } = $props()
+  const { namespace, trigger }: { namespace: string; trigger: Trigger } = $props()
   // svelte-ignore state_referenced_locally (each namespace gets its own component)
   let reveal = $state(drafts.configs.get(namespace)?.reveal ?? false)
   const prefix = $derived(toKey(`config/${namespace}/`))
-  const live = new Live(
-    'config/get',
-    () => ({ namespace, reveal }),
-    changes(() => prefix),
-  )
+  // svelte-ignore state_referenced_locally (the trigger never changes)
+  const live = new Live('config/get', () => ({ namespace, reveal }), trigger)
   const mayPublish = $derived(mayWrite(`${prefix}head`))
   const tab = $derived(app.params.get('tab') ?? 'items')
   const tones = { current: 'ok', lagging: 'warn', rejected: 'bad', gone: 'idle' } as const
   const urgency = ['rejected', 'lagging', 'current', 'gone']
 
-  const conclude = ({ releases, rollout }: Configuration, action: 'promote' | 'abort') =>
+  const conclude = ({ state, rollout }: Configuration, action: 'promote' | 'abort') =>
     confirm({
       title: `${capital(action)} release ${rollout!.number}`,
       text:
@@ -34,7 +31,7 @@
       changes: action === 'promote' ? call('config/diff', { namespace, after: rollout!.number, reveal }) : undefined,
       button: capital(action),
       command: () => sh`folkmoot config ${action} ${namespace}`,
-      run: () => call('config/conclude', { namespace, newest: releases[0]!.number, message: '', action }),
+      run: () => call('config/conclude', { namespace, seen: state, message: '', action }),
       done: 'Rollout ended',
     })
 
@@ -85,7 +82,14 @@
         </a>
       {/each}
       <span class="grow"></span>
-      <button class="quiet" onclick={() => (reveal = !reveal)}>{reveal ? 'Hide' : 'Show'} secrets</button>
+      <!-- A draft is compared with the stored text, so both must stay readable. -->
+      <button
+        class="quiet"
+        disabled={!!live.error || (reveal && drafts.configs.has(namespace))}
+        onclick={() => (reveal = !reveal)}
+      >
+        {reveal ? 'Hide' : 'Show'} secrets
+      </button>
     </nav>
     {#if tab === 'releases'}
       <Releases {namespace} {config} {reveal} {mayPublish} />
@@ -126,6 +130,7 @@
 
 <style>
   nav {
+    flex-wrap: wrap-reverse;
     gap: 0 var(--s4);
     border-bottom: 1px solid var(--line);
   }

@@ -25,11 +25,16 @@
   const diff = new Live('config/diff', () => (selected ? { namespace, after: selected, reveal } : null), trigger)
 
   function rollBack({ number }: Release) {
-    const request = { namespace, newest, action: { rollback: number } }
+    const request = { namespace, seen: config.state, action: { rollback: number } }
     confirm({
       title: `Roll back to release ${number}`,
       text: `All readers receive its items as a new release.${config.rollout ? ' The rollout ends.' : ''}`,
-      changes: call('config/diff', { namespace, before: newest, after: number, reveal }),
+      changes: call('config/diff', {
+        namespace,
+        before: config.releases.find(({ kind }) => kind !== 'rollout')?.number ?? 0,
+        after: number,
+        reveal,
+      }),
       fields: { message: { label: 'Message', isOptional: true } },
       button: 'Roll back',
       command: ({ message }) =>
@@ -61,7 +66,9 @@
       <td>{release.author || '–'}</td><td><Time ms={release.time_ms} /></td>
       <td class="end">{config.readers.filter((reader) => reader.release === release.number).length || '–'}</td>
       <td class="end">
-        {#if mayPublish && release.number !== newest}<button onclick={() => rollBack(release)}>
+        {#if mayPublish && release.number !== newest && release.kind !== 'rollout'}<button
+            onclick={() => rollBack(release)}
+          >
             Roll back to this
           </button>{/if}
       </td>

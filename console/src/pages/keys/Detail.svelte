@@ -34,12 +34,8 @@
   const namespace = $derived(key.match(/^config\/([^/]+)\/(items\/|values\/|releases\/|head|schema$)/)?.[1])
 
   const versions = $derived(history.data?.versions ?? [])
-  const index = $derived(
-    Math.max(
-      0,
-      versions.findIndex((version) => String(version.revision) === app.params.get('revision')),
-    ),
-  )
+  const wanted = $derived(Number(app.params.get('revision')))
+  const index = $derived(wanted ? versions.findIndex((version) => version.revision === wanted) : 0)
   const before = $derived(versions[index + 1]?.value ?? null)
   const after = $derived(versions[index]?.value ?? null)
 
@@ -83,7 +79,7 @@
   const restore = (version: Version) =>
     confirm({
       title: `Restore revision ${version.revision}`,
-      text: 'The key gets this value again, as a new change.',
+      text: `The key gets this value again, as a new change.${version.lease ? ' It expires with the lease of that version.' : current?.lease ? ' It loses its lease, and no longer expires.' : ''}`,
       changes: newest.data?.is_hidden || history.data?.is_hidden ? undefined : compare(value, version.value),
       command: version.time_ms ? () => sh`folkmoot undo --to ${version.revision} -- ${{ key }}` : undefined,
       button: 'Restore',
@@ -141,7 +137,7 @@
       </button>
     {:else if newest.data && mayWrite(key)}
       {#if !current || value !== null}<button class="small" onclick={edit}>{current ? 'Edit' : 'Create'}</button>{/if}
-      {#if current}<button class="small" onclick={remove}>Delete</button>{/if}
+      {#if current}<button class="small bad" onclick={remove}>Delete</button>{/if}
     {/if}
   </header>
   {#if draft}
@@ -171,8 +167,10 @@
     <section class="card">
       <header>
         <h2>History</h2>
-        {#if until}<a href={here({ until: 0 })}>Newest</a>{/if}
-        {#if end === 'limit'}<a href={here({ until: versions.at(-1)!.revision - Number(versions.length === 1) })}>
+        {#if until}<a href={here({ until: 0, revision: 0 })}>Newest</a>{/if}
+        {#if end === 'limit'}<a
+            href={here({ revision: 0, until: versions.at(-1)!.revision - Number(versions.length === 1) })}
+          >
             Older
           </a>{/if}
       </header>
@@ -203,7 +201,9 @@
           The store was compacted, so any earlier versions are gone.
         </footer>{/if}
     </section>
-    {#if versions.length > 1 && !is_hidden}
+    {#if end === 'limit' && wanted !== until && (index < 0 || !versions[index + 1])}
+      <p><a href={here({ until: wanted })}>Load the changes of revision {wanted}</a></p>
+    {:else if index >= 0 && versions.length > 1 && !is_hidden && (versions[index + 1] || end === 'start')}
       {#await compare(before, after) then [change]}<Diff
           {...change!}
           path="Revision {versions[index]?.revision}"

@@ -31,13 +31,15 @@ pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials
     }
 }
 
-/// Fails with `AuthFailed` unless the store accepts the client's login, or needs none. Works without a quorum.
-pub async fn check_login(store: &Client) -> folkmoot_client::Result<()> {
-    // A transaction without keys needs a user, but no permission.
-    match store.txn().commit().await {
-        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
-        _ => Ok(()),
-    }
+/// Fails with `AuthFailed` unless the store accepts the caller's login, or needs none. Works without a quorum.
+pub async fn check_login(caller: &Caller) -> Result<()> {
+    let store = caller.store()?;
+    let response = match caller.identity.login {
+        // This needs no permission, so it adds no denial to the audit log.
+        Some(_) => store.txn().commit().await.map(drop),
+        None => store.get(Get::new("\0").count_only().serializable()).await.map(drop),
+    };
+    Ok(response?)
 }
 
 /// Returns the permissions of each role of a user.
@@ -63,9 +65,9 @@ async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(Strin
 pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
     let is_read_only = caller.shared.config.is_read_only;
     let mut session = json!({ "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null });
-    let refusal = match caller.anonymous().store()?.get(Get::new("\0").count_only().serializable()).await {
-        Err(error) if error.kind() == ErrorKind::AuthFailed => error,
-        response => return Ok(response.map(|_| session)?),
+    let refusal = match check_login(&caller.anonymous()).await {
+        Err(error) if error.code == ErrorKind::AuthFailed.code() => error,
+        response => return response.map(|()| session),
     };
     let user = &caller.identity.login.as_ref().ok_or(refusal)?.user;
     session["user"] = json!(user);
@@ -161,6 +163,9 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
         Change::RevokeRole { user, role } => auth.user_revoke_role(&user, &role).await,
         Change::AddRole { role } => auth.role_add(&role).await,
         Change::DeleteRole { role } => auth.role_delete(&role).await,
+        Change::Grant { key, is_prefix: false, .. } if key.0.is_empty() => {
+            return Err(Error::invalid("key must not be empty"));
+        }
         Change::Grant { role, access, key, is_prefix } => {
             let access = match &*access {
                 "read" => Access::Read,

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_client::{Client, ErrorKind};
-use folkmoot_proto::etcdserverpb::{AlarmRequest, Member, MemberListRequest, StatusResponse};
+use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, Member, MemberListRequest, StatusResponse};
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::{Nothing, short};
 use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER};
@@ -121,17 +120,20 @@ fn describe(member: &Member, state: &MemberState) -> Value {
     })
 }
 
+/// Parses `memberID:1 alarm:NOSPACE`.
+fn alarm_of(error: &str) -> Option<AlarmMember> {
+    let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+    let alarm = AlarmType::from_str_name(field("alarm:")?)?.into();
+    Some(AlarmMember { member_id: field("memberID:").unwrap_or("0").parse().ok()?, alarm })
+}
+
 pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
     let members = members(caller).await?;
-    // etcd appends each request for the alarms to its log.
-    let has_alarm = |reached: &&Reached| reached.status.errors.iter().any(|error| error.contains("alarm"));
-    let mut alarms = Vec::new();
-    if members.iter().flat_map(|(_, reached)| reached).any(|reached| has_alarm(&reached))
-        && let Ok(Ok(response)) =
-            timeout(CONNECT_TIMEOUT, caller.store()?.messages().alarm(AlarmRequest::default())).await
-    {
-        alarms = response.alarms;
-    }
+    // Unlike the call for the alarms, the status needs no quorum.
+    let errors = members.iter().flat_map(|(_, reached)| reached).flat_map(|reached| &reached.status.errors);
+    let mut alarms = Vec::from_iter(errors.filter_map(|error| alarm_of(error)));
+    alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
+    alarms.dedup();
     let members = Vec::from_iter(members.into_iter().map(|(member, reached)| (member, state_of(reached))));
     let advice = (caller.shared.config.advise)(&members, &alarms).into_iter();
     let alarms = alarms

@@ -1,6 +1,7 @@
 //! Configurations with their releases and readers. All calls but `list` run in a worker.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use folkmoot_client::ErrorKind;
 use folkmoot_client::recipes::config::{ItemChange, Publish, Release, ReleaseKind, Secrets};
@@ -46,8 +47,9 @@ pub struct Namespace {
 pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Value> {
     let config = caller.store()?.config(namespace);
     let (items, revision) = config.items().await?;
-    let mut items = BTreeMap::from_iter(items.into_iter().map(|(path, value)| (path, (value, false))));
     let releases = config.history().await?;
+    let state = state(&items, &releases);
+    let mut items = BTreeMap::from_iter(items.into_iter().map(|(path, value)| (path, (value, false))));
     let last =
         releases.iter().find(|release| !matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside));
     let rollout = last.filter(|release| release.kind == ReleaseKind::Rollout);
@@ -62,17 +64,33 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     }
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
     let items = Value::from_iter(items.iter().map(|(path, (value, is_staged))| {
-        let hidden = secrets.hide_item(path, value).or_else(|| guess(path, value).filter(|_| !reveal));
+        let hidden = secrets.hide_item(path, value);
+        let hidden =
+            guess(path, hidden.as_ref().map_or(value, |text| text.as_bytes())).filter(|_| !reveal).or(hidden);
         json!({
             "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
         })
     }));
     let (schema, readers) = (config.schema().await?, config.readers().await?);
+    let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { "***".into() } else { text });
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
-        "readers": readers,
+        "readers": readers, "state": state,
     }))
+}
+
+/// Returns a text that changes with the configuration. A release from outside grows without a new number.
+fn state(items: &impl Hash, releases: &[Release]) -> String {
+    let mut hasher = DefaultHasher::new();
+    (items, releases.first().map(|release| release.number)).hash(&mut hasher);
+    hasher.finish().to_string()
+}
+
+/// Returns whether a schema has both a secret and literal values.
+fn may_hold_secret(schema: &str) -> bool {
+    let has_any = |words: [&str; 3]| words.iter().any(|word| schema.contains(word));
+    has_any(["writeOnly", "password", "secret"]) && has_any(["\"default\"", "\"examples\"", "\"const\""])
 }
 
 /// Hides an item that looks like a secret, although no schema marks it.
@@ -94,7 +112,7 @@ pub async fn diff(
 ) -> Result<Vec<ItemChange>> {
     let mut changes = caller.store()?.config(namespace).diff(before, Some(after), reveal).await?;
     for ItemChange { path, before, after } in changes.iter_mut().filter(|_| !reveal) {
-        for text in before.iter_mut().chain(after).filter(|text| !text.contains("\"***\"")) {
+        for text in before.iter_mut().chain(after) {
             *text = guess(path, text.as_bytes()).unwrap_or_else(|| std::mem::take(text));
         }
     }
@@ -124,16 +142,16 @@ async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
             None => publish.remove(path),
         };
     }
+    // `based_on` covers neither the schema nor the end of a rollout.
+    if config
+        .history()
+        .await?
+        .iter()
+        .any(|release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on)
+    {
+        return Err(superseded());
+    }
     if let Some(schema) = &draft.schema {
-        // `based_on` covers only the items.
-        if config
-            .history()
-            .await?
-            .iter()
-            .any(|release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on)
-        {
-            return Err(superseded());
-        }
         publish = publish.schema(Some(&**schema).filter(|schema| !schema.trim().is_empty()));
     }
     let publish = draft.percent.into_iter().fold(publish, Publish::percent);
@@ -141,7 +159,7 @@ async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
 }
 
 fn superseded() -> Error {
-    Error::new(ErrorKind::Conflict, "another release has followed, review it first")
+    Error::new(ErrorKind::Conflict, "the configuration has changed meanwhile, cancel and review it")
 }
 
 /// Makes all checks of a publication, and writes nothing.
@@ -156,8 +174,8 @@ pub async fn publish(caller: &Caller, draft: Draft) -> Result<Option<Release>> {
 #[derive(Deserialize)]
 pub struct Conclude {
     namespace: String,
-    /// The newest release that the user has seen.
-    newest: i64,
+    /// The state that the user has seen.
+    seen: String,
     message: String,
     action: Action,
 }
@@ -172,10 +190,10 @@ enum Action {
 
 pub async fn conclude(
     caller: &Caller,
-    Conclude { namespace, newest, message, action }: Conclude,
+    Conclude { namespace, seen, message, action }: Conclude,
 ) -> Result<Release> {
     let config = caller.store()?.config(namespace);
-    if config.history().await?.first().is_some_and(|release| release.number != newest) {
+    if state(&config.items().await?.0, &config.history().await?) != seen {
         return Err(superseded());
     }
     Ok(match action {

@@ -17,7 +17,8 @@ use crate::key::{Key, Range};
 use crate::scan::{Readable, Scan};
 use crate::secret::is_secret;
 
-const WAIT: Duration = Duration::from_secs(10);
+const WAIT: Duration = Duration::from_secs(5);
+const WATCHES_MAX: usize = 32;
 const CHILDREN_MAX: usize = 200;
 const MATCHES_MAX: usize = 50;
 /// A search returns after this time, and the browser continues it. Other calls get their turn in between.
@@ -40,8 +41,8 @@ pub struct Changed {
 /// Waits a while for a change below a prefix. Returns the `after` of the next call.
 pub async fn changed(caller: &Caller, Changed { prefix, after, readable }: Changed) -> Result<i64> {
     let ranges = Vec::from_iter(readable.within(&prefix.0).iter().map(Range::keys));
-    if ranges.is_empty() {
-        return Err(Error::new(ErrorKind::PermissionDenied, "user may read no key with this prefix"));
+    if !(1..=WATCHES_MAX).contains(&ranges.len()) {
+        return Err(Error::invalid("prefix has no readable range or too many, poll instead"));
     }
     Ok(embedding::changed(&caller.store()?, &ranges, after, WAIT).await?)
 }

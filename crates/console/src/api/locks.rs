@@ -10,6 +10,7 @@ use crate::caller::Caller;
 use crate::error::{Error, Result};
 use crate::key::{Key, Range};
 use crate::scan::Readable;
+use crate::secret::is_secret;
 
 const LOCKS_MAX: usize = 500;
 const WAITERS_MAX: usize = 20;
@@ -34,7 +35,11 @@ pub async fn list(caller: &Caller, List { prefix, readable }: List) -> Result<Va
 }
 
 fn owner(contender: &Contender) -> String {
-    if contender.owner.is_empty() { format!("lease {:x}", contender.lease) } else { short(&contender.owner) }
+    if contender.owner.is_empty() || is_secret(&contender.key, &contender.owner) {
+        format!("lease {:x}", contender.lease)
+    } else {
+        short(&contender.owner)
+    }
 }
 
 async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters }: LockStatus) -> Value {

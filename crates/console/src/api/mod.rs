@@ -8,7 +8,6 @@ mod keys;
 mod locks;
 mod services;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client::ErrorKind;
@@ -17,11 +16,11 @@ use futures_util::TryStreamExt as _;
 use http::{HeaderValue, Response, header};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
+use crate::permits::{Permit, Permits};
 use crate::{Body, worker};
 
 /// Bytes that a call may read from the store, apart from the pages of a scan.
@@ -46,14 +45,9 @@ enum Class {
     Backup,
 }
 
-/// The permits of each [`Class`].
-#[derive(Debug)]
-pub struct Permits([Arc<Semaphore>; 6]);
-
-impl Default for Permits {
-    fn default() -> Self {
-        Self([8, 3, 2, 48, 2, 2].map(|count| Arc::new(Semaphore::new(count))))
-    }
+/// Returns the permits of each [`Class`].
+pub fn permits() -> [Permits; 6] {
+    [(8, 6), (3, 2), (2, 1), (48, 32), (4, 2), (2, 1)].map(|(count, share)| Permits::new(count, share))
 }
 
 /// The arguments of a call that needs none.
@@ -115,12 +109,7 @@ fn unknown() -> Error {
     Error::new(ErrorKind::NotFound, "no such call, reload the page")
 }
 
-async fn admit(
-    caller: &Caller,
-    class: Class,
-    is_change: bool,
-    arguments: &[u8],
-) -> Result<OwnedSemaphorePermit> {
+async fn admit(caller: &Caller, class: Class, is_change: bool, arguments: &[u8]) -> Result<Permit> {
     if is_change && caller.shared.config.is_read_only {
         return Err(Error::new(ErrorKind::PermissionDenied, "this console is read-only"));
     }
@@ -129,21 +118,19 @@ async fn admit(
     }
     // A browser that cannot wait for a change polls instead.
     let patience = if class == Class::Wait { Duration::ZERO } else { QUEUE_TIMEOUT };
-    match timeout(patience, Arc::clone(&caller.shared.permits.0[class as usize]).acquire_owned()).await {
-        Ok(Ok(permit)) => Ok(permit),
-        _ => {
-            Err(Error::new(ErrorKind::ResourceExhausted, "console is busy with other requests, retry later"))
-        }
-    }
+    let permit = caller.shared.permits[class as usize].acquire(caller.identity.address, patience).await;
+    permit.ok_or_else(|| {
+        Error::new(ErrorKind::ResourceExhausted, "console is busy with other requests, retry later")
+    })
 }
 
 /// Admits and runs a call, and returns its JSON.
 pub async fn call(caller: &Caller, name: &str, arguments: &[u8]) -> Result<String> {
     let (class, is_change) = properties(name)?;
-    if matches!(class, Class::Data | Class::Worker) {
-        // A stranger must not occupy these permits, or start processes.
+    // A stranger must not occupy scarce permits. etcd 3.4 also serves some small calls without a login.
+    if class != Class::Small || (caller.connect.is_none() && name != "access/session") {
         let _permit = admit(caller, Class::Small, is_change, b"").await?;
-        access::check_login(&caller.store()?).await?;
+        access::check_login(caller).await?;
     }
     let _permit = admit(caller, class, is_change, arguments).await?;
     let result = match class {

@@ -36,7 +36,7 @@ pub struct Service {
     up: usize,
     degraded: usize,
     down: usize,
-    /// Starting, draining or in maintenance.
+    /// Draining or in maintenance.
     paused: usize,
     versions: BTreeSet<String>,
     zones: BTreeSet<String>,
@@ -88,7 +88,8 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
         *match health {
             Health::Up => &mut service.up,
             Health::Degraded => &mut service.degraded,
-            Health::Down => &mut service.down,
+            // An instance whose check has never passed stays in this state.
+            Health::Down | Health::Starting => &mut service.down,
             _ => &mut service.paused,
         } += 1;
         for (labels, label) in [(&mut service.versions, version), (&mut service.zones, zone)] {
