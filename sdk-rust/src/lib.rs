@@ -57,6 +57,7 @@ mod namespace;
 mod os;
 pub mod recipes;
 mod runtime;
+mod selection;
 pub mod session;
 mod stream;
 #[cfg(test)]

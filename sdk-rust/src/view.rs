@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Event, EventKind, KeyValue, Keys};
 use crate::runtime;
+use crate::selection::{self, Selection};
 use crate::watch::{Delivery, Watcher};
 
 /// Changed keys.
@@ -53,6 +54,8 @@ pub enum ViewEvent {
 #[derive(Debug, Default)]
 struct Table {
     map: BTreeMap<Bytes, KeyValue>,
+    /// Other keys count as absent.
+    selection: Option<Box<dyn Selection>>,
 }
 
 impl Table {
@@ -60,15 +63,12 @@ impl Table {
         let mut change = Change { revision, ..Change::default() };
         for event in events {
             match event.kind {
-                EventKind::Put => {
-                    // A slice would keep the whole receive buffer alive for as long as the key exists.
-                    let [key, value] =
-                        [&event.kv.key, &event.kv.value].map(|part| Bytes::copy_from_slice(part));
-                    let kv = KeyValue { key, value, ..event.kv };
+                EventKind::Put if self.selection.as_ref().is_none_or(|only| only.accepts(&event.kv)) => {
+                    let kv = event.kv.detached();
                     self.map.insert(kv.key.clone(), kv.clone());
                     change.put.push(kv);
                 }
-                EventKind::Delete => change.gone.extend(self.map.remove(&event.kv.key)),
+                EventKind::Put | EventKind::Delete => change.gone.extend(self.map.remove(&event.kv.key)),
             }
         }
         change
@@ -105,10 +105,19 @@ impl PrefixView {
 
     /// Reads any range and starts to watch it.
     pub async fn of_keys(client: &Client, keys: Keys) -> Result<Self> {
+        Self::of_selection(client, keys, None).await
+    }
+
+    /// Like [`Self::of_keys`], but keeps and reports only the selected keys.
+    pub(crate) async fn of_selection(
+        client: &Client,
+        keys: Keys,
+        selection: Option<Box<dyn Selection>>,
+    ) -> Result<Self> {
         let mut view = Self {
             client: client.clone(),
             keys,
-            table: Table::default(),
+            table: Table { selection, ..Table::default() },
             revision: 0,
             watcher: None,
             ready: VecDeque::new(),
@@ -137,13 +146,14 @@ impl PrefixView {
     }
 
     async fn snapshot(&mut self) -> Result<Change> {
-        let response = self.client.get(self.keys.clone()).await?;
+        let (revision, kvs) =
+            selection::get(&self.client, &self.keys, self.table.selection.as_deref()).await?;
         let keys = self.keys.clone();
-        let watcher = self.client.watch(keys).report_connection().open_at(response.header.revision + 1)?;
+        let watcher = self.client.watch(keys).report_connection().open_at(revision + 1)?;
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
-        self.revision = response.header.revision;
-        Ok(self.table.replace(response.header.revision, response.kvs))
+        self.revision = revision;
+        Ok(self.table.replace(revision, kvs))
     }
 
     /// Waits for the next event.

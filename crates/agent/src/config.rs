@@ -7,6 +7,7 @@ use clap::Args;
 use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
+use crate::catalog::parse_namespace;
 use crate::{Error, Result, dns};
 
 /// The settings of an agent.
@@ -16,6 +17,9 @@ pub struct Config {
     #[arg(long, value_name = "DIR", default_value = "agent.folkmoot")]
     pub data_dir: PathBuf,
     /// Namespace to export; may be repeated. The first is the default, and receives the registrations
+    ///
+    /// go-zero:, kratos-grpc: and kratos-http: export the instances of those frameworks, read-only. A key prefix may
+    /// follow the colon, and the name to export may come first, as in shop=kratos-grpc:/shop.
     #[arg(long = "namespace", value_name = "NAME", default_value = "default")]
     pub namespaces: Vec<String>,
 
@@ -110,8 +114,15 @@ impl Config {
     pub fn check(&self) -> Result<()> {
         let is_exposed = |listen: Listen| listen.0.is_some_and(|at| !at.ip().to_canonical().is_loopback());
         let guards_http = self.http_cert_file.is_some() && self.http_token_file.is_some();
-        let is_bad_namespace = |name: &String| {
-            let count = self.namespaces.iter().filter(|other| other.eq_ignore_ascii_case(name)).count();
+        let (names, layouts): (Vec<_>, Vec<_>) =
+            self.namespaces.iter().map(|text| parse_namespace(text)).unzip();
+        for layout in layouts {
+            layout
+                .check()
+                .map_err(|error| Error::invalid(format!("invalid --namespace: {}", error.message())))?;
+        }
+        let is_bad_namespace = |name: &&str| {
+            let count = names.iter().filter(|other| other.eq_ignore_ascii_case(name)).count();
             name.is_empty() || name.contains('/') || count > 1
         };
         let domain = self.dns_domain.strip_suffix('.').unwrap_or(&self.dns_domain);
@@ -129,7 +140,7 @@ impl Config {
                 "--xds-listen beyond loopback requires --xds-cert-file and --xds-trusted-ca-file, or --xds-insecure",
             ),
             (
-                self.namespaces.is_empty() || self.namespaces.iter().any(is_bad_namespace),
+                names.is_empty() || names.iter().any(is_bad_namespace),
                 "--namespace must not be empty, contain a slash, or repeat a name",
             ),
             (

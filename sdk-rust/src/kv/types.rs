@@ -49,6 +49,12 @@ pub struct KeyValue {
 }
 
 impl KeyValue {
+    /// Returns a copy to keep. A clone would keep the whole receive buffer alive.
+    pub(crate) fn detached(&self) -> Self {
+        let [key, value] = [&self.key, &self.value].map(|part| Bytes::copy_from_slice(part));
+        Self { key, value, ..*self }
+    }
+
     pub(crate) fn from_wire(kv: mvccpb::KeyValue, keys: &Namespace) -> Self {
         Self {
             key: keys.strip(kv.key),

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::recipes::registry::{self, Instance, Registry, ServiceEvent};
-use folkmoot_client::{Client, KeyValue, PrefixView, ViewEvent};
+use folkmoot_client::recipes::registry::{Instance, Registry, ServiceEvent};
+use folkmoot_client::{Client, KeyValue, ViewEvent};
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::time::{sleep, timeout};
@@ -42,8 +42,14 @@ impl Serialize for SharedService {
 }
 
 impl Namespace {
+    /// Gives an instance the name under which its namespace is exported.
+    fn exported(&self, mut instance: Instance) -> Instance {
+        instance.namespace.clone_from(&self.name);
+        instance
+    }
+
     pub(crate) fn load(&self, disk: &DataDir) {
-        let cache = disk::read::<Cache<(String, u64, Vec<Entry>)>>(&disk.views.file(&self.name));
+        let cache = disk::read::<Cache<(String, u64, Vec<Entry>)>>(&disk.views.file(self.layout.namespace()));
         let Some(Cache { current_at, index, names_index, absent_index, services }) = cache else { return };
         let mut view = View {
             index,
@@ -51,11 +57,15 @@ impl Namespace {
             absent_index,
             stale_since: Some(current_at),
             is_ready: true,
+            has_dotted_names: self.layout.is_foreign(),
             ..View::default()
         };
         let services = services.into_iter().map(|(name, index, entries)| {
             let emptied = entries.is_empty().then(Instant::now);
-            let entries = entries.into_iter().map(Arc::new).collect();
+            let entries = entries
+                .into_iter()
+                .map(|entry| Arc::new(Entry { instance: self.exported(entry.instance), ..entry }))
+                .collect();
             (name.to_ascii_lowercase(), Service { name, entries, index, emptied, ..Service::default() })
         });
         view.publish(services.collect());
@@ -74,7 +84,7 @@ impl Namespace {
             Some(Cache { current_at, index, names_index, absent_index, services })
         };
         // A failure is logged, and the view in memory stays usable.
-        let _ = disk.views.write(&self.name, content).await;
+        let _ = disk.views.write(self.layout.namespace(), content).await;
     }
 
     /// Runs for the life of the agent.
@@ -119,17 +129,16 @@ impl Namespace {
 
     /// Uses the keys directly, because a subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
-        let prefix = format!("services/{}/", self.name);
         let read = |kv: &KeyValue| {
-            let instance = registry::read(kv);
+            let instance = self.layout.read(kv).map(|instance| self.exported(instance));
             INVALID_RECORDS.add(instance.is_none().into());
             instance
         };
         let names = |kv: &KeyValue| {
-            let (service, id) = str::from_utf8(&kv.key[prefix.len()..]).ok()?.split_once('/')?;
+            let (service, id) = self.layout.names(&kv.key)?;
             Some((service.to_owned(), id.to_owned()))
         };
-        let mut keys = PrefixView::open(client, &prefix).await?;
+        let mut keys = self.layout.view(client, None).await?;
         let (put, removed) = self.view.borrow().difference(keys.values().filter_map(read));
         self.view.send_modify(|view| view.apply(keys.revision(), put, &removed));
         if !self.view.borrow().is_ready {
@@ -200,6 +209,7 @@ impl Namespace {
             None => registry.subscribe_all().await?.next().await?,
         };
         let ServiceEvent::Snapshot { instances, revision } = snapshot else { unreachable!("R-5") };
+        let instances: Vec<_> = instances.into_iter().map(|instance| self.exported(instance)).collect();
         // The view's revision advances only with a change in its namespace, so equal content must count too.
         let is_current = |view: &View| {
             let is_covered =

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::recipes::registry::{Health, Instance, Layout};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -22,26 +22,36 @@ pub struct Catalog(Arc<[Arc<Namespace>]>);
 /// An exported namespace.
 pub struct Namespace {
     pub(crate) name: String,
+    pub(crate) layout: Layout,
     /// The current state. Each change notifies the receivers.
     pub view: watch::Sender<View>,
 }
 
+/// Returns the exported name and the layout for a value of `--namespace`: `NAME`, or `[NAME=]FORMAT:[PREFIX]`.
+pub(crate) fn parse_namespace(text: &str) -> (&str, Layout) {
+    match (text.split_once(':'), text.split_once('=')) {
+        (Some((format, _)), _) if Layout::of(text).is_foreign() => (format, Layout::of(text)),
+        (_, Some((name, source))) if source.contains(':') => (name, Layout::of(source)),
+        _ => (text, Layout::of(text)),
+    }
+}
+
 impl Catalog {
-    /// Returns a catalog without views. There must be a name, and the first is the default.
-    pub fn new(names: &[String]) -> Self {
-        let view = || View {
-            index: 1,
-            names_index: 1,
-            absent_index: 1,
-            stale_since: Some(SystemTime::now()),
-            ..View::default()
+    /// Returns a catalog without views. There must be a namespace, and the first is the default.
+    pub fn new(namespaces: &[String]) -> Self {
+        let namespace = |text: &String| {
+            let (name, layout) = parse_namespace(text);
+            let view = View {
+                has_dotted_names: layout.is_foreign(),
+                index: 1,
+                names_index: 1,
+                absent_index: 1,
+                stale_since: Some(SystemTime::now()),
+                ..View::default()
+            };
+            Arc::new(Namespace { name: name.to_owned(), layout, view: watch::Sender::new(view) })
         };
-        Self(
-            names
-                .iter()
-                .map(|name| Arc::new(Namespace { name: name.clone(), view: watch::Sender::new(view()) }))
-                .collect(),
-        )
+        Self(namespaces.iter().map(namespace).collect())
     }
 
     /// Returns the namespace of requests that name none.
@@ -118,6 +128,8 @@ impl Service {
 pub struct View {
     /// Whether the content came from the store or from the cache. Until then, it must not be served.
     pub is_ready: bool,
+    /// Whether the DNS name of a service can have several labels. Otherwise the first ones are a tag.
+    pub(crate) has_dotted_names: bool,
     /// By name in lower case.
     pub(crate) services: BTreeMap<String, Arc<Service>>,
     /// Revision of the store at the last event.
@@ -134,6 +146,10 @@ pub struct View {
 }
 
 impl View {
+    pub(crate) fn is_dns_name(&self, service: &str) -> bool {
+        service.split(|letter| letter == '.' && self.has_dotted_names).all(crate::dns::is_label)
+    }
+
     pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
         self.services.get(&name.to_ascii_lowercase())
     }
@@ -220,7 +236,7 @@ impl View {
     fn draft<'a>(&self, drafts: &'a mut BTreeMap<String, Service>, name: &str) -> &'a mut Service {
         drafts.entry(name.to_ascii_lowercase()).or_insert_with_key(|key| {
             self.services.get(key).map(|service| Service::clone(service)).unwrap_or_else(|| {
-                if !crate::dns::is_label(name) {
+                if !self.is_dns_name(name) {
                     tracing::warn!(service = ?name, "service is absent from DNS, because its name is not a DNS label");
                 }
                 Service::default()

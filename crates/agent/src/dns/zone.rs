@@ -98,8 +98,14 @@ impl Zone {
         };
         let Some(namespace) = namespace else { return exists(false) };
         let is_marked = |label: &str| label.starts_with('_');
+        let has_dotted_names = namespace.view.borrow().has_dotted_names;
+        let dotted;
         let (service, tag, port_name) = match *labels {
             [] | ["_tcp"] => return exists(true),
+            _ if has_dotted_names => {
+                dotted = labels.join(".");
+                split_dotted(&dotted)
+            }
             [service, "_tcp"] if is_marked(service) => (&service[1..], None, None),
             [service, tag] if is_marked(service) && is_marked(tag) => {
                 (&service[1..], Some(tag[1..].to_owned()), None)
@@ -108,11 +114,17 @@ impl Zone {
             [service] => (service, None, None),
             [ref tag @ .., service] => (service, Some(tag.join(".")), None),
         };
-        let service = match &*namespace.view.borrow() {
-            view if view.is_ready => view.services.get(service).filter(|_| is_label(service)).cloned(),
+        let found = match &*namespace.view.borrow() {
+            view if view.is_ready => {
+                view.services.get(service).filter(|_| view.is_dns_name(service)).cloned()
+            }
             _ => return ResponseCode::ServFail,
         };
-        let Some(service) = service else { return exists(matches!(labels, [tag] if is_marked(tag))) };
+        let Some(service) = found else {
+            let is_below = |name: &String| name.strip_suffix(service).is_some_and(|rest| rest.ends_with('.'));
+            let is_parent = has_dotted_names && namespace.view.borrow().services.keys().any(is_below);
+            return exists(is_parent || matches!(labels, [tag] if is_marked(tag)));
+        };
         let port = |entry: &Entry| match port_name {
             Some(name) => entry
                 .instance
@@ -184,6 +196,16 @@ impl Zone {
         let numbers = [1, 3600, 600, 86_400, TTL].map(u32::to_be_bytes);
         response.add(section, &name, RecordType::SOA, &[&name, &[0], numbers.as_flattened()]).is_some()
     }
+}
+
+/// Returns the service, no tag, and the port name of `SERVICE`, `_SERVICE._tcp` or `_PORT._tcp.SERVICE`.
+fn split_dotted(name: &str) -> (&str, Option<String>, Option<&str>) {
+    let unmarked = name.strip_prefix('_').unwrap_or(name);
+    if let Some((port, service)) = unmarked.split_once("._tcp.") {
+        return (service, None, Some(port));
+    }
+    // `_tcp.SERVICE` must exist, because it has names below it.
+    (unmarked.strip_suffix("._tcp").or(name.strip_prefix("_tcp.")).unwrap_or(name), None, None)
 }
 
 /// Returns a query, and its question as it was sent.

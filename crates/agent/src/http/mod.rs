@@ -243,7 +243,7 @@ impl Api {
     async fn read(&self, namespace: &Namespace, read: Read, blocking: Blocking) -> Result<Response> {
         require_view(namespace)?;
         if blocking.is_consistent {
-            let registry = self.client.registry(&namespace.name);
+            let registry = self.client.registry(namespace.layout.namespace());
             self.consult_store(Box::pin(namespace.catch_up(&registry, read.service.as_deref()))).await?;
         }
         let slot = self.bodies.slot(format!("{}/{read:?}", namespace.name));
@@ -277,7 +277,9 @@ impl Api {
         let document = match *path {
             // Clients only test that there is a leader, and discovery works without one.
             ["v1", "status", "leader"] => json!(format!("{address}:8300")),
-            ["v1", "catalog", "datacenters"] => json!(self.config.namespaces),
+            ["v1", "catalog", "datacenters"] => {
+                self.catalog.namespaces().iter().map(|one| one.name.as_str()).collect()
+            }
             ["v1", "agent", "self"] => json!({
                 "Config": {
                     "Datacenter": self.catalog.default_namespace().name, "NodeName": node,

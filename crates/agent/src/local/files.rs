@@ -96,7 +96,7 @@ impl LocalServices {
         let mut seen = BTreeSet::new();
         for (id, new) in &mut wanted {
             let Some(Local { definition, .. }) = new else { continue };
-            self.check_address(definition)?;
+            self.check_registrable(definition)?;
             let Some(check) = definition.checks.iter().find(|check| !seen.insert(check.id.clone())) else {
                 continue;
             };

@@ -39,7 +39,8 @@ pub struct LocalServices {
     /// The ids whose file is behind the table.
     unsaved: Mutex<BTreeSet<String>>,
     table: Mutex<Table>,
-    group: RegistrationGroup,
+    /// `None` in a read-only namespace, where the table stays empty.
+    group: Option<RegistrationGroup>,
     namespace: Arc<Namespace>,
     folder: Arc<Folder>,
     services_dir: Option<PathBuf>,
@@ -64,13 +65,14 @@ impl LocalServices {
                 .map_err(|_| Error::invalid("--advertise-address must be one host, without a port"))?;
         }
         let namespace = catalog.default_namespace().clone();
+        let group = || client.registry(namespace.layout.namespace()).group(Duration::from_secs(config.ttl));
         Ok(Arc::new(Self {
             node: config.node.clone().unwrap_or_else(folkmoot_client::host),
             address: address.unwrap_or_default(),
             id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
             unsaved: Mutex::default(),
             table: Mutex::default(),
-            group: client.registry(&namespace.name).group(Duration::from_secs(config.ttl))?,
+            group: (!namespace.layout.is_foreign()).then(group).transpose()?,
             namespace,
             folder: disk.services.clone(),
             services_dir: config.services_dir.clone(),
@@ -94,7 +96,7 @@ impl LocalServices {
         authorize: Authorize<'_>,
     ) -> Result<()> {
         authorize(&new.instance.service)?;
-        self.check_address(&new)?;
+        self.check_registrable(&new)?;
         self.check_targets(&new.checks).await?;
         self.change(&new.instance.id.clone(), authorize, |old| {
             for check in old.map(Local::editable).transpose()?.into_iter().flat_map(|old| old.checks) {
@@ -177,7 +179,11 @@ impl LocalServices {
         Ok(())
     }
 
-    fn check_address(&self, Definition { instance, .. }: &Definition) -> Result<()> {
+    fn check_registrable(&self, Definition { instance, .. }: &Definition) -> Result<()> {
+        if self.group.is_none() {
+            let text = "the agent's first --namespace is read-only, put one for registrations before it";
+            return Err(Error::invalid(format!("{text} id={:?}", instance.id)));
+        }
         if instance.host.is_empty() && self.address.is_empty() {
             let text = "the agent started without a default route, set Address or --advertise-address";
             return Err(Error::invalid(format!("{text} id={:?}", instance.id)));
@@ -244,8 +250,9 @@ impl LocalServices {
             .or(before.as_ref())
             .map(|instance| (instance.service.clone(), instance.id.clone()));
         let gone = before.filter(|before| after.as_ref().is_none_or(|after| after.service != before.service));
-        let removed = gone.map(|gone| self.group.remove(&gone.service, &gone.id));
-        let put = after.map(|instance| self.group.put(instance));
+        let removed =
+            gone.zip(self.group.as_ref()).map(|(gone, group)| group.remove(&gone.service, &gone.id));
+        let put = after.zip(self.group.as_ref()).map(|(instance, group)| group.put(instance));
         let saved = self.save(id);
         let (this, id) = (self.clone(), id.to_owned());
         async move {

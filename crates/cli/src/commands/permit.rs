@@ -2,6 +2,7 @@
 
 use clap::{ArgGroup, Args};
 use folkmoot_client::Keys;
+use folkmoot_client::recipes::registry::Layout;
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
@@ -33,10 +34,10 @@ pub struct PermitArgs {
     #[arg(long, group = "uses", value_name = "NAME", value_parser = name)]
     observe: Vec<String>,
     /// Register and drain instances
-    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = services)]
     register: Vec<String>,
     /// Resolve, watch and balance instances
-    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = name)]
+    #[arg(long, group = "uses", value_name = "NAMESPACE[/SERVICE]", value_parser = services)]
     discover: Vec<String>,
     /// Read and watch this configuration, and report the release in use
     #[arg(long, group = "uses", value_name = "NAMESPACE", value_parser = name)]
@@ -55,6 +56,13 @@ fn name(text: &str) -> std::result::Result<String, &'static str> {
         true => Err("a name must not be empty or end with a slash"),
         false => Ok(text.to_owned()),
     }
+}
+
+fn services(text: &str) -> std::result::Result<String, &'static str> {
+    if Layout::of(text).is_foreign() {
+        return Err("a framework has its own keys, grant their prefix with role grant-permission");
+    }
+    name(text)
 }
 
 impl PermitArgs {

@@ -25,6 +25,9 @@ pub struct RegistryArgs {
     #[command(subcommand)]
     command: RegistryCommand,
     /// Namespace of the services
+    ///
+    /// go-zero:, kratos-grpc: and kratos-http: contain the instances of those frameworks, and are read-only. A key
+    /// prefix may follow the colon.
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
     namespace: String,
 }
@@ -41,6 +44,7 @@ Examples:
   folkmoot registry list
   folkmoot registry list api
   folkmoot registry list api --namespace payments
+  folkmoot registry list user.rpc --namespace go-zero:
   folkmoot registry list api -w json | jq -r '.[].addr'")]
     List {
         /// Service

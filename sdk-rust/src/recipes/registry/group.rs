@@ -53,7 +53,7 @@ impl RegistrationGroup {
         let (changes, receiver) = mpsc::unbounded_channel();
         let task = GroupTask {
             client: registry.client.clone(),
-            prefix: registry.namespace_prefix()?,
+            prefix: registry.layout.writable_prefix()?.to_owned(),
             ttl,
             session: None,
             watcher: None,
@@ -75,7 +75,7 @@ impl RegistrationGroup {
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if a name or the host is invalid; nothing is queued then.
     /// [`AlreadyRegistered`](ErrorKind::AlreadyRegistered) while a later process has taken the id over.
     pub fn put(&self, mut instance: Instance) -> impl Future<Output = Result<()>> + Send + use<> {
-        instance.namespace.clone_from(&self.registry.namespace);
+        self.registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation.clone_from(&self.incarnation);
         instance.ttl = self.ttl.as_secs();
         let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
@@ -93,7 +93,7 @@ impl RegistrationGroup {
         if self.pid != runtime::pid() {
             return Err(Error::forked());
         }
-        Ok(format!("{}{}", self.registry.prefix(service)?, segment("id", id)?).into())
+        Ok(format!("{}{}", self.registry.writable_prefix(service)?, segment("id", id)?).into())
     }
 
     fn queue(&self, key: Result<Bytes>, record: Option<Bytes>) -> impl Future<Output = Result<()>> + use<> {

@@ -295,7 +295,7 @@ fn health(fields: &Value) -> Option<Health> {
     Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),

@@ -22,6 +22,7 @@ mod filter;
 mod group;
 mod health;
 mod instance;
+mod layout;
 mod registration;
 mod registration_task;
 mod subscribe;
@@ -33,6 +34,8 @@ pub use group::RegistrationGroup;
 pub(crate) use instance::unique;
 pub use instance::{CheckStatus, Health, Instance};
 #[doc(hidden)]
+pub use layout::Layout;
+#[doc(hidden)]
 pub use registration::RegisterOptions;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
@@ -43,23 +46,25 @@ use std::time::Duration;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
-use crate::view::PrefixView;
 
 /// The service registry of a namespace.
 #[derive(Clone, Debug)]
 pub struct Registry {
     client: Client,
-    namespace: String,
+    layout: Layout,
     zone: String,
     filters: Vec<Filter>,
 }
 
 impl Client {
     /// Returns the service registry of this namespace, whose name must not be empty or contain a slash.
+    ///
+    /// The namespaces `go-zero:`, `kratos-grpc:` and `kratos-http:` contain the instances that those frameworks have
+    /// registered, and are read-only (R-14). A key prefix may follow the colon, such as `kratos-grpc:/shop`.
     pub fn registry(&self, namespace: impl Into<String>) -> Registry {
         Registry {
             client: self.clone(),
-            namespace: namespace.into(),
+            layout: Layout::of(&namespace.into()),
             zone: String::new(),
             filters: Vec::new(),
         }
@@ -97,12 +102,8 @@ impl Registry {
         self.filters.iter().all(|filter| filter.accepts(instance))
     }
 
-    fn namespace_prefix(&self) -> Result<String> {
-        Ok(format!("services/{}/", segment("namespace", &self.namespace)?))
-    }
-
-    fn prefix(&self, service: &str) -> Result<String> {
-        Ok(format!("{}{}/", self.namespace_prefix()?, segment("service", service)?))
+    fn writable_prefix(&self, service: &str) -> Result<String> {
+        Ok(format!("{}{}/", self.layout.writable_prefix()?, segment("service", service)?))
     }
 
     /// Prepares the registration of an instance. Nothing is sent before [`RegisterBuilder::open`].
@@ -120,8 +121,8 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn services(&self) -> Result<Vec<String>> {
-        let response = self.client.get(Get::prefix(self.namespace_prefix()?)).await?;
-        let instances = response.kvs.iter().filter_map(read).filter(|instance| self.accepts(instance));
+        let all = self.layout.get(&self.client, None).await?;
+        let instances = all.into_iter().filter(|instance| self.accepts(instance));
         Ok(instances.map(|instance| instance.service).collect::<BTreeSet<_>>().into_iter().collect())
     }
 
@@ -130,9 +131,8 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn resolve(&self, service: &str) -> Result<Vec<Instance>> {
-        let prefix = self.prefix(service)?;
-        let response = self.client.get(Get::prefix(&prefix)).await?;
-        Ok(response.kvs.iter().filter_map(read).filter(|instance| self.accepts(instance)).collect())
+        let all = self.layout.get(&self.client, Some(service)).await?;
+        Ok(all.into_iter().filter(|instance| self.accepts(instance)).collect())
     }
 
     /// Sets the health of an instance, whichever process registered it.
@@ -143,6 +143,7 @@ impl Registry {
     /// maintenance. After [`Health::Up`], its verdict applies again.
     ///
     /// # Errors
+    /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): the namespace is read-only.
     /// - [`NotFound`](crate::ErrorKind::NotFound): the instance is not registered.
     /// - [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition): the record is invalid, its format has no
     ///   health field, or it cannot be healthy because it has lost its lease.
@@ -151,7 +152,7 @@ impl Registry {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn set_health(&self, service: &str, id: &str, health: Health) -> Result<()> {
-        let key = format!("{}{}", self.prefix(service)?, segment("id", id)?);
+        let key = format!("{}{}", self.writable_prefix(service)?, segment("id", id)?);
         for _ in 0..16 {
             let response = self.client.get(Get::new(&key)).await?;
             let Some(kv) = response.first() else {
@@ -159,9 +160,7 @@ impl Registry {
                 return Err(Error::new(ErrorKind::NotFound, text));
             };
             let health = group::reported_health(&kv.value).filter(|_| health == Health::Up).unwrap_or(health);
-            let has_health = |kv: &KeyValue| {
-                Instance::read(&self.namespace, service, id, kv).is_some_and(|read| read.health == health)
-            };
+            let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
             let record = Instance::with_health(&kv.value, health).unwrap_or_default();
             if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
                 let text = "health not supported by the record, which is invalid or has lost its lease; register \
@@ -193,9 +192,9 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn subscribe_all(&self) -> Result<Subscription> {
-        let view = PrefixView::open(&self.client, self.namespace_prefix()?).await?;
+        let view = self.layout.view(&self.client, None).await?;
         let registry = self.clone();
-        Ok(Subscription::new(view, move |instance| registry.accepts(instance)))
+        Ok(Subscription::new(view, self.layout.clone(), move |instance| registry.accepts(instance)))
     }
 
     /// Watches a service, reporting only the instances that match `filter`.
@@ -210,10 +209,10 @@ impl Registry {
         service: &str,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Subscription> {
-        let view = PrefixView::open(&self.client, self.prefix(service)?).await?;
+        let view = self.layout.view(&self.client, Some(service)).await?;
         let registry = self.clone();
         let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
-        Ok(Subscription::new(view, filter))
+        Ok(Subscription::new(view, self.layout.clone(), filter))
     }
 
     /// Returns a balancer, which picks instances of a service for calls.

@@ -138,14 +138,14 @@ impl RegisterBuilder {
     pub async fn open(self) -> Result<Registration> {
         let Self { registry, mut instance, options } = self;
         let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
-        registry.namespace.clone_into(&mut instance.namespace);
+        registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation = unique();
         if instance.id.is_empty() {
             instance.id = instance.incarnation.to_lowercase();
         }
         instance.ttl = ttl.as_secs();
         instance.check()?;
-        registry.prefix(&instance.service)?;
+        registry.writable_prefix(&instance.service)?;
         let connections = registry.client.connections()?;
         let (health, wanted) = watch::channel(DesiredHealth {
             health: instance.health,

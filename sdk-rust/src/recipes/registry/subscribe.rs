@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::balance::{Outcome, Picker, Policy};
 use super::instance::Instance;
+use super::layout::Layout;
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
@@ -61,6 +62,7 @@ impl std::fmt::Debug for Predicate {
 #[derive(Debug)]
 pub struct Subscription {
     view: PrefixView,
+    layout: Layout,
     filter: Predicate,
     known: BTreeMap<Bytes, Box<Instance>>,
     /// Number of values that could not be decoded as instances.
@@ -69,9 +71,14 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    pub(crate) fn new(view: PrefixView, filter: impl Fn(&Instance) -> bool + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(
+        view: PrefixView,
+        layout: Layout,
+        filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let mut subscription = Self {
             view,
+            layout,
             filter: Predicate(Box::new(filter)),
             known: BTreeMap::new(),
             skipped: 0,
@@ -90,7 +97,7 @@ impl Subscription {
 
     /// Decodes the instance stored under a key. Returns `None` if it is invalid or the filter rejects it.
     fn read(&mut self, kv: &KeyValue) -> Option<Instance> {
-        let instance = super::read(kv);
+        let instance = self.layout.read(kv);
         self.skipped += u64::from(instance.is_none());
         instance.filter(|instance| (self.filter.0)(instance))
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::commands::config::{ReaderArgs, note_event};
 use crate::commands::registry::document;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::output::note;
 
 /// A function of templates.
@@ -92,6 +92,11 @@ impl<'a> Sources<'a> {
     }
 
     async fn open(&self, source @ (kind, name): &Source) -> Result<Feed> {
+        if matches!(kind, Kind::Service | Kind::Services)
+            && name.strip_prefix("services/").is_some_and(|rest| registry::Layout::of(rest).is_foreign())
+        {
+            return Err(Failure::new("templates cannot read the namespace of a framework, use the agent"));
+        }
         if *kind == Kind::Config {
             let mut config = self.reader.builder(&self.store, name).open().await?;
             let ConfigEvent::Changed(first) = config.next().await? else {

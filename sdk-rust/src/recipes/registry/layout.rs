@@ -1,0 +1,176 @@
+//! The keys and the record format of a namespace. The form `FORMAT:[PREFIX]` selects those of a framework.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::address::split;
+use super::instance::{Instance, text};
+use super::segment;
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::kv::{KeyValue, Keys};
+use crate::selection::{self, Selection};
+use crate::view::PrefixView;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Native,
+    GoZero,
+    /// With the protocol of the endpoint that callers use.
+    Kratos(&'static str),
+}
+
+/// Finds and decodes the records of a namespace. In all formats, a key is `<prefix><service>/<id>`.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Layout {
+    namespace: String,
+    format: Format,
+    prefix: String,
+}
+
+impl Layout {
+    /// Accepts any text; see [`Self::check`].
+    pub fn of(namespace: &str) -> Self {
+        let (format, prefix) = match namespace.split_once(':') {
+            Some(("go-zero", prefix)) => (Format::GoZero, prefix),
+            Some(("kratos-grpc", prefix)) => (Format::Kratos("grpc"), prefix),
+            Some(("kratos-http", prefix)) => (Format::Kratos("http"), prefix),
+            _ => (Format::Native, ""),
+        };
+        let prefix = match (format, prefix) {
+            (Format::Native, _) => format!("services/{namespace}/"),
+            (Format::GoZero, "") => String::new(),
+            (Format::Kratos(_), "") => "/microservices/".to_owned(),
+            (_, prefix) => format!("{}/", prefix.strip_suffix('/').unwrap_or(prefix)),
+        };
+        Self { namespace: namespace.to_owned(), format, prefix }
+    }
+
+    /// Returns the text that this layout was made of.
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// Returns whether a framework owns the records.
+    pub fn is_foreign(&self) -> bool {
+        self.format != Format::Native
+    }
+
+    /// Fails if the namespace is invalid.
+    pub fn check(&self) -> Result<()> {
+        let namespace = &self.namespace;
+        if namespace.starts_with("kratos:") {
+            let text = "namespace selects no endpoint, begin it with kratos-grpc: or kratos-http:";
+            return Err(Error::invalid(format!("{text} namespace={namespace:?}")));
+        }
+        if self.is_foreign() { Ok(()) } else { segment("namespace", namespace).map(drop) }
+    }
+
+    /// Returns the prefix of all records, unless the namespace is invalid or read-only.
+    pub(super) fn writable_prefix(&self) -> Result<&str> {
+        if self.is_foreign() {
+            let text = "namespace is read-only, register and stop its instances through their framework";
+            return Err(Error::invalid(format!("{text} namespace={:?}", self.namespace)));
+        }
+        self.check().map(|()| self.prefix.as_str())
+    }
+
+    /// Returns the range that contains the records of one service, or of all.
+    fn keys(&self, service: Option<&str>) -> Result<Keys> {
+        self.check()?;
+        Ok(match service {
+            Some(service) => Keys::prefix(format!("{}{}/", self.prefix, segment("service", service)?)),
+            // Begins after `/`, and so leaves out the keys of Kubernetes and of most other programs.
+            None if self.prefix.is_empty() => Keys::range("0"..),
+            None => Keys::prefix(&self.prefix),
+        })
+    }
+
+    /// Follows the records of one service, or of all.
+    pub async fn view(&self, client: &Client, service: Option<&str>) -> Result<PrefixView> {
+        let selection = self.is_foreign().then(|| Box::new(self.clone()) as Box<dyn Selection>);
+        PrefixView::of_selection(client, self.keys(service)?, selection).await
+    }
+
+    /// Reads the instances of one service, or of all.
+    pub(super) async fn get(&self, client: &Client, service: Option<&str>) -> Result<Vec<Instance>> {
+        let selection = self.is_foreign().then_some(self as &dyn Selection);
+        let (_, kvs) = selection::get(client, &self.keys(service)?, selection).await?;
+        Ok(kvs.iter().filter_map(|kv| self.read(kv)).collect())
+    }
+
+    /// Returns the service and the id, if this can be the key of a record.
+    pub fn names<'a>(&self, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
+        let (service, id) = std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?.split_once('/')?;
+        let is_id = match self.format {
+            Format::Native => true,
+            Format::GoZero => id.parse::<i64>().is_ok(),
+            Format::Kratos(_) => !id.contains('/'),
+        };
+        (is_id && !service.is_empty()).then_some((service, id))
+    }
+
+    /// Decodes a record.
+    pub fn read(&self, kv: &KeyValue) -> Option<Instance> {
+        let (service, id) = self.names(&kv.key)?;
+        let mut instance = match self.format {
+            Format::Native => return Instance::read(&self.namespace, service, id, kv),
+            Format::GoZero => go_zero(service, id, kv)?,
+            Format::Kratos(protocol) => kratos(service, protocol, &kv.value)?,
+        };
+        (instance.id, instance.namespace) = (id.to_owned(), self.namespace.clone());
+        instance.check().is_ok().then_some(instance)
+    }
+}
+
+impl Selection for Layout {
+    fn accepts_key(&self, key: &[u8]) -> bool {
+        self.names(key).is_some()
+    }
+
+    fn accepts(&self, kv: &KeyValue) -> bool {
+        self.read(kv).is_some()
+    }
+}
+
+/// go-zero stores `host:port` with a lease. The id is that lease in decimal, or a configured number.
+fn go_zero(service: &str, id: &str, kv: &KeyValue) -> Option<Instance> {
+    // A candidate of an election can have the same value. Its id is the lease in hexadecimal, which may lack letters.
+    let is_candidate = id == format!("{:x}", kv.lease) && id != kv.lease.to_string();
+    let address = std::str::from_utf8(&kv.value).ok()?;
+    (kv.lease != 0 && !is_candidate).then(|| Instance::new(service, address).attr("protocol", "grpc"))
+}
+
+/// Kratos stores JSON with `id`, `name`, `version`, `metadata`, and one URL for each server in `endpoints`.
+fn kratos(service: &str, protocol: &str, value: &[u8]) -> Option<Instance> {
+    let record = serde_json::from_slice::<Value>(value).ok().filter(|record| record["name"] == service)?;
+    let mut addresses = BTreeMap::new();
+    for (scheme, address) in record["endpoints"].as_array()?.iter().filter_map(endpoint) {
+        addresses.entry(scheme).or_insert(address);
+    }
+    let plain = addresses.get(protocol);
+    let address = plain.or_else(|| addresses.get(&format!("{protocol}s")))?;
+    let mut instance = Instance::new(service, address).version(text(&record["version"]));
+    for (scheme, address) in &addresses {
+        let (host, port) = split(address);
+        if host == instance.host && port != 0 {
+            instance.ports.insert(scheme.clone(), port);
+        }
+    }
+    let metadata = record["metadata"].as_object().into_iter().flatten();
+    instance.attrs = metadata.map(|(name, value)| (name.clone(), text(value))).collect();
+    // The callers within Kratos also ignore a weight that is no integer.
+    if let Some(weight) = instance.attrs.get("weight").and_then(|weight| weight.parse::<i64>().ok()) {
+        instance.weight = u32::try_from(weight.max(0)).unwrap_or(u32::MAX);
+    }
+    Some(instance.attr("protocol", protocol).attr("secure", plain.is_none().to_string()))
+}
+
+/// Returns the scheme and the `host:port` of a URL. Early versions of Kratos mark TLS in the query.
+fn endpoint(url: &Value) -> Option<(String, &str)> {
+    let (scheme, rest) = url.as_str()?.split_once("://")?;
+    let lacks_suffix = !scheme.ends_with('s') && rest.split(['?', '&']).any(|part| part == "isSecure=true");
+    Some((format!("{scheme}{}", if lacks_suffix { "s" } else { "" }), rest.split(['/', '?']).next()?))
+}
