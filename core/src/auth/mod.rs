@@ -24,6 +24,7 @@ mod access;
 mod change;
 #[cfg(test)]
 mod change_tests;
+mod etcd;
 mod intervals;
 mod reader;
 pub mod rows;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 pub use access::{Call, LeaseKeyFrom};
 pub use change::Change;
+pub use etcd::EtcdAuth;
 pub use reader::AuthReader;
 pub use state::{Auth, PasswordHash, Permission, Role, User, permission_type};
 

@@ -30,7 +30,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(super) fn new(granted_ttl: i64, remaining_ttl: i64, grant_index: LogIndex) -> Self {
+    /// Creates a lease without keys.
+    pub fn new(granted_ttl: i64, remaining_ttl: i64, grant_index: LogIndex) -> Self {
         Self { granted_ttl, remaining_ttl, grant_index, keys: LeaseKeys::default() }
     }
 

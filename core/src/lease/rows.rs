@@ -27,6 +27,11 @@ pub fn encode(lease: &Lease) -> Vec<u8> {
     value
 }
 
+/// Returns the row value of a lease of 60 seconds, for keys whose own lease is not in the data that is restored.
+pub fn substitute() -> Vec<u8> {
+    encode(&Lease::new(60, 0, LogIndex(0)))
+}
+
 /// Decodes a row; the returned lease has no keys.
 ///
 /// # Errors

@@ -26,7 +26,7 @@ const KEY: &[u8] = b"gc";
 /// Format 1 had no checksum.
 const FORMAT: u8 = 2;
 /// Key of the row that stores the current and the previous compact revision (each an i64 le).
-const COMPACTIONS: &[u8] = b"compactions";
+pub(super) const COMPACTIONS: &[u8] = b"compactions";
 
 /// Progress of the scan, stored as a row of the family `meta`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -275,7 +275,7 @@ fn hash_span(engine: &dyn Engine, span: &Span, compact_revision: i64) -> Result<
 }
 
 /// Appends a version in the format of etcd's rows.
-fn etcd_row(buf: &mut Vec<u8>, version: &Version<&[u8]>) {
+pub(super) fn etcd_row(buf: &mut Vec<u8>, version: &Version<&[u8]>) {
     buf.put_i64(version.revision.main);
     buf.put_u8(b'_');
     buf.put_i64(i64::from(version.revision.sub));

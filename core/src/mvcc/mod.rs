@@ -19,7 +19,9 @@
 //! - Only [`gc`] deletes rows, and only rows that no revision at or above the compact revision can see.
 
 mod ages;
+pub mod builder;
 mod content;
+pub mod copy;
 mod estimate;
 pub mod gc;
 pub mod hash;

@@ -32,13 +32,13 @@ use crate::error::Fatal;
 use crate::stamp::Stamp;
 use crate::types::{KeyRange, LeaseId, Revision};
 
-const TOMBSTONE: u8 = 1;
+pub(super) const TOMBSTONE: u8 = 1;
 const LEASE: u8 = 2;
 const PREV: u8 = 4;
 const STAMP: u8 = 8;
 
 /// Length of a `rev` key, and of the revision at the end of an `idx` key.
-const REVISION_BYTES: usize = 12;
+pub(super) const REVISION_BYTES: usize = 12;
 /// Maximum combined size in bytes of a row's encoded head, previous revision and length field.
 const HEAD_BYTES_MAX: usize = 64;
 /// Number of rows that a scan skips one by one before it seeks.
@@ -316,7 +316,12 @@ fn decode_rev_value(revision: Revision, row: &[u8]) -> Option<Version<&[u8]>> {
 pub(super) fn load_stamp(engine: &dyn Engine, main: i64) -> Result<Option<Stamp>, Fatal> {
     let key = rev_key(Revision::start_of(main));
     let Some(row) = engine.get(Family::Rev, &key)? else { return Ok(None) };
-    let (mut rest, bad) = (&row[..], || damaged("stamp cannot be decoded", &key));
+    decode_stamp(&key, &row, main)
+}
+
+/// Decodes the stamp in a row of the family `rev` with the main revision `main`.
+pub(super) fn decode_stamp(key: &[u8], row: &[u8], main: i64) -> Result<Option<Stamp>, Fatal> {
+    let (mut rest, bad) = (row, || damaged("stamp cannot be decoded", key));
     match get_head(&mut rest, main).ok_or_else(bad)?.flags & STAMP {
         0 => Ok(None),
         _ => Stamp::decode(&mut rest).ok_or_else(bad).map(Some),

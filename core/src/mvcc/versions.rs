@@ -10,7 +10,7 @@ use crate::stamp::Stamp;
 use crate::types::{LeaseId, Revision};
 
 /// Key in [`Family::Meta`] of the last [`ClockStep`]: revision (i64 le) and time (u64 le).
-const CLOCK_STEP: &[u8] = b"clock";
+pub(super) const CLOCK_STEP: &[u8] = b"clock";
 /// The clocks of two leaders may differ by this much without a report.
 const CLOCK_SKEW_MS: u64 = 1000;
 
