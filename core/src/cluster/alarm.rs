@@ -42,6 +42,11 @@ pub struct Alarm {
     pub kind: AlarmKind,
 }
 
+impl Alarm {
+    /// Freezes keys and leases during a move between etcd and Folkmoot. Its id distinguishes it from real corruption.
+    pub const FENCE: Self = Self { member: MemberId(0xfe4ce), kind: AlarmKind::Corrupt };
+}
+
 /// The set of active alarms.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Alarms {

@@ -8,6 +8,7 @@ use super::message::{LeaseReply, LeaseRequest, Message};
 use super::reads::Waiter;
 use super::{Node, Output, Reply, Slot};
 use crate::auth::{Call, Caller};
+use crate::cluster::Alarm;
 use crate::codec;
 use crate::error::Error;
 use crate::lease::{CHECKPOINTS_PER_ENTRY_MAX, Deadlines, RenewOutcome};
@@ -264,6 +265,8 @@ impl Node {
             && self.raft.role() == Role::Leader
             && self.raft.transferring_to().is_none()
             && !self.lessor.hold_expiry
+            // An expiry would take a revision that the next store uses again.
+            && !self.machine.alarms().list(Some(Alarm::FENCE.kind)).contains(&Alarm::FENCE)
     }
 
     /// Proposes revoking the expired leases. If this process was paused, first confirms that it is still the leader.
