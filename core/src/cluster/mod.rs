@@ -4,6 +4,7 @@
 //! Every change updates both the rows and the state in memory.
 
 mod alarm;
+pub mod auto;
 mod member;
 pub mod reconfig;
 pub mod rows;

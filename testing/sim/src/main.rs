@@ -72,7 +72,8 @@ struct SeedArgs {
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Load and faults: default, quick, hostile, leases, small, operators, users, observers, volumes, pieces or calm
+    /// Load and faults: default, quick, hostile, leases, small, operators, users, observers, volumes, pieces, auto or
+    /// calm
     #[arg(long, default_value = "default", value_parser = parse_profile)]
     profile: Profile,
     /// Kinds of fault to leave out, separated by commas

@@ -57,6 +57,8 @@ mutants! {
     "an_expired_lease_is_renewed": "a keepalive succeeds although the revoke of its lease is proposed (etcd #20615)";
     "a_new_leader_forgets_when_leases_end": "leases expire much too late after leader changes (etcd #12105)";
     "keys_of_leases_are_lost_at_a_restart": "after a restart, the expiry of a lease does not delete its keys (etcd lease reload)";
+    "a_blank_majority_bootstraps": "two members with empty volumes create a cluster while the third is down";
+    "a_newcomer_is_added_as_a_voter": "the replacement of a lost member counts for the quorum before it has started";
     "a_removed_id_is_reused": "a new member gets the id of a removed one (etcd #13466 family)";
     "an_update_makes_a_learner_a_voter": "a change of its peer URLs turns a learner into a voter (etcd #12288 family)";
     "the_position_is_written_before_its_rows": "the applied index is durable before the rows (etcd #13766)";
@@ -118,6 +120,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
         let profiles: &[Profile] = match known.name {
             "an_old_database_resets_the_log" => &[Profile::Volumes],
             "applying_does_not_wait_for_the_engine" => &[Profile::Pieces],
+            "a_blank_majority_bootstraps" | "a_newcomer_is_added_as_a_voter" => &[Profile::Auto],
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,
         };

@@ -17,7 +17,7 @@ pub enum Profile {
     Default,
     /// Short and with little load, for a quick check.
     Quick,
-    /// All faults but [`FaultKind::CarelessOperator`] and [`FaultKind::OldDatabase`], on average one a second.
+    /// All faults but those with a profile of their own, on average one a second.
     Hostile,
     /// Many leases, and faults that mostly delay a leader without killing it.
     Leases,
@@ -34,13 +34,15 @@ pub enum Profile {
     Volumes,
     /// Tiny pieces and backlogs, so that applying often pauses, under the faults of [`Self::Default`].
     Pieces,
+    /// Members with `--initial-cluster-state auto` that lose their volumes. Every fourth seed has authentication.
+    Auto,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 11] = [
+    pub const NAMES: [&'static str; 12] = [
         "default",
         "quick",
         "hostile",
@@ -51,6 +53,7 @@ impl Profile {
         "observers",
         "volumes",
         "pieces",
+        "auto",
         "calm",
     ];
 
@@ -67,6 +70,7 @@ impl Profile {
             "observers" => Self::Observers,
             "volumes" => Self::Volumes,
             "pieces" => Self::Pieces,
+            "auto" => Self::Auto,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -85,6 +89,7 @@ impl Profile {
             Self::Observers => "observers",
             Self::Volumes => "volumes",
             Self::Pieces => "pieces",
+            Self::Auto => "auto",
             Self::Calm => "calm",
         }
     }
@@ -117,6 +122,8 @@ pub struct Plan {
     pub learners_stay: bool,
     /// Whether [`FaultKind::AddLearner`] adds observers.
     pub observers: bool,
+    /// Whether the members bootstrap and replace each other without an administrator.
+    pub auto: bool,
     /// Time during which faults happen.
     pub fault_time: Nanos,
     /// Latency of links between members.
@@ -207,6 +214,7 @@ impl Plan {
             removals_are_checked: profile == Profile::Operators,
             learners_stay: profile == Profile::Small,
             observers: profile == Profile::Observers,
+            auto: profile == Profile::Auto,
             fault_time,
             latency: if fast { (50 * US, 500 * US) } else { (200 * US, 10 * MS) },
             client_latency: (30 * US, 300 * US),
@@ -230,7 +238,11 @@ impl Plan {
             watch_clients: random.between(2, 5) as usize,
             lease_clients: random.between(1, 3) as usize,
             lock_clients: random.between(0, 3) as usize,
-            user_clients: if profile == Profile::Users { 5 } else { 0 },
+            user_clients: if profile == Profile::Users || profile == Profile::Auto && seed % 4 == 3 {
+                5
+            } else {
+                0
+            },
             value_bytes: match (small, large) {
                 (true, _) => 16,
                 (_, false) => 400,
@@ -289,7 +301,15 @@ impl Plan {
 fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
     let mut kinds = FaultKind::ALL.to_vec();
     // Each of these has a profile of its own.
-    kinds.retain(|kind| !matches!(kind, FaultKind::CarelessOperator | FaultKind::OldDatabase));
+    kinds.retain(|kind| {
+        !matches!(
+            kind,
+            FaultKind::CarelessOperator
+                | FaultKind::OldDatabase
+                | FaultKind::EmptyVolume
+                | FaultKind::DetachedVolumes
+        )
+    });
     match profile {
         Profile::Calm => return BTreeSet::new(),
         Profile::Operators => {
@@ -300,6 +320,27 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             kinds.extend([Kill, Loss, StepDown, UpdateMember].into_iter().filter(|_| random.one_in(3)));
         }
         Profile::Volumes => kinds = vec![FaultKind::OldDatabase, FaultKind::Kill, FaultKind::PowerCut],
+        Profile::Auto => {
+            use FaultKind::{
+                AllDown, CrashMidOutputs, Delay, DetachedVolumes, EmptyVolume, Kill, Loss, MoveLeader,
+                OneWay, Partition, Pause, PowerCut, Replay,
+            };
+            let rest = [
+                AllDown,
+                CrashMidOutputs,
+                Delay,
+                Loss,
+                MoveLeader,
+                OneWay,
+                Partition,
+                Pause,
+                PowerCut,
+                Replay,
+            ];
+            kinds = vec![EmptyVolume, Kill];
+            kinds.extend(random.one_in(2).then_some(DetachedVolumes));
+            kinds.extend(rest.into_iter().filter(|_| random.one_in(4)));
+        }
         Profile::Hostile => {}
         Profile::Leases => {
             use FaultKind::{

@@ -127,6 +127,9 @@ situations! {
     DisputeSettled = "an operator ended a dispute about which state is corrupt";
     DamageRefused = "a member refused to start with damaged files";
     StalledLeaderHandedOver = "a leader with a stalled disk transferred leadership";
+    NewcomerJoined = "a member without data joined under a new id by itself";
+    NewcomerCrashed = "a member without data crashed before it had a data directory";
+    MajorityDetached = "a majority started without its volumes";
     UserPermitted = "a request of a user with restricted permissions succeeded";
     UserDenied = "a request without permission was rejected";
     LoginOutdated = "a login from before a change of its user was rejected";
@@ -137,6 +140,11 @@ const SEEDS_THAT_MEET_ALL: u64 = 200;
 /// Situations that occur only under [`Profile::Users`].
 const ABOUT_USERS: [Situation; 3] =
     [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
+/// Situations that occur only under [`Profile::Auto`].
+const ABOUT_PODS: [Situation; 3] =
+    [Situation::NewcomerJoined, Situation::NewcomerCrashed, Situation::MajorityDetached];
+/// Number of [`Profile::Auto`] seeds that is enough to hit each situation in `ABOUT_PODS` many times.
+const SEEDS_THAT_REPLACE: u64 = 40;
 /// Number of [`Profile::Users`] seeds that is enough to hit each situation in `ABOUT_USERS` many times.
 const SEEDS_THAT_DENY: u64 = 10;
 /// Number of [`Profile::Operators`] seeds that is enough to produce many member removals.
@@ -147,6 +155,7 @@ impl Situation {
     fn is_rare(self) -> bool {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoSpace | Self::RemovalChecked)
             || ABOUT_USERS.contains(&self)
+            || ABOUT_PODS.contains(&self)
     }
 }
 
@@ -177,6 +186,7 @@ impl Sometimes {
         self.never().filter(move |situation| match profile {
             Profile::Default => seeds >= SEEDS_THAT_MEET_ALL && !situation.is_rare(),
             Profile::Users => seeds >= SEEDS_THAT_DENY && ABOUT_USERS.contains(situation),
+            Profile::Auto => seeds >= SEEDS_THAT_REPLACE && ABOUT_PODS.contains(situation),
             Profile::Operators => seeds >= OPERATORS_THAT_REMOVE && *situation == Situation::RemovalChecked,
             _ => false,
         })

@@ -229,6 +229,8 @@ impl World {
             FaultKind::BitFlipSnapshot => {}
             FaultKind::WipedMember => self.wipe_member(at, random),
             FaultKind::OldDatabase => self.start_with_old_database(random),
+            FaultKind::EmptyVolume => self.empty_volume(self.one(random), lasts / 10),
+            FaultKind::DetachedVolumes => self.detach_volumes(random, lasts),
             FaultKind::BitFlipLog => self.flip_log_bit(at, random),
             FaultKind::SpoiledState => self.corrupt_state(at, random),
         }
@@ -422,6 +424,9 @@ impl World {
     pub fn fault_ends(&mut self, at: usize) {
         let Some(kind) = self.faults.active.remove(&at) else { return };
         self.note(|| format!("end of #{} {}", self.plan.episodes[at].number, kind.name()));
+        if kind == FaultKind::DetachedVolumes {
+            self.attach_volumes();
+        }
         self.faults.client_cuts.remove(&at);
         self.end_network_fault(at);
         for victim in self.faults.victims.remove(&at).unwrap_or_default() {

@@ -168,7 +168,8 @@ impl World {
         removed?.node.status().removed.iter().copied().find(|id| !known(*id))
     }
 
-    fn take_member_id(&mut self) -> MemberId {
+    /// Returns a member id that has never been used.
+    pub fn take_member_id(&mut self) -> MemberId {
         let id = self.next_member_id();
         self.unused_ids += 1;
         id
@@ -335,7 +336,9 @@ impl World {
                 self.crash(at, Stop::Kill);
             }
         }
-        self.queue.push(self.now, SimEvent::CleanUp);
+        if !self.plan.auto {
+            self.queue.push(self.now, SimEvent::CleanUp);
+        }
     }
 
     /// Cleans up after the faults: starts members that were added but are not yet running, stops those that were

@@ -103,6 +103,8 @@ kinds! {
     NoSpaceAlarm: Admin, "no-space-alarm";
     CarelessOperator: Admin, "careless-operator";
     OldDatabase: Disk, "old-database";
+    EmptyVolume: Disk, "empty-volume";
+    DetachedVolumes: Disk, "detached-volumes";
 }
 
 /// One planned fault.

@@ -175,6 +175,9 @@ impl Host {
 impl World {
     /// Creates the initial members and starts them.
     pub(super) fn create_cluster(&mut self) {
+        if self.plan.auto {
+            return self.create_pods();
+        }
         for id in 1..=self.plan.members as u64 {
             let at = self.add_host(MemberId(id), self.first_database());
             self.start(at);
@@ -226,8 +229,11 @@ impl World {
     /// Starts a member's process from its disk.
     pub fn start(&mut self, at: HostIndex) {
         let seed = self.plan.seed;
+        self.hosts[at].epoch += 1;
+        if self.start_pod(at) {
+            return;
+        }
         let host = &mut self.hosts[at];
-        host.epoch += 1;
         host.generation += 1;
         host.fatal = None;
         let nonces = Random::new(seed, "nonce", host.id.0 << 32 | host.generation);
@@ -335,6 +341,7 @@ impl World {
 
     /// Ends a member's process.
     pub fn crash(&mut self, at: HostIndex, stop: Stop) {
+        self.end_newcomer(at);
         let Some(running) = self.hosts[at].running.take() else { return };
         self.counts.crashes += 1;
         self.last_crash = self.now;

@@ -59,7 +59,7 @@ impl World {
         let count = voters.len();
         let (mut bad, mut knowing) = (0, 0);
         for voter in &voters {
-            let host = self.host_index(*voter).map(|at| &self.hosts[at]);
+            let host = self.host_index(*voter).filter(|at| !self.is_vacant(*at)).map(|at| &self.hosts[at]);
             let leaves = self.faults.jobs.values().any(|job| job.removes(*voter));
             let sound = !leaves
                 && host.is_some_and(|host| !host.gone && !host.damaged && !host.corrupted && !host.wiped);
@@ -137,6 +137,9 @@ impl World {
 
     /// Stops a removed member after a moment, as the server does when it learns of the removal.
     pub(super) fn member_removed(&mut self, at: HostIndex) {
+        if self.plan.auto {
+            return self.pod_member_removed(at);
+        }
         let host = &mut self.hosts[at];
         if host.gone {
             return;

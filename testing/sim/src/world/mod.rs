@@ -9,6 +9,7 @@ mod hub;
 mod members;
 mod memory;
 mod node_step;
+mod pods;
 mod serve;
 mod snapshots;
 
@@ -73,6 +74,8 @@ pub enum SimEvent {
     Ended(HostIndex, Epoch, HostIndex),
     /// A member publishes its name and the id of its disk.
     Announce(HostIndex, Epoch),
+    /// The process of a pod takes a step.
+    Pod(HostIndex, Epoch, Box<pods::PodStep>),
     /// A snapshot transfer ends, successfully or not.
     SnapshotTransfer(u64),
     /// The watch hub processes its queue.
@@ -172,6 +175,8 @@ pub struct World {
     pub plan: Plan,
     pub queue: Queue<SimEvent>,
     pub hosts: Vec<Host>,
+    /// Empty unless the members run with `--initial-cluster-state auto`.
+    pods: Vec<pods::Pod>,
     pub network: Network,
     pub ledger: Ledger,
     pub permissions: PermissionLog,
@@ -219,6 +224,7 @@ impl World {
             now: 0,
             queue: Queue::default(),
             hosts: Vec::new(),
+            pods: Vec::new(),
             network,
             ledger: Ledger::new(),
             permissions: PermissionLog::default(),
@@ -288,6 +294,7 @@ impl World {
             SimEvent::CleanUp => self.clean_up(),
             SimEvent::Ended(host, epoch, other) => self.end_is_noticed(host, epoch, other),
             SimEvent::Announce(host, epoch) => self.announce(host, epoch),
+            SimEvent::Pod(host, epoch, step) => self.pod_steps(host, epoch, step),
             SimEvent::SnapshotTransfer(transfer) => self.transfer_ends(transfer),
             SimEvent::HubStep(host, epoch) => self.hub_step(host, epoch),
             SimEvent::Pump(stream) => self.pump(stream),
@@ -528,6 +535,9 @@ impl World {
             if status.members != self.hosts[leader].status_members() {
                 return Err(format!("the member list of member {} differs from the leader's", host.id));
             }
+        }
+        if !self.all_pods_vote() {
+            return Err("a pod runs no voter".to_owned());
         }
         self.clients_are_quiet()
     }
