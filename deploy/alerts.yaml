@@ -174,3 +174,21 @@ groups:
         annotations:
           summary: 'The {{ $labels.purpose }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootcertificateexpires
+      - alert: FolkmootBackupOld
+        expr: >-
+          time() - max by (job, kind) (folkmoot_backup_last_success_timestamp_seconds{job="folkmoot"}) > 2 * max by (job, kind) (folkmoot_backup_interval_seconds{job="folkmoot"}) + 120
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The newest backup of the kind {{ $labels.kind }} is {{ $value | humanizeDuration }} old'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupold
+      - alert: FolkmootBackupFails
+        expr: >-
+          increase(folkmoot_backup_failures_total{job="folkmoot"}[90m]) > 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} repeatedly fails to save or delete backups'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/operations.md#folkmootbackupfails

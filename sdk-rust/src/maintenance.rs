@@ -109,6 +109,17 @@ impl Messages {
         connections.unary(call, pb::StatusRequest {}, rpc).await
     }
 
+    /// Like [`Self::status`], but Folkmoot reports its own version instead of the version of etcd that it implements.
+    pub async fn status_with_real_version(&self, endpoint: &str) -> Result<pb::StatusResponse> {
+        let connections = self.connections()?;
+        let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
+        let rpc = |channel, mut request: tonic::Request<_>| async move {
+            request.metadata_mut().insert("folkmoot-real-version", 1_u16.into());
+            stub(channel).status(request).await
+        };
+        connections.unary(call, pb::StatusRequest {}, rpc).await
+    }
+
     /// See [`Client::alarms`] and [`Client::alarm_disarm`].
     pub async fn alarm(&self, message: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
         let rpc = |channel, request| async move { stub(channel).alarm(request).await };
@@ -121,6 +132,16 @@ impl Messages {
         let call = CallOptions { only: Some(index_of(&connections, endpoint)?), ..CallOptions::read() };
         let rpc = |channel, request| async move { stub(channel).hash_kv(request).await };
         connections.unary(call, message, rpc).await
+    }
+
+    /// Makes the leader at `endpoint` upload a full backup, and waits for up to a day.
+    pub async fn back_up(&self, endpoint: &str) -> Result<folkmoot_proto::folkmootpb::BackUpResponse> {
+        use folkmoot_proto::folkmootpb::{BackUpRequest, backups_client::BackupsClient};
+        let (connections, timeout) = (self.connections()?, Some(std::time::Duration::from_secs(24 * 3600)));
+        let call =
+            CallOptions { only: Some(index_of(&connections, endpoint)?), timeout, ..CallOptions::once() };
+        let rpc = |channel, request| async move { BackupsClient::new(channel).back_up(request).await };
+        connections.unary(call, BackUpRequest {}, rpc).await
     }
 
     /// See [`Client::move_leader`].
@@ -140,6 +161,15 @@ impl Messages {
         &self,
         endpoint: &str,
     ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
+        self.snapshot_as(endpoint, false).await
+    }
+
+    /// With `for_etcd`, a member of Folkmoot sends etcd's format, which has no times and authors.
+    pub async fn snapshot_as(
+        &self,
+        endpoint: &str,
+        for_etcd: bool,
+    ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse>> + Send + Unpin + use<>> {
         let connections = self.connections()?;
         let link = connections.link(index_of(&connections, endpoint)?);
         let open = async {
@@ -149,6 +179,10 @@ impl Messages {
                 let mut request = connections.stream_request(pb::SnapshotRequest {}, &token);
                 // A backup is needed most when the quorum is lost, so do not require the member to have a leader.
                 request.metadata_mut().remove("hasleader");
+                if !for_etcd {
+                    let format = tonic::metadata::MetadataValue::from_static("archive");
+                    request.metadata_mut().insert("folkmoot-snapshot-format", format);
+                }
                 match stub(link.channel.clone()).snapshot(request).await {
                     Err(status) if renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
                         renewals += 1;

@@ -10,6 +10,7 @@
 
 pub mod api;
 pub mod auth;
+pub mod backup;
 pub mod config;
 pub mod counters;
 pub mod gateway;
@@ -31,10 +32,13 @@ mod upkeep;
 pub use config::Config;
 pub use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
-pub use folkmoot_storage::{DataDir, EngineKind};
+pub use folkmoot_storage::{DataDir, EngineKind, etcd};
 pub use member::StartError;
 pub use offline::backup::back_up;
-pub use offline::restore::{RestoreChanges, RestoreError, Restored, restore};
+pub use offline::restore::{
+    RestoreChanges, RestoreError, Restored, check_target, restore, restore_from, restore_plan,
+};
+pub use offline::source::{Source, scratch_file};
 pub use offline::{convert, defragment};
 pub use os::{raise_file_limit, resident_bytes};
 pub use server::{RunError, Server, run};

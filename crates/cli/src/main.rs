@@ -29,6 +29,7 @@ mod os;
 mod output;
 mod password;
 mod program;
+mod progress;
 mod proxy;
 mod serve;
 mod signals;

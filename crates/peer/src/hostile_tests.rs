@@ -59,6 +59,7 @@ impl Victim {
             leader: None,
             version: String::new(),
             token: String::new(),
+            standing: Default::default(),
         };
         let me = Identity { cluster: ClusterId(9), member: MemberId(1), generation: 1, disk_id: 1 };
         let handle =

@@ -22,7 +22,7 @@ use crate::warnings::Subject;
 use crate::{inbound, snapshot, stream};
 
 /// Pause after a failed `accept`, for example when the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A connection from a member, after a successful handshake.
 pub(crate) struct Accepted {
@@ -162,7 +162,7 @@ async fn handshake(
 }
 
 /// Sends a refusal and closes this side of the connection.
-async fn refuse(write: &mut WriteHalf, versions: Versions, refusal: &Refusal) -> io::Result<()> {
+pub(crate) async fn refuse(write: &mut WriteHalf, versions: Versions, refusal: &Refusal) -> io::Result<()> {
     write_block(write, versions, BlockKind::Refused, &refusal.encode()).await?;
     write.shutdown().await
 }

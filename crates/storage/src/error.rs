@@ -68,7 +68,7 @@ pub enum StorageError {
     /// The directory was created by etcd.
     #[error(
         "data directory belongs to etcd (it has member/snap/db) and was left untouched; choose another data directory, \
-         and bring the data over with 'folkmoot make-mirror': dir={}",
+         and bring the data over with 'folkmoot import': dir={}",
         dir.display()
     )]
     EtcdDir {
@@ -310,6 +310,9 @@ pub enum StorageError {
         /// Position in bytes from the start.
         offset: u64,
     },
+    /// The data of etcd is damaged or incomplete, or has no equivalent in a member.
+    #[error("etcd's data cannot be used: {0}")]
+    Etcd(String),
     /// A newer version wrote the archive.
     #[error(
         "backup archive has a format that this version does not read; use the version that wrote \

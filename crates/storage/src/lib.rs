@@ -15,6 +15,7 @@ pub mod archive;
 pub mod data_dir;
 pub mod engine;
 pub mod error;
+pub mod etcd;
 pub mod machine;
 pub mod snapshot;
 pub mod store;

@@ -1240,6 +1240,22 @@ pub struct StatusResponse {
     /// State of a downgrade.
     #[prost(message, optional, tag = "13")]
     pub downgrade_info: ::core::option::Option<DowngradeInfo>,
+    /// Only in Folkmoot, on a leader with --backup-to.
+    #[prost(message, optional, tag = "1001")]
+    pub backup: ::core::option::Option<BackupStatus>,
+}
+/// State of the scheduled backups. Only in Folkmoot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupStatus {
+    /// Time of the newest full backup, in milliseconds since 1970; 0 for none.
+    #[prost(int64, tag = "1")]
+    pub full_time_ms: i64,
+    /// Time up to which all writes are in the destination; 0 for none.
+    #[prost(int64, tag = "2")]
+    pub current_time_ms: i64,
+    /// Whether the last attempt has failed. The log of the leader has the reason.
+    #[prost(bool, tag = "3")]
+    pub failing: bool,
 }
 /// State of a downgrade.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -68,7 +68,7 @@ macro_rules! headed {
     };
 }
 
-headed! { folkmootpb: VersionsResponse RevisionAtResponse TopResponse }
+headed! { folkmootpb: VersionsResponse RevisionAtResponse TopResponse BackUpResponse }
 
 headed! {
     pb:

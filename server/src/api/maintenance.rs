@@ -64,6 +64,7 @@ impl Maintenance {
                 quota => quota,
             },
             downgrade_info: Some(pb::DowngradeInfo::default()),
+            backup: crate::backup::status(&self.node),
         }
     }
 
@@ -117,7 +118,12 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         self.node.authenticator().check("Status", &caller_of(&request), &Call::Inspect).map_err(status)?;
-        Ok(Response::new(self.status_now()))
+        let mut response = self.status_now();
+        // etcd's clients choose features by the version, so the real one is sent only on request.
+        if request.metadata().contains_key("folkmoot-real-version") {
+            response.version = env!("CARGO_PKG_VERSION").into();
+        }
+        Ok(Response::new(response))
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
@@ -149,7 +155,9 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
         self.check_root("Snapshot", &request)?;
-        let stream = snapshot::stream(&self.node).await?;
+        let is_archive =
+            request.metadata().get("folkmoot-snapshot-format").is_some_and(|format| format == "archive");
+        let stream = snapshot::stream(&self.node, is_archive).await?;
         let check = |state: &Auth, caller: &Caller| state.check(caller, &Call::Maintain);
         Ok(Response::new(while_permitted(&self.node, &caller_of(&request), stream, check)))
     }

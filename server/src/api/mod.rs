@@ -6,6 +6,7 @@
 mod activity;
 mod auth;
 mod auth_size;
+mod backups;
 mod checks;
 mod cluster;
 mod election;
@@ -24,6 +25,7 @@ mod watch_limits;
 
 pub use activity::Activity;
 pub use auth::Auth;
+pub use backups::Backups;
 pub use checks::{caller_of, check_call, requires_leader};
 pub use cluster::Cluster;
 pub use election::Election;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter};
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use folkmoot_core::error::{Error, Fatal};
 use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_storage::archive::{ArchiveHeader, ArchiveSummary, write_archive};
-use folkmoot_storage::{Database, StorageError};
+use folkmoot_storage::{Database, StorageError, etcd};
 use futures_util::stream::try_unfold;
 use tonic::Status;
 
@@ -45,9 +46,12 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     }
 }
 
-/// Streams a backup archive of the store, followed by its SHA-256. The archive is a consistent copy taken after the
-/// call starts. If too many such copies already exist, waits for a permit first.
-pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
+/// Streams the store as an archive or else in etcd's format, followed by its SHA-256. It is a consistent copy taken
+/// after the call starts. If too many such copies already exist, waits for a permit first.
+pub async fn stream(
+    node: &NodeHandle,
+    is_archive: bool,
+) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     acquire_permit().await;
     let permit = node.budgets().copies.permit().await;
     // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
@@ -62,19 +66,25 @@ pub async fn stream(node: &NodeHandle) -> Result<ResponseStream<pb::SnapshotResp
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         // Unlink the file now, so that its space is freed when the stream ends or the process dies.
         std::fs::remove_file(&path)?;
-        let summary = archive(&*engine, CopyWriter::new(&file, waited_for, expected_bytes)?, member_id)?;
-        Ok::<_, SnapshotError>((file, permit, summary))
+        let writer = CopyWriter::new(&file, waited_for, expected_bytes)?;
+        let sha256 = if is_archive {
+            archive(&*engine, writer, member_id)?.sha256
+        } else {
+            let start = etcd::export(&*engine.view(), BufWriter::with_capacity(WRITE_BUFFER_BYTES, writer))?;
+            file.write_all_at(&start, 0)?;
+            etcd::digest(&file, file.metadata()?.len())?
+        };
+        Ok::<_, SnapshotError>((file.metadata()?.len(), sha256, file, permit))
     });
-    let (file, permit, summary) = archive.await.map_err(|error| match error.is_no_space() {
+    let (total_bytes, sha256, file, permit) = archive.await.map_err(|error| match error.is_no_space() {
         true => Status::resource_exhausted(format!("folkmoot: {error}")),
         false => Status::internal(format!("folkmoot: cannot create the snapshot: {error}")),
     })?;
     drop(waiting);
     node.counters().engine.snapshots.observe(start.elapsed());
-    tracing::info!("total-bytes" = summary.bytes, "sending database snapshot to client");
+    tracing::info!("total-bytes" = total_bytes, "sending database snapshot to client");
     let copy = node.budgets().copies.finished(file, permit);
-    let parts =
-        Parts { node: node.clone(), copy, offset: 0, total_bytes: summary.bytes, sha256: summary.sha256 };
+    let parts = Parts { node: node.clone(), copy, offset: 0, total_bytes, sha256 };
     Ok(Box::pin(try_unfold(Some(parts), |parts| async move {
         let Some(parts) = parts else { return Ok(None) };
         parts.next().await.map(Some)

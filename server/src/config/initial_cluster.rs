@@ -76,7 +76,7 @@ impl InitialCluster {
             ConfigError(format!("couldn't find local name {own_name:?} in the initial cluster configuration"))
         })?;
         // Skip this check for a joining member, whose URLs the cluster already stores.
-        if state == ClusterState::New {
+        if state != ClusterState::Existing {
             check_own_urls(own, advertise_peer)?;
         }
         let mut seen = BTreeSet::new();
@@ -109,6 +109,15 @@ impl Settings {
         };
         cluster.check(name, &self.advertise_peer, self.cluster_state)?;
         Ok(cluster)
+    }
+
+    /// Returns the initial cluster with the ids that it has at its bootstrap.
+    pub(crate) fn new_cluster(&self) -> Result<identity::NewCluster, ConfigError> {
+        identity::of_new_cluster(
+            &self.initial_cluster()?,
+            &self.config.name,
+            &self.config.initial_cluster_token,
+        )
     }
 
     /// Returns the two values that this member registers with the discovery service under `token`: its id in

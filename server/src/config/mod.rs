@@ -4,6 +4,7 @@
 //! environment and files. [`Config::validate`] converts it to [`Settings`], which the rest of the server reads.
 //! Neither accesses disk or network.
 
+mod backups;
 mod client_limits;
 pub mod console;
 mod discovery;
@@ -24,6 +25,7 @@ use folkmoot_core::limits;
 use folkmoot_storage::EngineKind;
 use folkmoot_tls::{TlsOptions, TlsProtocol};
 
+pub use backups::{BackupUrl, Backups, Retention};
 pub use client_limits::ClientLimits;
 pub use discovery::Discovery;
 pub use duration::parse_duration;
@@ -146,6 +148,8 @@ pub struct Config {
     pub auto_compaction_mode: String,
     /// `--auto-compaction-retention`: a duration, a number of hours, or a number of revisions. `0` disables compaction.
     pub auto_compaction_retention: String,
+    /// `--backup-*`.
+    pub backups: Backups,
     /// `--watch-progress-notify-interval`: zero means 10 minutes.
     pub watch_progress_notify_interval: Duration,
     /// `--compaction-batch-limit`: rows read per step of physical compaction. 0 means 1000.
@@ -260,6 +264,7 @@ impl Default for Config {
             keepalive_timeout: Duration::from_secs(20),
             auto_compaction_mode: "periodic".into(),
             auto_compaction_retention: "0".into(),
+            backups: Backups::default(),
             watch_progress_notify_interval: Duration::ZERO,
             compaction_batch_limit: 0,
             compaction_sleep_interval: Duration::ZERO,
@@ -322,6 +327,8 @@ pub enum ClusterState {
     New,
     /// It joins a cluster that it was added to.
     Existing,
+    /// It bootstraps if all initial members are empty, and otherwise replaces the member at its peer URLs.
+    Auto,
 }
 
 /// Policy of automatic compaction.

@@ -46,6 +46,7 @@ impl Config {
         let cluster_state = match self.initial_cluster_state.as_str() {
             "new" => ClusterState::New,
             "existing" => ClusterState::Existing,
+            "auto" => ClusterState::Auto,
             other => return refuse(format!("unexpected clusterState {other:?}")),
         };
         self.check_discovery()?;
@@ -56,6 +57,7 @@ impl Config {
         self.check_bounds()?;
         self.limits.check()?;
         self.tracing.check()?;
+        self.backups.url()?;
         let settings = Settings {
             listen_client,
             listen_client_http,

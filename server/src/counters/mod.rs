@@ -4,6 +4,7 @@
 //! [`RuntimeMetrics`] holds these for one tokio runtime, and [`Metrics`] for the other threads. Recording needs no
 //! lock, allocation or label lookup.
 
+mod backups;
 mod health;
 mod instruments;
 mod member;
@@ -19,6 +20,7 @@ use folkmoot_core::types::MemberId;
 use folkmoot_tls::Acceptor;
 use parking_lot::Mutex;
 
+use backups::BackupMetrics;
 pub use health::CHECKS;
 use health::HealthMetrics;
 pub use instruments::{BusyClock, Distribution, Histogram, Operation, Stages};
@@ -42,6 +44,8 @@ pub struct Metrics {
     pub peers: PeerTable,
     /// Metrics for the health endpoints.
     pub health: HealthMetrics,
+    /// Results of the scheduled backups.
+    pub backups: BackupMetrics,
     /// TLS acceptors, each labelled with what its certificate is used for.
     pub acceptors: Vec<(&'static str, Acceptor)>,
     /// Scrapes in progress.
@@ -65,6 +69,7 @@ impl Metrics {
             core: CoreMetrics::new(member_id, heartbeat),
             peers: PeerTable::default(),
             health: HealthMetrics::default(),
+            backups: BackupMetrics::default(),
             acceptors: Vec::new(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),

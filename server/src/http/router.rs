@@ -15,6 +15,7 @@ use folkmoot_proto::etcdserverpb::cluster_server::ClusterServer;
 use folkmoot_proto::etcdserverpb::lease_server::LeaseServer;
 use folkmoot_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use folkmoot_proto::folkmootpb::activity_server::ActivityServer;
+use folkmoot_proto::folkmootpb::backups_server::BackupsServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
@@ -85,6 +86,7 @@ struct Services {
     health: HealthServer<api::Health>,
     history: api::History,
     activity: ActivityServer<api::Activity>,
+    backups: BackupsServer<api::Backups>,
     access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
@@ -110,6 +112,7 @@ impl Router {
             health: HealthServer::new(api::Health::new(of(&node))).max_decoding_message_size(limit),
             history: api::History::new(of(&node)),
             activity: ActivityServer::new(api::Activity::new(of(&node))).max_decoding_message_size(limit),
+            backups: BackupsServer::new(api::Backups::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { Duration::from_millis(300) } else { slow },
@@ -434,6 +437,7 @@ impl Services {
             ServiceName::Election => self.election.clone().call(request).await,
             ServiceName::Health => self.health.clone().call(request).await,
             ServiceName::Activity => self.activity.clone().call(request).await,
+            ServiceName::Backups => self.backups.clone().call(request).await,
             ServiceName::Unknown => {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }

@@ -13,8 +13,10 @@ use folkmoot_core::mvcc::Reader;
 use folkmoot_core::node::{Input, Reply, Slot};
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
+use folkmoot_proto::folkmootpb::BackUpResponse;
 use folkmoot_storage::{DataDir, DirIdentity, EngineSlot};
-use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedMutexGuard, oneshot, watch};
 
 use super::inbox::Inbox;
 use super::published::Published;
@@ -41,6 +43,9 @@ const LIGHT_LEASE_KEYS_MAX: usize = 1000;
 /// Pause before the backlog of the watch hub is checked again.
 const HUB_PAUSE: Duration = Duration::from_millis(5);
 
+/// Receives the result of a full backup that a client has requested.
+pub type BackupRequest = oneshot::Sender<Result<BackUpResponse, String>>;
+
 /// State shared by all handles of one member. The accessors of [`NodeHandle`] describe its parts.
 pub(super) struct Shared {
     pub(super) identity: DirIdentity,
@@ -57,6 +62,7 @@ pub(super) struct Shared {
     pub(super) hub_backlog_bytes_max: usize,
     pub(super) wake_queues: Vec<Arc<WakeQueue>>,
     pub(super) budgets: Budgets,
+    pub(super) backup_requests: Mutex<Vec<BackupRequest>>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) peers: Peers,
     pub(super) fatal_handler: FatalHandler,
@@ -147,6 +153,11 @@ impl NodeHandle {
     /// Returns the resources that clients share.
     pub fn budgets(&self) -> &Budgets {
         &self.shared.budgets
+    }
+
+    /// Returns the requests that wait for the next full backup. The limit of calls bounds their number.
+    pub fn backup_requests(&self) -> &Mutex<Vec<BackupRequest>> {
+        &self.shared.backup_requests
     }
 
     /// Returns the engine, for metrics and sizes.

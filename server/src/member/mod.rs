@@ -25,7 +25,7 @@ pub mod watch;
 
 pub use certificates::{Certificates, acceptor_for};
 pub use core_thread::CoreThread;
-pub use handle::NodeHandle;
+pub use handle::{BackupRequest, NodeHandle};
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;

@@ -10,6 +10,11 @@ use crate::config::ConfigError;
 /// Reason why a server could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// A restore or a late volume has filled the directory of a member that waited as an empty one.
+    #[error(
+        "data directory has received data while this member waited for its cluster; start the member again"
+    )]
+    DataAppeared,
     /// Invalid settings.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -213,6 +213,7 @@ pub fn start_member(
     let shared = Arc::new(Shared {
         identity,
         budgets,
+        backup_requests: Default::default(),
         settings,
         published: Arc::clone(&published),
         reader,

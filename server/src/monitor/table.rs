@@ -251,6 +251,13 @@ metrics! {
         |view, out| out.value(view.metrics.engine.installing.get() > 0);
     "etcd_server_version" Gauge ["server_version"] "Version of etcd whose API this member serves, as a label." =>
         |_, out| out.labelled(&[ETCD_VERSION], true);
+    "folkmoot_backup_failures_total" Counter [] "Failed attempts to list, upload, verify or delete backups." =>
+        |view, out| out.value(view.metrics.backups.failures.get());
+    "folkmoot_backup_interval_seconds" Gauge ["kind"] "Time between full backups, and between change files." =>
+        |view, out| backup_kinds(view).for_each(|(kind, seconds, _)| out.labelled(&[kind], seconds));
+    "folkmoot_backup_last_success_timestamp_seconds" Gauge ["kind"]
+        "Time of the newest state in the backups, as of the last time that this member led; 0 for none." =>
+        |view, out| backup_kinds(view).for_each(|(kind, _, ms)| out.labelled(&[kind], ms as f64 / 1e3));
     "folkmoot_build_info" Gauge ["version"] "Version of Folkmoot, as a label." =>
         |_, out| out.labelled(&[env!("CARGO_PKG_VERSION")], true);
     "folkmoot_certificate_expiry_timestamp_seconds" Gauge ["purpose"] "Expiry of the TLS certificates in use, in seconds since 1970." =>
@@ -347,6 +354,16 @@ metrics! {
         |view, out| out.value(view.metrics.scrapes_running.get());
     "promhttp_metric_handler_requests_total" Counter ["code"] "Answered requests for metrics by HTTP status." =>
         |view, out| out.labelled(&["200"], view.metrics.scrapes.get());
+}
+
+/// Returns the enabled kinds of backups, with their interval in seconds and their last success in milliseconds.
+fn backup_kinds(view: &View<'_>) -> impl Iterator<Item = (&'static str, f64, u64)> {
+    let (settings, metrics) = (&view.node.settings().config.backups, &view.metrics.backups);
+    let all = [
+        ("changes", settings.changes_interval.as_secs_f64(), metrics.current_ms.get()),
+        ("full", settings.interval.as_secs_f64(), metrics.full_ms.get()),
+    ];
+    all.into_iter().filter(|(_, seconds, _)| !settings.to.is_empty() && *seconds > 0.0)
 }
 
 fn text_of(success: bool) -> &'static str {

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod restore;
+pub mod source;
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Creates a new member from a backup archive.
+//! Creates a new member from a backup archive, or from the data of etcd.
 //!
 //! Keys, history, leases, users and roles are restored unchanged, apart from the [`RestoreChanges`]. The new
 //! cluster's membership comes from `--initial-cluster`, and every member is restored from the same backup. Member
@@ -6,8 +6,6 @@
 //! peer handshake keeps apart members that start with different data. Alarms are not restored: they refer to the
 //! original members.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::Path;
 
 use folkmoot_core::apply::meta::Applied;
@@ -16,11 +14,14 @@ use folkmoot_core::cluster::rows;
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
 use folkmoot_core::node::{Bootstrap, bootstrap_restored};
 use folkmoot_core::types::ClusterId;
-use folkmoot_storage::StorageError;
-use folkmoot_storage::archive::{self, RestoreOptions, RestoreRow};
+use folkmoot_storage::archive::{self, RestoreOptions, RestoreRow, Rewrite};
+use folkmoot_storage::etcd::Import;
+use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
-use crate::config::{Config, ConfigError, identity};
+use super::source::Source;
+use crate::backup::{BackupError, Plan};
+use crate::config::{Config, ConfigError, QUOTA_BYTES_DEFAULT, identity};
 use crate::version::CLUSTER_VERSION;
 
 /// Reason why a backup could not be restored. No data directory is created in that case.
@@ -32,6 +33,12 @@ pub enum RestoreError {
     /// Unusable archive or data directory.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// Unusable scheduled backups.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The callback of [`restore_from`] failed.
+    #[error("{0}")]
+    Follow(String),
 }
 
 /// Changes to the data of a backup. All members of the new cluster need the same ones.
@@ -45,7 +52,7 @@ pub struct RestoreChanges {
 }
 
 /// Summary of a restored backup.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restored {
     /// Id of the new cluster.
     pub cluster_id: u64,
@@ -53,8 +60,8 @@ pub struct Restored {
     pub member_id: u64,
     /// Revision of the store.
     pub revision: i64,
-    /// Number of restored rows, of all kinds.
-    pub row_count: u64,
+    /// Findings for the operator.
+    pub warnings: Vec<String>,
 }
 
 /// Creates the data directory named by `config` from an archive. The directory must have no member. Afterwards,
@@ -63,17 +70,63 @@ pub struct Restored {
 /// # Errors
 /// See [`RestoreError`]. A failed restore leaves no partial data directory behind.
 pub fn restore(archive: &Path, config: &Config, changes: RestoreChanges) -> Result<Restored, RestoreError> {
+    restore_from(Source::open(archive, &config.data_dir)?, config, changes, |_| Ok(()))
+}
+
+/// Checks the settings and the directory of a new member, before its data is fetched.
+pub fn check_target(config: &Config) -> Result<(), RestoreError> {
+    identity::of_new_cluster(
+        &config.validate()?.initial_cluster()?,
+        &config.name,
+        &config.initial_cluster_token,
+    )?;
+    Ok(DataDir::check_vacant(&config.data_dir)?)
+}
+
+/// As [`restore`]. If `source` has etcd's format, `follow` can add later changes.
+pub fn restore_from(
+    source: Source,
+    config: &Config,
+    changes: RestoreChanges,
+    follow: impl FnOnce(&mut Import<'_>) -> Result<(), String>,
+) -> Result<Restored, RestoreError> {
+    create(config, changes, source.cluster_id, source.sha256, |options, rewrite| {
+        let mut warnings = source.warnings.clone();
+        match source.header {
+            Some(_) => drop(archive::restore(&source.file, &config.data_dir, options, rewrite)?),
+            None => warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?),
+        }
+        Ok((source.bytes, warnings))
+    })
+}
+
+/// As [`restore`], from scheduled backups. Must not run on an asynchronous runtime.
+pub fn restore_plan(plan: &Plan, config: &Config, changes: RestoreChanges) -> Result<Restored, RestoreError> {
+    create(config, changes, None, plan.digest(), |options, rewrite| {
+        Ok((plan.restore(&config.data_dir, options, rewrite)?, Vec::new()))
+    })
+}
+
+/// Creates the member. `sha256` identifies its data. `fill` writes the data, and returns its size and warnings.
+fn create(
+    config: &Config,
+    changes: RestoreChanges,
+    kept_id: Option<u64>,
+    sha256: [u8; 32],
+    fill: impl FnOnce(RestoreOptions, &mut Rewrite<'_>) -> Result<(u64, Vec<String>), RestoreError>,
+) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
     let cluster = identity::of_new_cluster(&initial, &config.name, &config.initial_cluster_token)?;
     let mut identity = cluster.identity;
-    identity.cluster_id = restored_cluster_id(identity.cluster_id, archive, changes)?;
+    identity.cluster_id =
+        kept_id.map_or_else(|| restored_cluster_id(identity.cluster_id, sha256, changes), ClusterId);
     let options = RestoreOptions {
         identity,
         engine: config.storage_engine.unwrap_or_default(),
         wal_dir: config.wal_dir.as_deref(),
     };
     let (found, mut revision) = (MemoryEngine::new(), 0);
-    let summary = archive::restore(archive, &config.data_dir, options, &mut |row, batch| match row {
+    let rewrite: &mut Rewrite<'_> = &mut |row, batch| match row {
         RestoreRow::Row { family, key, value } if family == Family::Meta || is_auth_row(key) => {
             let mut copy = WriteBatch::new();
             copy.put(family, key, value);
@@ -92,31 +145,58 @@ pub fn restore(archive: &Path, config: &Config, changes: RestoreChanges) -> Resu
             rows::put_cluster_token(batch, &config.initial_cluster_token);
             if changes.drop_auth {
                 remove_all(&found, batch).map_err(|error| error.to_string())?;
-            } else {
+            } else if kept_id.is_none() {
                 end_logins(&found, batch).map_err(|error| error.to_string())?;
             }
             Ok(())
         }
-    })?;
-    Ok(Restored {
-        cluster_id: identity.cluster_id.0,
-        member_id: identity.member_id.0,
-        revision,
-        row_count: summary.rows(),
-    })
+    };
+    let (bytes, mut warnings) = fill(options, rewrite)?;
+    if bytes > QUOTA_BYTES_DEFAULT.unsigned_abs() {
+        warnings.push(format!(
+            "data may exceed the default quota, start with --quota-backend-bytes; bytes={bytes}"
+        ));
+    }
+    Ok(Restored { cluster_id: identity.cluster_id.0, member_id: identity.member_id.0, revision, warnings })
+}
+
+fn import(
+    source: &Source,
+    target: &Path,
+    RestoreOptions { identity, engine, wal_dir }: RestoreOptions,
+    rewrite: &mut Rewrite<'_>,
+    follow: impl FnOnce(&mut Import<'_>) -> Result<(), String>,
+) -> Result<Vec<String>, RestoreError> {
+    let (mut warnings, mut followed) = (Vec::new(), Ok(()));
+    let created = store::create(
+        target,
+        CreateOptions { identity, origin: Origin::Backup, wal_dir },
+        engine,
+        |engine| {
+            let mut import = Import::read(&source.file, Some(engine))?;
+            if import.file_hash != source.hash {
+                return Err(StorageError::Etcd("file changed while it was read".into()));
+            }
+            followed = follow(&mut import);
+            followed.clone().map_err(StorageError::Etcd)?;
+            warnings = import.finish(rewrite)?;
+            Ok(())
+        },
+    );
+    followed.map_err(RestoreError::Follow)?;
+    Ok(created.map(|_| warnings)?)
 }
 
 /// Derives the id of a restored cluster from everything that determines its first state.
 fn restored_cluster_id(
     of_members: ClusterId,
-    path: &Path,
+    sha256: [u8; 32],
     RestoreChanges { drop_auth, revision_bump }: RestoreChanges,
-) -> Result<ClusterId, StorageError> {
-    let file = File::open(path).map_err(|error| StorageError::io("open a backup archive", path, error))?;
+) -> ClusterId {
     let mut digest = Sha256::new();
-    digest.update(archive::verify_archive(BufReader::new(file))?.sha256);
+    digest.update(sha256);
     for number in [of_members.0, revision_bump, drop_auth.into()] {
         digest.update(number.to_be_bytes());
     }
-    Ok(ClusterId(u64::from_be_bytes(digest.finalize()[..8].try_into().expect("eight bytes"))))
+    ClusterId(u64::from_be_bytes(digest.finalize()[..8].try_into().expect("eight bytes")))
 }

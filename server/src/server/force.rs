@@ -48,6 +48,7 @@ pub fn plan(
 
 /// Writes the rows of [`plan`] durably. All logins end, as after a restore: the lost entries may have ended some.
 pub fn write(engine: &dyn Engine, rows: &Rows) -> Result<(), Fatal> {
+    crate::backup::begin_history(engine)?;
     rows.write_to(engine)?;
     let mut logins = WriteBatch::new();
     end_logins(engine, &mut logins)?;

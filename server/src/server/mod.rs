@@ -7,6 +7,7 @@
 //! Stop: hand leadership over, end watch streams and calls, then stop the core, the transport and the log. The engine
 //! is last: it is flushed, so that the next start replays less of the log.
 
+mod auto;
 mod force;
 mod signals;
 mod store;
@@ -25,7 +26,8 @@ use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
-use crate::config::{Config, ServiceUrl, Settings};
+use crate::backup::Schedule;
+use crate::config::{ClusterState, Config, ServiceUrl, Settings};
 use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener};
 use crate::limits::MemoryMonitor;
 use crate::member::peer::PeerSocket;
@@ -65,16 +67,25 @@ impl Server {
     pub fn start(config: Config) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
+        let backups = Schedule::new(&config.backups)?;
         let mut certificates = Certificates::load(&settings)?;
         let listeners = listener::bind(&settings)?;
         let peer_sockets = take_ports(&settings.listen_peer)?;
         if settings.advertise_client.is_empty() {
             settings.advertise_client = advertised(&listeners);
         }
-        let opened = store::open(&settings, &certificates.peers)?;
+        let opened = store::open(&settings, &peer_sockets, &mut certificates)?;
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
+        let peer_tls = certificates.peers.clone();
         let mut server = Self::around(start_member(settings, opened, peer_sockets, certificates)?)?;
+        if let (ClusterState::Auto, Some(runtimes)) = (server.node.settings().cluster_state, &server.runtimes)
+        {
+            runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls));
+        }
+        if let (Some(backups), Some(runtimes)) = (backups, &server.runtimes) {
+            runtimes.spawn(backups.run(server.node.clone()));
+        }
         let (for_metrics, for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
@@ -415,6 +426,10 @@ async fn announce(node: &NodeHandle) -> Result<(), String> {
     }
     let disk = codec::cluster::member_disk(node.member_id(), node.data_dir().disk_id());
     propose_until_done(node, disk, "publish the member's disk").await;
+    if settings.cluster_state == ClusterState::Auto {
+        // A member that reports readiness must count for the quorum: the next one may be stopped then.
+        auto::become_voter(node).await;
+    }
     // The first member to run a newer version raises the cluster version.
     if major_minor(&node.status().cluster_version()) < major_minor(CLUSTER_VERSION) {
         let version = Command::new(Kind::ClusterVersion, CLUSTER_VERSION);

@@ -8,15 +8,16 @@ use folkmoot_core::env::WriteBatch;
 use folkmoot_core::error::Fatal;
 use folkmoot_core::limits;
 use folkmoot_core::node::{Bootstrap, bootstrap};
-use folkmoot_peer::{PeerMember, PeerTls};
+use folkmoot_peer::{ClusterInfo, PeerMember};
 use folkmoot_storage::{
     CheckedStore, CreateOptions, DataDir, Database, DirIdentity, EngineOptions, EngineSlot, Origin,
     StorageError, Store, StoreOptions, machine, store,
 };
 
-use crate::config::{ClusterState, Config, DEFAULT_CLUSTER_TOKEN, Settings, identity};
-use crate::member::peer::{self, KnownDisks};
-use crate::member::{OpenedStore, StartError};
+use crate::config::identity::NewCluster;
+use crate::config::{ClusterState, DEFAULT_CLUSTER_TOKEN, Settings};
+use crate::member::peer::{self, KnownDisks, PeerSocket};
+use crate::member::{Certificates, OpenedStore, StartError};
 
 /// The identity and initial database rows for a member that has no data yet.
 struct NewMember {
@@ -28,7 +29,18 @@ struct NewMember {
 }
 
 impl NewMember {
-    fn create(&self, config: &Config) -> Result<DataDir, StorageError> {
+    fn founding(NewCluster { identity, members }: NewCluster, token: &str) -> Self {
+        let first_rows = Bootstrap { cluster_id: identity.cluster_id, members };
+        Self { identity, first_rows, token: Some(token.to_owned()), contacts: Vec::new() }
+    }
+
+    fn joining(identity: DirIdentity, info: ClusterInfo) -> Self {
+        let first_rows = Bootstrap { cluster_id: identity.cluster_id, members: Vec::new() };
+        Self { identity, first_rows, token: None, contacts: peer::peer_members(info) }
+    }
+
+    fn create(&self, settings: &Settings) -> Result<DataDir, StorageError> {
+        let config = &settings.config;
         let origin = if self.first_rows.members.is_empty() { Origin::Join } else { Origin::NewCluster };
         let options = CreateOptions { identity: self.identity, origin, wal_dir: config.wal_dir.as_deref() };
         let dir =
@@ -37,7 +49,9 @@ impl NewMember {
                 self.write_rows(engine)
                     .map_err(|error| StorageError::Engine { path, reason: error.to_string() })
             })?;
-        if origin == Origin::NewCluster {
+        if settings.cluster_state == ClusterState::Auto && self.first_rows.members.len() > 1 {
+            tracing::warn!("all initial members are empty, creating a new cluster");
+        } else if origin == Origin::NewCluster {
             tracing::warn!(
                 "data-dir" = %config.data_dir.display(),
                 "data directory is empty, creating a new cluster; a first start cannot be told from a missing \
@@ -58,11 +72,15 @@ impl NewMember {
 }
 
 /// Opens the store, or creates it if the member is bootstrapping or joining a cluster. Creating it involves contacting
-/// the other members, using the certificates in `tls`.
+/// the other members. With `--initial-cluster-state auto`, it also answers them on `sockets`, and waits without a limit.
 ///
 /// # Errors
 /// The reason why the directory cannot be used. Existing data is unchanged.
-pub fn open(settings: &Settings, tls: &PeerTls) -> Result<OpenedStore, StartError> {
+pub fn open(
+    settings: &Settings,
+    sockets: &[PeerSocket],
+    certificates: &mut Certificates,
+) -> Result<OpenedStore, StartError> {
     let config = &settings.config;
     if let Some(memory) = machine::memory_bytes().filter(|memory| config.block_cache_bytes as u64 > *memory) {
         return Err(StartError::CacheTooLarge { bytes: config.block_cache_bytes, memory });
@@ -70,9 +88,9 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<OpenedStore, StartErro
     // A member with data keeps its ids. Only a member without data derives them from the settings, and may have to
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
-    let mut beginner = if has_data { None } else { Some(begin(settings, tls)?) };
+    let mut beginner = if has_data { None } else { Some(begin(settings, sockets, certificates)?) };
     let dir = match &beginner {
-        Some(member) => member.create(config)?,
+        Some(member) => member.create(settings)?,
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
     };
     let options = StoreOptions {
@@ -85,8 +103,19 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<OpenedStore, StartErro
     let (identity, applied) = (checked.dir().identity(), checked.applied().clone());
     if applied.conf_state.voters.is_empty() && beginner.is_none() {
         // The member was joining a cluster, but stopped before it received the member table. Query the peers again.
-        beginner = Some(begin(settings, tls)?);
+        beginner = Some(match settings.cluster_state {
+            ClusterState::Auto => {
+                let info = peer::wait_for_contacts(
+                    &settings.new_cluster()?,
+                    identity.cluster_id,
+                    &certificates.peers,
+                )?;
+                NewMember::joining(identity, info)
+            }
+            _ => begin(settings, sockets, certificates)?,
+        });
     }
+    let tls = &certificates.peers;
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
     let forced = super::force::plan(config, tls, &checked, beginner.is_some())?;
@@ -121,23 +150,36 @@ pub fn open(settings: &Settings, tls: &PeerTls) -> Result<OpenedStore, StartErro
     })
 }
 
-fn begin(settings: &Settings, tls: &PeerTls) -> Result<NewMember, StartError> {
-    let (cluster, name) = (settings.initial_cluster()?, &settings.config.name);
+fn begin(
+    settings: &Settings,
+    sockets: &[PeerSocket],
+    certificates: &mut Certificates,
+) -> Result<NewMember, StartError> {
+    let (cluster, config, tls) = (settings.initial_cluster()?, &settings.config, &certificates.peers);
+    let (name, token) = (&config.name, &config.initial_cluster_token);
     match settings.cluster_state {
-        ClusterState::New => {
-            let token = &settings.config.initial_cluster_token;
-            let new = identity::of_new_cluster(&cluster, name, token)?;
+        ClusterState::Auto if cluster.members.len() > 1 => {
+            let (new, was_used) = (settings.new_cluster()?, DataDir::was_used(&config.data_dir)?);
+            if was_used {
+                tracing::warn!(
+                    "data directory has held a member, so it creates no cluster; delete its file LOCK to allow that"
+                );
+            }
+            certificates.add_self_signed(settings, &config.data_dir)?;
+            Ok(match peer::wait_for_cluster(&new, &config.data_dir, was_used, sockets, certificates)? {
+                Some((identity, info)) => NewMember::joining(identity, info),
+                None => NewMember::founding(new, token),
+            })
+        }
+        ClusterState::New | ClusterState::Auto => {
+            let new = settings.new_cluster()?;
             let given = Some(token.as_str()).filter(|token| *token != DEFAULT_CLUSTER_TOKEN);
             peer::check_not_bootstrapped(tls, &cluster, name, &settings.advertise_peer, new.identity, given)?;
-            let first_rows = Bootstrap { cluster_id: new.identity.cluster_id, members: new.members };
-            let token = Some(token.clone());
-            Ok(NewMember { identity: new.identity, first_rows, token, contacts: Vec::new() })
+            Ok(NewMember::founding(new, token))
         }
         ClusterState::Existing => {
             let (identity, info) = peer::find_cluster(tls, &cluster, name, &settings.advertise_peer)?;
-            let contacts = peer::peer_members(info);
-            let first_rows = Bootstrap { cluster_id: identity.cluster_id, members: Vec::new() };
-            Ok(NewMember { identity, first_rows, token: None, contacts })
+            Ok(NewMember::joining(identity, info))
         }
     }
 }

@@ -37,6 +37,7 @@ pub enum ServiceName {
     Election,
     History,
     Activity,
+    Backups,
     Unknown,
 }
 
@@ -156,6 +157,7 @@ methods! {
     Versions History Unary "/folkmootpb.History/Versions" "folkmoot/versions";
     RevisionAt History Unary "/folkmootpb.History/RevisionAt" "folkmoot/revision-at";
     Top Activity Unary "/folkmootpb.Activity/Top" "folkmoot/top";
+    BackUp Backups Unary "/folkmootpb.Backups/BackUp" "folkmoot/backup";
 }
 
 impl Method {
@@ -183,7 +185,11 @@ impl Method {
     pub fn is_always_listed(self) -> bool {
         !matches!(
             self.service(),
-            ServiceName::Lock | ServiceName::Election | ServiceName::History | ServiceName::Activity
+            ServiceName::Lock
+                | ServiceName::Election
+                | ServiceName::History
+                | ServiceName::Activity
+                | ServiceName::Backups
         )
     }
 }

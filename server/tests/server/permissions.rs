@@ -7,7 +7,7 @@ use ::bytes::{Buf as _, BufMut as _, Bytes};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
-use folkmoot_proto::folkmootpb::{RevisionAtRequest, TopRequest, VersionsRequest};
+use folkmoot_proto::folkmootpb::{BackUpRequest, RevisionAtRequest, TopRequest, VersionsRequest};
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
 use folkmoot_proto::v3lockpb as lock;
@@ -181,6 +181,11 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
             READERS,
         ),
         row("/folkmootpb.Activity/Top", &TopRequest { duration_ms: 1, limit: 1 }, ROOT),
+        row(
+            "/folkmootpb.Backups/BackUp",
+            &BackUpRequest {},
+            root_gets("member has no destination for backups: start it with --backup-to"),
+        ),
         row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
         row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
         row("/v3electionpb.Election/Campaign", &campaign, WRITERS),

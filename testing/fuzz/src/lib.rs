@@ -10,6 +10,7 @@
 mod agent;
 mod archive;
 mod cli;
+mod etcd;
 mod gateway;
 mod hpack;
 mod input;
@@ -41,6 +42,7 @@ targets! {
     agent::agent_registration,
     agent::dns_query,
     archive::snapshot_archive,
+    etcd::etcd_files,
     gateway::gateway_json,
     hpack::hpack_shim,
     lease::lease,

@@ -156,7 +156,11 @@ fn finish<T>(
 
 async fn status(context: &Context, endpoints: &[String]) -> Result<()> {
     let query = async |endpoint: &str| -> Result<_> {
-        Ok(context.member(endpoint).await?.messages().status(endpoint).await?)
+        let messages = context.member(endpoint).await?.messages();
+        Ok(match etcd_tools::is_active() {
+            true => messages.status(endpoint).await?,
+            false => messages.status_with_real_version(endpoint).await?,
+        })
     };
     let responses = query_each(endpoints, query).await;
     finish(context, "status", responses, &STATUS_TITLES, plain::status, fields::status, json::status)

@@ -148,8 +148,10 @@ pub struct ConvertArgs {
 impl ConvertArgs {
     pub(super) fn run(self, context: &Context) -> Result<()> {
         let (dir, to) = (self.data_dir.display().to_string(), self.storage_engine);
+        let progress = crate::progress::Progress::of_path("Converting", &self.data_dir);
         let from =
             folkmoot_server::convert(&self.data_dir, to).map_err(|error| Failure::new(error.to_string()))?;
+        drop(progress);
         context.printer.print(
             || plain::lines([format!("Directory {dir} has the storage engine {to}; it had {from}")]),
             || value!({ "dataDir": dir, "from": from.name(), "to": to.name() }),

@@ -10,12 +10,14 @@ use crate::failure::Result;
 use crate::output::{Printer, list, note};
 
 pub mod auth;
+pub mod backup;
 pub mod check;
 pub mod config;
 pub mod elect;
 pub mod endpoint;
 mod health_check;
 pub mod history;
+pub mod import;
 pub mod inspect;
 pub mod kv;
 pub mod lease;
@@ -85,6 +87,8 @@ pub enum ClientCommand {
     Convert(maintenance::ConvertArgs),
     MoveLeader(maintenance::MoveLeaderArgs),
     Snapshot(snapshot::SnapshotArgs),
+    Backup(backup::BackupArgs),
+    Import(Box<import::ImportArgs>),
     MakeMirror(Box<mirror::MakeMirrorArgs>),
     Check(check::CheckArgs),
     User(user::UserArgs),
@@ -121,6 +125,8 @@ impl ClientCommand {
             Self::Convert(args) => args.run(context),
             Self::MoveLeader(args) => args.run(context).await,
             Self::Snapshot(args) => args.run(context).await,
+            Self::Import(args) => args.run(context).await,
+            Self::Backup(args) => args.run(context).await,
             Self::MakeMirror(args) => args.run(context).await,
             Self::Check(args) => args.run(context).await,
             Self::User(args) => args.run(context).await,

@@ -2,15 +2,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{BufReader, BufWriter, Write as _};
+use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use folkmoot_proto::etcdserverpb::SnapshotResponse;
 use folkmoot_server::config::Config;
-use folkmoot_server::version::ETCD_VERSION;
-use folkmoot_server::{RECOVERY_REVISION_BUMP, RestoreChanges};
+use folkmoot_server::{RECOVERY_REVISION_BUMP, RestoreChanges, Restored, Source};
 use futures_util::{Stream, TryStreamExt as _};
 use serde_json::json as value;
 use sha2::{Digest as _, Sha256};
@@ -19,7 +18,8 @@ use super::Context;
 use crate::etcd_tools;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::output::fields::Fields;
-use crate::output::{plain, table};
+use crate::output::{note, plain, table};
+use crate::progress::Progress;
 
 /// Size of the SHA-256 checksum at the end of every snapshot.
 const HASH_BYTES: usize = 32;
@@ -43,6 +43,7 @@ Examples:
   folkmoot snapshot save backup.db
   folkmoot snapshot save backup.db --endpoints 10.0.0.5:2379
   folkmoot snapshot save backup.db -w json         with size and checksum
+  folkmoot snapshot save backup.db --format etcd   for etcdutl
   folkmoot snapshot save backup.db --data-dir d    from a stopped member")]
     Save {
         /// File to write
@@ -53,8 +54,11 @@ Examples:
         /// With --data-dir: accept a log that is incomplete, damaged or missing; the newest writes may be lost
         #[arg(long, requires = "data_dir")]
         salvage: bool,
+        /// etcd can restore the format etcd, which lacks times and authors [default: folkmoot; as etcdctl: etcd]
+        #[arg(long, value_parser = ["folkmoot", "etcd"], conflicts_with = "data_dir")]
+        format: Option<String>,
     },
-    /// Verify a snapshot, and print its revision, rows, size and checksum
+    /// Verify a snapshot, and print its revision, keys, size and checksum
     #[command(after_help = "\
 Examples:
   folkmoot snapshot status backup.db
@@ -63,7 +67,7 @@ Examples:
         /// Snapshot file
         file: PathBuf,
     },
-    /// Create the data directory of a new member from a snapshot
+    /// Create the data directory of a new member from a snapshot of Folkmoot or etcd
     ///
     /// Restores keys, leases, users and roles. The revision continues 1000000000 above the snapshot's, and the
     /// history is compacted there, so that fencing tokens keep growing and watchers reload. If the cluster was
@@ -79,14 +83,25 @@ Examples:
   folkmoot snapshot restore backup.db --name a     into a.folkmoot
   folkmoot snapshot restore backup.db \\
     --bump-revision 2000000000                     for the second time
+  folkmoot snapshot restore s3://backups/folkmoot \\
+    --to-time 2026-12-24T17:59:59Z                 from scheduled backups
   folkmoot serve --data-dir /var/lib/folkmoot      then starts the member")]
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
 }
 
 #[derive(Args)]
 struct RestoreArgs {
-    /// Snapshot file
+    /// Snapshot file, or the URL of serve --backup-to
     file: PathBuf,
+    #[command(flatten)]
+    point: super::backup::PointArgs,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// The options that `snapshot restore` and `import` share.
+#[derive(Args)]
+pub(super) struct TargetArgs {
     /// Data directory to create; an existing one must have no member [default: <name>.folkmoot]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -111,7 +126,7 @@ struct RestoreArgs {
     /// Remove all users and roles and disable authentication, after the password of root was lost
     #[arg(long)]
     drop_auth: bool,
-    /// Add this number to the revision, so that clients never see it decrease [default: 1000000000]
+    /// Add this number to the revision, so that clients never see it decrease [default: 1000000000; import: 0]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=REVISION_BUMP_MAX))]
     bump_revision: Option<u64>,
@@ -124,36 +139,36 @@ struct RestoreArgs {
     /// Ignored; accepted for compatibility with etcdutl: no engine maps its files into memory
     #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
-    /// Ignored; accepted for compatibility with etcdctl: a snapshot may lack the hash at its end, because each of its
-    /// blocks has a checksum
-    #[arg(long, hide = true)]
+    /// Accept a database of etcd without a checksum at its end, such as a copy of member/snap/db
+    #[arg(long)]
     skip_hash_check: bool,
 }
 
 impl SnapshotArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
-            SnapshotCommand::Save { file, data_dir, salvage } => {
-                save(context, &file, data_dir.as_deref(), salvage)
+            SnapshotCommand::Save { file, data_dir, salvage, format } => {
+                let for_etcd = format.map_or_else(etcd_tools::is_active, |format| format == "etcd");
+                save(context, &file, data_dir.as_deref(), salvage, for_etcd)
                     .await
                     .map_err(|failure| failure.with_etcd_exit(EtcdExit::Interrupted))
             }
             SnapshotCommand::Status { file } => status(context, &file),
-            SnapshotCommand::Restore(args) => restore(context, args),
+            SnapshotCommand::Restore(args) => restore(context, *args),
         }
     }
 }
 
 fn status(context: &Context, path: &Path) -> Result<()> {
-    let file = File::open(path).map_err(|error| file_error(path, &error))?;
-    let summary = folkmoot_server::verify_archive(BufReader::new(file))
+    reject_url(path)?;
+    let summary = Source::open(path, &std::env::temp_dir())
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
-    let (revision, keys) = (summary.header.revision, summary.rows());
+    let (revision, keys, hash, version) =
+        (summary.revision, summary.key_count, summary.hash, &*summary.version);
     let checked = if summary.has_digest { "valid" } else { "valid, without a checksum" };
-    let hash = u32::from_be_bytes(summary.sha256[..4].try_into().expect("four bytes"));
     let fields = || {
         let fields = Fields::default().value("Hash", hash).value("Revision", revision);
-        fields.value("Keys", keys).value("Size", summary.bytes).value("Version", ETCD_VERSION)
+        fields.value("Keys", keys).value("Size", summary.bytes).value("Version", version)
     };
     context.printer.print_response(
         || {
@@ -163,7 +178,7 @@ fn status(context: &Context, path: &Path) -> Result<()> {
                 revision.to_string(),
                 keys.to_string(),
                 plain::size(size),
-                ETCD_VERSION.into(),
+                version.into(),
             ];
             if context.printer.is_table() {
                 return table::draw(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &[cells]);
@@ -172,7 +187,7 @@ fn status(context: &Context, path: &Path) -> Result<()> {
                 return plain::lines([cells.join(", ")]);
             }
             plain::lines([format!(
-                "{checked}: revision {revision}, {keys} rows, {size} bytes, sha256 {}",
+                "{checked}: revision {revision}, {keys} keys, {size} bytes, sha256 {}",
                 hex(&summary.sha256)
             )])
         },
@@ -184,46 +199,72 @@ fn status(context: &Context, path: &Path) -> Result<()> {
                 "revision": revision,
                 "totalKey": keys,
                 "totalSize": summary.bytes,
-                "version": ETCD_VERSION,
+                "version": version,
                 "sha256": hex(&summary.sha256),
                 "hasChecksum": summary.has_digest,
-                "cluster_id": summary.header.cluster_id.0,
-                "member_id": summary.header.member_id.0,
+                "cluster_id": summary.header.map(|header| header.cluster_id.0),
+                "member_id": summary.header.map(|header| header.member_id.0),
+                "format": if summary.header.is_some() { "folkmoot" } else { "etcd" },
             })
         },
     )
 }
 
-/// Returns the number of revisions that a restore skips.
-fn revision_bump(args: &RestoreArgs) -> Result<u64> {
-    let as_etcd = etcd_tools::is_active();
-    let default = if as_etcd || args.keep_revision { 0 } else { RECOVERY_REVISION_BUMP };
-    let bump = args.bump_revision.unwrap_or(default);
-    if args.keep_revision && bump > 0 {
-        return Err(Failure::usage("--keep-revision and --bump-revision exclude each other"));
+impl TargetArgs {
+    pub fn names_a_member(&self) -> bool {
+        self.data_dir.is_some() || self.name != "default" || !self.initial_cluster.is_empty()
     }
-    if args.mark_compacted != (bump > 0) && (as_etcd || args.mark_compacted) {
-        return Err(Failure::usage("--mark-compacted and a --bump-revision above 0 must be given together"));
+
+    pub fn changes(&self, default_bump: u64) -> Result<RestoreChanges> {
+        let as_etcd = etcd_tools::is_active();
+        let bump = self.bump_revision.unwrap_or(if as_etcd || self.keep_revision { 0 } else { default_bump });
+        if self.keep_revision && bump > 0 {
+            return Err(Failure::usage("--keep-revision and --bump-revision exclude each other"));
+        }
+        if self.mark_compacted != (bump > 0) && (as_etcd || self.mark_compacted) {
+            return Err(Failure::usage(
+                "--mark-compacted and a --bump-revision above 0 must be given together",
+            ));
+        }
+        Ok(RestoreChanges { drop_auth: self.drop_auth, revision_bump: bump })
     }
-    Ok(bump)
+
+    pub fn config(&self) -> Config {
+        Config {
+            name: self.name.clone(),
+            storage_engine: self.storage_engine,
+            data_dir: self.data_dir.clone().unwrap_or_else(|| crate::serve::default_data_dir(&self.name)),
+            wal_dir: self.wal_dir.clone(),
+            initial_advertise_peer_urls: self.initial_advertise_peer_urls.clone(),
+            initial_cluster: self.initial_cluster.clone(),
+            initial_cluster_token: self.initial_cluster_token.clone(),
+            ..Config::default()
+        }
+    }
+
+    /// Opens a snapshot. An archive needs no checksum at its end, because each of its blocks has one.
+    pub fn open(&self, file: &Path) -> Result<Source> {
+        reject_url(file)?;
+        let source =
+            Source::open(file, &self.config().data_dir).map_err(|error| Failure::new(error.to_string()))?;
+        if source.header.is_none() && !source.has_digest && !self.skip_hash_check {
+            let text = "snapshot has no checksum at its end; if it is a copy of member/snap/db, pass --skip-hash-check";
+            return Err(Failure::new(format!("{text}; file={}", file.display())));
+        }
+        Ok(source)
+    }
 }
 
 fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
-    let changes = RestoreChanges { drop_auth: args.drop_auth, revision_bump: revision_bump(&args)? };
-    let data_dir = args.data_dir.unwrap_or_else(|| crate::serve::default_data_dir(&args.name));
-    let config = Config {
-        name: args.name,
-        storage_engine: args.storage_engine,
-        data_dir,
-        wal_dir: args.wal_dir,
-        initial_advertise_peer_urls: args.initial_advertise_peer_urls,
-        initial_cluster: args.initial_cluster,
-        initial_cluster_token: args.initial_cluster_token,
-        ..Config::default()
+    let (config, changes) = (args.target.config(), args.target.changes(RECOVERY_REVISION_BUMP)?);
+    let progress = Progress::of_path("Restoring", &config.data_dir);
+    let restored = match args.point.restore(&args.file, &config, changes)? {
+        Some(restored) => restored,
+        None => folkmoot_server::restore_from(args.target.open(&args.file)?, &config, changes, |_| Ok(()))
+            .map_err(|error| Failure::new(error.to_string()))?,
     };
-    let restored = folkmoot_server::restore(&args.file, &config, changes)
-        .map_err(|error| Failure::new(error.to_string()))?;
-    if changes.revision_bump == 0 && !args.keep_revision {
+    drop(progress);
+    if changes.revision_bump == 0 && !args.target.keep_revision {
         // The restore has succeeded even if standard error is closed.
         let _ = writeln!(
             std::io::stderr(),
@@ -231,9 +272,19 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
              changes: restore with --bump-revision {RECOVERY_REVISION_BUMP} --mark-compacted"
         );
     }
+    print_restored(context, "Snapshot restored to", &config, &restored)
+}
+
+pub(super) fn print_restored(
+    context: &Context,
+    action: &str,
+    config: &Config,
+    restored: &Restored,
+) -> Result<()> {
+    restored.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}")));
     let data_dir = config.data_dir.display();
     context.printer.confirm(
-        || plain::lines([format!("Snapshot restored to {data_dir} at revision {}", restored.revision)]),
+        || plain::lines([format!("{action} {data_dir} at revision {}", restored.revision)]),
         || {
             value!({
                 "dataDir": data_dir.to_string(),
@@ -251,7 +302,13 @@ struct Saved {
     hash: [u8; HASH_BYTES],
 }
 
-async fn save(context: &Context, file: &Path, data_dir: Option<&Path>, salvage: bool) -> Result<()> {
+async fn save(
+    context: &Context,
+    file: &Path,
+    data_dir: Option<&Path>,
+    salvage: bool,
+    for_etcd: bool,
+) -> Result<()> {
     if let (Some(Ok(dir)), Ok(existing)) = (data_dir.map(Path::canonicalize), file.canonicalize())
         && existing.starts_with(dir)
     {
@@ -259,13 +316,19 @@ async fn save(context: &Context, file: &Path, data_dir: Option<&Path>, salvage: 
             "snapshot would replace a file in the data directory: choose another path",
         ));
     }
+    reject_url(file)?;
     reject_special_file(file)?;
     let part = part_path(file);
+    let progress = Progress::of_path("Saving", &part);
     let written = match (data_dir, context.connect.endpoints.as_slice()) {
         (Some(data_dir), _) => write_stopped_member(data_dir, salvage, &part),
         // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails instead.
         (None, [endpoint]) => {
-            write_parts(context.member(endpoint).await?.messages().snapshot(endpoint).await?, &part).await
+            write_parts(
+                context.member(endpoint).await?.messages().snapshot_as(endpoint, for_etcd).await?,
+                &part,
+            )
+            .await
         }
         (None, _) => {
             return Err(Failure::usage(
@@ -273,6 +336,7 @@ async fn save(context: &Context, file: &Path, data_dir: Option<&Path>, salvage: 
             ));
         }
     };
+    drop(progress);
     let saved = match written {
         Ok(saved) => saved,
         Err(failure) => {
@@ -369,6 +433,16 @@ impl Trailer {
                 hex(&found)
             ))),
         }
+    }
+}
+
+/// The error for a missing file would repeat any credentials in the URL.
+fn reject_url(file: &Path) -> Result<()> {
+    match file.to_string_lossy().split_once(":/") {
+        Some((scheme, _)) if !scheme.contains('/') => {
+            Err(Failure::usage("expected a file; only snapshot restore and backup read s3://… and file:///…"))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -42,7 +42,7 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
         folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await
     };
     let status = tokio::select! {
-        status = messages.status(&endpoint) => status?,
+        status = messages.status_with_real_version(&endpoint) => status?,
         Err(error) = probe, if endpoint != OWN_MEMBER => return Err(error.into()),
         () = tokio::time::sleep(CONNECT_TIMEOUT) => return Err(Error::new(ErrorKind::Unavailable, "no response in time")),
     };

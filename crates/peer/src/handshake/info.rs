@@ -1,6 +1,7 @@
 //! Responses to the handshake requests that a server can send without being a member.
 
 use bytes::BufMut;
+use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::{ClusterId, MemberId};
 
 use super::block::INFO_BYTES_MAX;
@@ -44,6 +45,8 @@ pub struct ClusterInfo {
     /// The `--initial-cluster-token` that the cluster was bootstrapped with; empty if the answering member has not
     /// stored it.
     pub token: String,
+    /// Whether the answering process has data.
+    pub standing: Standing,
 }
 
 impl MemberInfo {
@@ -55,6 +58,17 @@ impl MemberInfo {
 }
 
 impl ClusterInfo {
+    /// Describes a process without data. `cluster_id` is that of the cluster that it would bootstrap.
+    pub fn of_newcomer(cluster_id: ClusterId, standing: Standing) -> Self {
+        let (members, removed, leader, version, token) = Default::default();
+        Self { cluster_id, members, removed, leader, version, token, standing }
+    }
+
+    /// Returns whether the answering process is not a member yet.
+    pub fn is_of_newcomer(&self) -> bool {
+        self.standing != Standing::Used && self.members.is_empty()
+    }
+
     /// Encodes the body. Returns `None` if it is larger than a dialler accepts.
     #[doc(hidden)]
     pub fn encode(&self) -> Option<Vec<u8>> {
@@ -76,6 +90,18 @@ impl ClusterInfo {
         put_optional(&mut out, self.leader.map(|id| id.0));
         put_bytes(&mut out, self.version.as_bytes());
         put_bytes(&mut out, self.token.as_bytes());
+        match self.standing {
+            // Earlier versions reject further bytes, and must be able to join a running cluster.
+            Standing::Used => {}
+            Standing::Blank(id) => {
+                out.put_u64_le(id.0);
+                put_optional(&mut out, None);
+            }
+            Standing::Replacing { initial, offered } => {
+                out.put_u64_le(initial.0);
+                put_optional(&mut out, Some(offered.0));
+            }
+        }
         (out.len() <= INFO_BYTES_MAX).then_some(out)
     }
 
@@ -92,8 +118,9 @@ impl ClusterInfo {
         // Members of earlier versions do not send the token.
         let token =
             if body.is_empty() { String::new() } else { body.text(MemberInfo::TEXT_BYTES_MAX, "token")? };
+        let standing = if body.is_empty() { Standing::Used } else { standing(&mut body)? };
         body.end()?;
-        Ok(Self { cluster_id, members, removed, leader, version, token })
+        Ok(Self { cluster_id, members, removed, leader, version, token, standing })
     }
 }
 
@@ -147,6 +174,12 @@ fn member(body: &mut Reader<'_>) -> Result<MemberInfo, Malformed> {
     Ok(MemberInfo { id, name, peer_urls, client_urls, learner, disk_id })
 }
 
+fn standing(body: &mut Reader<'_>) -> Result<Standing, Malformed> {
+    let initial = MemberId(body.u64("initial id")?);
+    let offered = optional(body, "offered id")?.map(MemberId);
+    Ok(offered.map_or(Standing::Blank(initial), |offered| Standing::Replacing { initial, offered }))
+}
+
 fn put_optional(out: &mut Vec<u8>, number: Option<u64>) {
     out.put_u8(u8::from(number.is_some()));
     if let Some(number) = number {
@@ -185,6 +218,7 @@ mod tests {
                 leader: leader.map(MemberId),
                 version,
                 token,
+                standing: Standing::Used,
             },
         )
     }

@@ -31,9 +31,10 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_core::wal::LogPoint;
 
+pub use read::read_archive;
 pub use read::verify_archive;
 pub(crate) use restore::load_file;
-pub use restore::{RestoreOptions, RestoreRow, restore};
+pub use restore::{RestoreOptions, RestoreRow, Rewrite, restore};
 pub use write::write_archive;
 pub(crate) use write::write_rows;
 
@@ -50,7 +51,8 @@ const BLOCK_BYTES_TARGET: usize = 64 << 10;
 /// Maximum block payload in bytes. This is far larger than any single row.
 const BLOCK_BYTES_MAX: u32 = 256 << 20;
 
-const HEADER_MAGIC: [u8; 8] = *b"FOLKARC\n";
+/// The first bytes of an archive.
+pub const HEADER_MAGIC: [u8; 8] = *b"FOLKARC\n";
 const BLOCK_MAGIC: [u8; 4] = *b"BLK\n";
 const TRAILER_MAGIC: [u8; 4] = *b"END\n";
 

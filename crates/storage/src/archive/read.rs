@@ -25,6 +25,23 @@ pub fn verify_archive(reader: impl Read) -> Result<ArchiveSummary, StorageError>
     }
 }
 
+/// Like [`verify_archive`], and passes each row to `visit`. The rows are complete only if the call succeeds.
+pub fn read_archive<E: From<StorageError>>(
+    reader: impl Read,
+    mut visit: impl FnMut(Family, &[u8], &[u8]) -> Result<(), E>,
+) -> Result<ArchiveSummary, E> {
+    let mut archive = ArchiveReader::open(reader)?;
+    loop {
+        match archive.next_block()? {
+            Part::Block(block) => {
+                archive.check_rows(&block)?;
+                block.rows().flatten().try_for_each(|(key, value)| visit(block.family, key, value))?;
+            }
+            Part::End(summary) => return Ok(summary),
+        }
+    }
+}
+
 /// Reads an archive block by block.
 pub(super) struct ArchiveReader<R> {
     reader: R,
@@ -98,10 +115,7 @@ impl<R: Read> ArchiveReader<R> {
         let mut header = [0; HEADER_BYTES];
         archive.read_exact(&mut header)?;
         if header[..8] != HEADER_MAGIC {
-            return Err(damaged(
-                "not a folkmoot backup (to migrate from etcd, use 'folkmoot make-mirror')",
-                0,
-            ));
+            return Err(damaged("not a folkmoot backup, and no snapshot of etcd", 0));
         }
         // Future formats must keep the format number and the checksum at these offsets, so this check works for any
         // version.

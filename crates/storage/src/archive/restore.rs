@@ -1,7 +1,7 @@
 //! Restores an archive into a new data directory.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Seek as _};
 use std::path::Path;
 
 use folkmoot_core::env::{Family, WriteBatch};
@@ -51,14 +51,17 @@ pub type Rewrite<'a> = dyn FnMut(RestoreRow<'_>, &mut WriteBatch) -> Result<(), 
 /// The whole archive is checked before anything is created, and nothing is left after an error. After a crash, the
 /// restore can be repeated.
 pub fn restore(
-    archive: &Path,
+    mut archive: &File,
     target: &Path,
     options: RestoreOptions,
     rewrite: &mut Rewrite<'_>,
 ) -> Result<ArchiveSummary, StorageError> {
     DataDir::check_vacant(target)?;
-    let open = || {
-        let file = File::open(archive).context("open a backup archive", archive)?;
+    let mut open = || {
+        let file = archive
+            .rewind()
+            .and_then(|()| archive.try_clone())
+            .context("read a backup archive", Path::new("backup"))?;
         Ok::<_, StorageError>(BufReader::with_capacity(READ_BYTES, file))
     };
     let summary = verify_archive(open()?)?;

@@ -154,7 +154,10 @@ fn a_restored_directory_has_the_rows_the_identity_and_the_log_start() {
     fs::write(&file, bytes).expect("write");
     let target = dir.path().join("data");
     fs::create_dir_all(target.join("lost+found")).expect("dir");
-    assert_eq!(restore(&file, &target, new_start(), &mut rewrite).expect("restore"), written);
+    assert_eq!(
+        restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut rewrite).expect("restore"),
+        written
+    );
 
     let mode = fs::metadata(target.join("member")).expect("there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
@@ -183,11 +186,13 @@ fn a_restore_never_touches_a_directory_in_use() {
     let target = dir.path().join("data");
     fs::create_dir(&target).expect("dir");
     fs::write(target.join("precious"), b"x").expect("write");
-    restore(&file, &target, new_start(), &mut rewrite).expect("unrelated files are accepted");
+    restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut rewrite)
+        .expect("unrelated files are accepted");
     let before = snapshot(dir.path());
-    let error = restore(&file, &target, new_start(), &mut rewrite).expect_err("has a member");
+    let error = restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut rewrite)
+        .expect_err("has a member");
     assert!(matches!(error, StorageError::HasData { .. }), "{error}");
-    restore(&file, &file, new_start(), &mut rewrite).expect_err("a file");
+    restore(&std::fs::File::open(&file).unwrap(), &file, new_start(), &mut rewrite).expect_err("a file");
     assert_eq!(snapshot(dir.path()), before);
     assert!(target.join("precious").exists());
 }
@@ -199,8 +204,13 @@ fn a_restore_into_a_mount_point_keeps_its_owner() {
     let (file, logs) = (dir.path().join("backup"), dir.path().join("logs"));
     fs::write(&file, small_archive()).expect("write");
     std::os::unix::fs::chown(disk.path(), Some(1234), Some(567)).expect("chown");
-    restore(&file, disk.path(), RestoreOptions { wal_dir: Some(&logs), ..new_start() }, &mut rewrite)
-        .expect("restore");
+    restore(
+        &std::fs::File::open(&file).unwrap(),
+        disk.path(),
+        RestoreOptions { wal_dir: Some(&logs), ..new_start() },
+        &mut rewrite,
+    )
+    .expect("restore");
     for (path, _) in [snapshot(disk.path()), snapshot(&logs)].concat() {
         let found = fs::symlink_metadata(&path).expect("there");
         assert_eq!((found.uid(), found.gid()), (1234, 567), "{}", path.display());
@@ -218,13 +228,15 @@ fn a_failed_restore_leaves_nothing() {
     damaged[700] ^= 1;
     for broken in [&damaged[..], &bytes[..bytes.len() - 512], b""] {
         fs::write(&file, broken).expect("write");
-        let error = restore(&file, &target, new_start(), &mut rewrite).expect_err("damaged");
+        let error = restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut rewrite)
+            .expect_err("damaged");
         assert!(matches!(error, StorageError::Archive { .. }), "{error}");
         assert_eq!(names(dir.path()), ["backup"]);
     }
     fs::write(&file, &bytes).expect("write");
     let mut refuse = |_: RestoreRow<'_>, _: &mut WriteBatch| Err("no".to_owned());
-    let error = restore(&file, &target, new_start(), &mut refuse).expect_err("refused");
+    let error = restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut refuse)
+        .expect_err("refused");
     assert!(matches!(error, StorageError::Rewrite(_)), "{error}");
     assert_eq!(names(dir.path()), ["backup"]);
 }

@@ -56,8 +56,18 @@ impl DataDir {
         created.inspect_err(|_| new_dirs.iter().for_each(|dir| drop(fs::remove_dir(dir))))
     }
 
+    /// Marks a directory without a member as used, so that no empty cluster starts in it while its data is missing.
+    pub fn reserve(root: &Path) -> Result<(), StorageError> {
+        Self::check_vacant(root)?;
+        files::create_dir(root)?;
+        let mut lock = Lock::take(root)?;
+        lock.was_used()?;
+        lock.keep();
+        lock.record_owner()
+    }
+
     /// Fails unless `root` is without a member's data.
-    pub(crate) fn check_vacant(root: &Path) -> Result<(), StorageError> {
+    pub fn check_vacant(root: &Path) -> Result<(), StorageError> {
         layout::find(root)?.map_or(Ok(()), |(dir, _)| Err(StorageError::HasData { dir }))
     }
 

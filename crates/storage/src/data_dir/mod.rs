@@ -92,6 +92,19 @@ impl DataDir {
         Ok(layout::find(root)?.is_some())
     }
 
+    /// Returns whether `root` has ever held a member, or the beginning of a restore. Changes nothing.
+    ///
+    /// # Errors
+    /// The directory is not writable, is locked, or belongs to another program.
+    pub fn was_used(root: &Path) -> Result<bool, StorageError> {
+        Ok(root.exists() && Lock::take(root)?.was_used()?)
+    }
+
+    /// As [`Self::was_used`], but without taking the lock from a restore that is running.
+    pub fn looks_used(root: &Path) -> bool {
+        root.join(LOCK).metadata().is_ok_and(|lock| lock.len() > 0)
+    }
+
     /// Locks the data directory `root`, and changes nothing. [`crate::CheckedStore`] checks and opens its content. If
     /// `wal_dir` is set, the log must be there.
     pub fn open(root: &Path, wal_dir: Option<&Path>) -> Result<Self, StorageError> {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use crate::config::InitialCluster;
 
 /// Timeout for each URL.
-const WITHIN: Duration = Duration::from_secs(2);
+pub(super) const WITHIN: Duration = Duration::from_secs(2);
 
 /// Reason why a member cannot join or bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -96,17 +96,27 @@ pub enum JoinError {
     Runtime(#[from] std::io::Error),
 }
 
-/// Requests the cluster description from all URLs in parallel. Uses its own thread, because the caller
-/// may run inside a tokio runtime.
+/// Requests the cluster description from all URLs in parallel. Leaves out the processes that are not members yet.
 pub fn fetch_all(
     tls: &PeerTls,
     urls: &[String],
 ) -> Result<Vec<Result<ClusterInfo, FetchError>>, std::io::Error> {
     let fetch = |url| folkmoot_peer::fetch_cluster(tls, url, WITHIN);
+    let mut responses = block_on(join_all(urls.chunks(1).map(fetch)))?;
+    responses.retain(|response| !response.as_ref().is_ok_and(ClusterInfo::is_of_newcomer));
+    Ok(responses)
+}
+
+/// Runs `work`, and then ends the tasks that it has spawned. Uses its own thread, because the caller may run inside a
+/// tokio runtime.
+pub(super) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, std::io::Error> {
     std::thread::scope(|scope| {
         let fetching = std::thread::Builder::new().name("join".into()).spawn_scoped(scope, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(join_all(urls.chunks(1).map(fetch))))
+            let output = runtime.block_on(work);
+            // A DNS lookup may outlast its request.
+            runtime.shutdown_background();
+            Ok(output)
         })?;
         fetching.join().unwrap_or_else(|_| Err(std::io::Error::other("query thread panicked")))
     })
@@ -334,6 +344,7 @@ mod tests {
             leader: None,
             version: String::new(),
             token: String::new(),
+            standing: Default::default(),
         }
     }
 

@@ -7,15 +7,17 @@ mod disks;
 mod hash_message;
 mod join;
 mod member_lookup;
+mod newcomer;
 mod snapshots;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::cluster::rows::load_cluster_token;
 use folkmoot_core::node::{Input, SnapshotId, Status};
-use folkmoot_core::types::{ClusterId, MemberId};
+use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_peer::{
     ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember,
     PeerTls, Refusal, SnapshotError,
@@ -23,7 +25,6 @@ use folkmoot_peer::{
 use folkmoot_storage::{DataDir, EngineKind, EngineSlot, StorageError};
 use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
-use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ServiceUrl;
@@ -37,6 +38,7 @@ pub(crate) use join::fetch_all;
 pub use join::{JoinError, check_not_bootstrapped, find_cluster};
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
+pub use newcomer::{wait_for_cluster, wait_for_contacts};
 pub use snapshots::{SnapshotTable, stop_if_damaged};
 
 /// Sends messages and snapshots to the other members.
@@ -129,7 +131,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         .thread_name("peers-files")
         .build()
         .map_err(StartError::Thread)?;
-    let listeners = listen(setup.sockets, setup.acceptor.as_ref(), &runtime)?;
+    let listeners = listen(setup.sockets, setup.acceptor.as_ref(), runtime.handle())?;
     let (unknown_members, unknown_members_seen) = watch::channel(None);
     let (url_events, received_url_events) = mpsc::channel(URL_EVENTS_MAX);
     let events = Events {
@@ -159,7 +161,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
                 // Loading the token fails while a snapshot is being installed. Report an empty token in that case.
                 let token = load_cluster_token(engine.as_ref()).ok();
                 let token = token.filter(|token| token.len() <= MemberInfo::TEXT_BYTES_MAX);
-                describe(identity.cluster, &published, &disks, token.unwrap_or_default())
+                describe(identity, &published, &disks, token.unwrap_or_default())
             }
         },
     )?;
@@ -180,7 +182,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
 fn listen(
     sockets: Vec<PeerSocket>,
     tls: Option<&Acceptor>,
-    runtime: &Runtime,
+    runtime: &tokio::runtime::Handle,
 ) -> Result<Vec<PeerListener>, StartError> {
     let _inside = runtime.enter();
     let listen = |PeerSocket { urls, socket }| {
@@ -196,10 +198,14 @@ fn listen(
 }
 
 /// Builds the cluster description that is served to joining members, from this member's local state.
-fn describe(cluster_id: ClusterId, published: &Published, disks: &KnownDisks, token: String) -> ClusterInfo {
+fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: String) -> ClusterInfo {
     let members = published.members();
+    let (term, applied) = (Term(published.term()), LogIndex(published.applied()));
+    // A restore writes the cluster version. A new cluster sets it after its first election.
+    let is_restored = !published.cluster_version().is_empty();
     ClusterInfo {
-        cluster_id,
+        standing: Standing::of_member(me.member, term, applied, is_restored),
+        cluster_id: me.cluster,
         members: members
             .iter()
             .map(|member| MemberInfo {

@@ -49,6 +49,7 @@ pub fn of(members: &[MemberReport], revision: i64, alarms: &[AlarmMember]) -> Ve
         all.extend(lagging(member, status, last));
         all.extend(nearly_full(member, status, revision));
         all.extend(fragmented(member, status));
+        all.extend(failing_backups(member, status));
     }
     if can_commit {
         all.extend(topology(members));
@@ -107,6 +108,10 @@ fn alarmed(members: &[MemberReport], revision: i64, alarm: &AlarmMember) -> Advi
         AlarmType::Nospace => advice(
             format!("{label} has no space left, so writes fail: free some, then clear the alarm"),
             format!("{}; folkmoot alarm disarm", free_space(revision)),
+        ),
+        AlarmType::Corrupt if alarm.member_id == folkmoot_server::etcd::FENCE => advice(
+            "the store is fenced for a move, so writes fail: finish the move; only to cancel it, clear the alarm",
+            "folkmoot alarm disarm",
         ),
         AlarmType::Corrupt => advice(
             format!(
@@ -186,6 +191,12 @@ fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> 
             format!("folkmoot defrag --endpoints {}", member.endpoint()),
         )
     })
+}
+
+fn failing_backups(member: &MemberReport, status: &StatusResponse) -> Option<Advice> {
+    let problem =
+        format!("backups fail: repair the destination; the log of {} has the reason", member.label());
+    status.backup?.failing.then(|| advice(problem, "folkmoot backup now"))
 }
 
 /// Checks the number of voters, and whether learners can be promoted.

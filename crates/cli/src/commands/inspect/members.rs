@@ -119,7 +119,7 @@ async fn connect_to_any(context: &Context, urls: &[String]) -> Result<ReachableM
 
 async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
     let client = context.member(endpoint).await?;
-    let status = client.messages().status(endpoint).await?;
+    let status = client.messages().status_with_real_version(endpoint).await?;
     Ok(ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })
 }
 

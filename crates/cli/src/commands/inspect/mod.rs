@@ -97,6 +97,17 @@ pub fn advise(members: &[(Member, MemberState)], alarms: &[AlarmMember]) -> Vec<
     all.into_iter().map(|advice| (advice.problem, advice.command)).collect()
 }
 
+/// Returns the endpoint of the leader, which need not be among `--endpoints`, and a client for it.
+pub(super) async fn leader(context: &Context) -> Result<(String, folkmoot_client::Client)> {
+    let list =
+        context.store().await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
+    let members = members::reach(context, list.members).await?;
+    let leader = members.iter().find(|one| one.status().is_ok_and(|status| status.leader == one.member.id));
+    let endpoint =
+        leader.ok_or_else(|| Failure::new("leader does not respond: add it to --endpoints"))?.endpoint();
+    Ok((endpoint.clone(), context.member(&endpoint).await?))
+}
+
 fn common_revision(members: &[MemberReport]) -> Option<i64> {
     members.iter().filter_map(|member| member.status().ok()?.header).map(|header| header.revision).min()
 }

@@ -1,13 +1,13 @@
 //! The findings as text and as JSON.
 
-use folkmoot_proto::etcdserverpb::StatusResponse;
+use folkmoot_proto::etcdserverpb::{BackupStatus, StatusResponse};
 use serde_json::{Value, json as value};
 
 use super::advice::last_index;
 use super::members::MemberReport;
 use super::sample::{Sample, Usage};
 use super::{Report, advice::Advice};
-use crate::output::{json, plain, table};
+use crate::output::{json, list, plain, table};
 use crate::txn_text::words::quote;
 
 const MEMBER_TITLES: [&str; 12] = [
@@ -28,6 +28,14 @@ impl Report {
         let rows: Vec<_> = self.members.iter().map(|member| member_row(member, last)).collect();
         let mut out = plain::lines([format!("Members, with keys and hashes at revision {}:", self.revision)]);
         out.extend(table::draw(&MEMBER_TITLES, &rows));
+        if let Some(backup) = self.backup() {
+            let [full, current] =
+                [backup.full_time_ms, backup.current_time_ms].map(|ms| list::time(Some(ms)));
+            out.extend(plain::lines([match backup.full_time_ms {
+                0 => "\nBackups: none yet".into(),
+                _ => format!("\nBackups: all writes up to {current}; last full backup at {full}"),
+            }]));
+        }
         let clients: Vec<_> = self.busiest_clients(top).iter().map(client_row).collect();
         if !clients.is_empty() {
             out.extend(plain::lines(["", "Busiest clients, by calls since their member started:"]));
@@ -63,10 +71,20 @@ impl Report {
             "revision": self.revision,
             "members": self.members.iter().map(|member| member_document(member, last)).collect::<Vec<_>>(),
             "busiestClients": self.busiest_clients(top),
+            "backups": self.backup().map(|backup| value!({
+                "fullTimeMs": backup.full_time_ms,
+                "currentTimeMs": backup.current_time_ms,
+                "failing": backup.failing,
+            })),
             "alarms": alarms.unwrap_or_else(error_document),
             "keys": self.sample.as_ref().map_or_else(error_document, |sample| sample_document(sample, top)),
             "attention": self.advice.iter().map(advice).collect::<Vec<_>>(),
         })
+    }
+
+    /// Returns the state of the scheduled backups, which only the leader reports.
+    fn backup(&self) -> Option<BackupStatus> {
+        self.members.iter().find_map(|member| member.status().ok()?.backup)
     }
 
     /// Returns the `top` clients by number of calls, across all members.

@@ -123,8 +123,8 @@ settings! {
             |config, text| text_into(&mut config.initial_cluster, text);
         "initial-cluster-token" "TEXT" "etcd-cluster" "Token of a new cluster; distinguishes clusters with the same members" =>
             |config, text| text_into(&mut config.initial_cluster_token, text);
-        "initial-cluster-state" "new|existing" "new" "Create a new cluster, or join an existing one" =>
-            |config, text| only(&["new", "existing"], text).and_then(|()| text_into(&mut config.initial_cluster_state, text));
+        "initial-cluster-state" "new|existing|auto" "new" "Create a new cluster, or join an existing one; auto creates one only if all initial members are empty, and replaces a member that has lost its data" =>
+            |config, text| only(&["new", "existing", "auto"], text).and_then(|()| text_into(&mut config.initial_cluster_state, text));
         "strict-reconfig-check" SWITCH "true" "Reject membership changes that would cost the quorum" =>
             |config, text| switch_into(&mut config.strict_reconfig_check, text);
         "max-learners" "N" "1" "Maximum number of learners" =>
@@ -177,6 +177,18 @@ settings! {
             |config, text| duration_into(&mut config.compaction_sleep_interval, text);
         "watch-progress-notify-interval" DURATION "0" "Interval of progress notifications on idle watches; 0 is 10m" =>
             |config, text| duration_into(&mut config.watch_progress_notify_interval, text);
+    }
+    "Backups" {
+        "backup-to" "URL" "" "Destination of scheduled backups: file:///DIRECTORY or s3://BUCKET/PREFIX" differs "not in etcd" =>
+            |config, text| text_into(&mut config.backups.to, text);
+        "backup-interval" DURATION "1h" "Time between full backups" differs "not in etcd" =>
+            |config, text| time_above_zero_into(&mut config.backups.interval, text);
+        "backup-changes-interval" DURATION "10s" "Time between uploads of the newest changes; 0 disables them" differs "not in etcd" =>
+            |config, text| duration_into(&mut config.backups.changes_interval, text);
+        "backup-keep" "PERIODS" "24h,7d,4w" "Keep all backups of the first period, and one for each unit of the others" differs "not in etcd" =>
+            |config, text| text.parse().map(|keep| config.backups.keep = keep).map_err(str::to_owned);
+        "backup-key-file" "FILE" "" "Encrypt backups with the 32 or more random bytes in this file" differs "not in etcd" =>
+            |config, text| path_into(&mut config.backups.key_file, text);
     }
     "Security" {
         "cert-file" "FILE" "" "Certificate for clients (PEM); enables TLS" in "client-transport-security.cert-file" =>

@@ -148,7 +148,7 @@ fn invalid_values_are_rejected_with_the_flag() {
         ("max-concurrent-streams", "4294967296", "number is too large"),
         ("grpc-keepalive-interval", "5", "expected a duration such as 500ms"),
         ("grpc-keepalive-min-time", "5", "expected a duration such as 500ms"),
-        ("initial-cluster-state", "old", "expected new or existing"),
+        ("initial-cluster-state", "old", "expected new or existing or auto"),
         ("listen-client-urls", "frob", "URL scheme must be http, https, unix, or unixs: frob"),
         ("log-level", "loud", "expected debug, info, warn or error"),
         ("log-format", "xml", "expected json or console"),

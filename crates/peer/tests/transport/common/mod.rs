@@ -87,6 +87,7 @@ impl Setup {
             leader: Some(me.member),
             version: "3.6.0".to_owned(),
             token: String::new(),
+            standing: Default::default(),
         };
         let staging_dir = self.config.staging_dir.clone();
         let listener = PeerListener { listener: self.listener, acceptor: self.acceptor };

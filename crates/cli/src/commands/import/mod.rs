@@ -1,0 +1,114 @@
+//! `import`: creates a member from the data of etcd.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args};
+use folkmoot_server::{Config, RestoreChanges, Restored, Source};
+
+use super::Context;
+use super::snapshot::{TargetArgs, print_restored};
+use crate::client::{ConnectOptions, split_endpoints};
+use crate::failure::{Failure, Result};
+use crate::output::{note, plain};
+use crate::progress::Progress;
+
+mod follow;
+
+/// Create the data directory of a new member from etcd, with revisions, history, leases and users
+///
+/// Reads a snapshot, the data directory of a stopped etcd, or a running etcd. Import the same data for each
+/// member. An interrupted import can be repeated. To recover from an older backup, use snapshot restore, which
+/// raises the revision.
+#[derive(Args)]
+#[command(group(ArgGroup::new("live").args(["follow", "fence"]).multiple(true).requires("from").conflicts_with("source")))]
+#[command(after_help = "\
+Examples:
+  folkmoot import etcd.db --data-dir /var/lib/folkmoot
+  folkmoot import /var/lib/etcd --data-dir /var/lib/folkmoot
+  folkmoot import --from 10.0.0.5:2379 --follow    copies until the fence
+  folkmoot import --from 10.0.0.5:2379 --fence     stops etcd's writes
+
+docs/migration.md has all steps, and the way back.")]
+pub struct ImportArgs {
+    /// Snapshot file, also in gzip, or data directory of a stopped etcd
+    #[arg(value_name = "FILE|DIR", required_unless_present = "from")]
+    source: Option<PathBuf>,
+    /// Client addresses of a running etcd; the client options apply to it
+    #[arg(long, value_name = "HOST:PORT,...", requires = "live", conflicts_with_all = ["source", "cluster_id", "ignore_log_tail"])]
+    from: Option<String>,
+    /// Copy etcd's data and all further changes, until etcd is fenced
+    #[arg(long)]
+    follow: bool,
+    /// Make etcd reject all writes, until alarm disarm; with --follow, once the copy has caught up
+    #[arg(long)]
+    fence: bool,
+    /// etcd's cluster ID, in decimal or with 0x; clients then keep their locks. A snapshot does not contain it
+    #[arg(long, value_name = "ID", value_parser = cluster_id)]
+    cluster_id: Option<u64>,
+    /// Accept a data directory whose log has writes that its database lacks; they are lost
+    #[arg(long)]
+    ignore_log_tail: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+fn cluster_id(text: &str) -> std::result::Result<u64, &'static str> {
+    let id = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| u64::from_str_radix(digits, 16));
+    id.ok().filter(|id| *id != 0).ok_or("expected the ClusterID that endpoint status -w fields prints")
+}
+
+fn failed(error: impl ToString) -> Failure {
+    Failure::new(error.to_string())
+}
+
+impl ImportArgs {
+    pub(super) async fn run(self, context: &Context) -> Result<()> {
+        let (config, changes) = (self.target.config(), self.target.changes(0)?);
+        let restored = match &self.from {
+            None => self.import_files(&config, changes)?,
+            Some(from) => {
+                let connect = ConnectOptions { endpoints: split_endpoints(from), ..context.connect.clone() };
+                if !self.follow {
+                    if self.target.names_a_member() {
+                        return Err(Failure::usage(
+                            "--fence alone imports nothing: add --follow, or remove the member's options",
+                        ));
+                    }
+                    follow::fence(&connect.store().await?).await?;
+                    let text = format!(
+                        "The store is fenced. Keep it running until each import has ended.\n\
+                         To accept writes again: folkmoot alarm disarm --endpoints {from}"
+                    );
+                    return context
+                        .printer
+                        .confirm(|| plain::lines([text]), || serde_json::json!({ "fenced": true }));
+                }
+                follow::import(connect, config.clone(), changes, self.fence).await?
+            }
+        };
+        print_restored(context, "Imported into", &config, &restored)?;
+        let mut flags = format!("--name {} --data-dir {}", config.name, config.data_dir.display());
+        flags.extend(config.wal_dir.map(|dir| format!(" --wal-dir {}", dir.display())));
+        note(&format!(
+            "Next, once each member is imported: stop all members of etcd. Then start, with etcd's other flags:\n  \
+             folkmoot serve {flags}"
+        ));
+        Ok(())
+    }
+
+    fn import_files(&self, config: &Config, changes: RestoreChanges) -> Result<Restored> {
+        let path = self.source.as_deref().expect("is required without --from");
+        let _progress = Progress::of_path("Importing", &config.data_dir);
+        let mut source = match path.is_dir() {
+            true => Source::open_etcd_dir(path, self.ignore_log_tail).map_err(failed)?,
+            false => self.target.open(path)?,
+        };
+        if source.header.is_none() && !source.is_fenced {
+            source.warnings.push(
+                "etcd was not fenced, so any writes that this copy had not received are missing".into(),
+            );
+        }
+        source.cluster_id = self.cluster_id.or(source.cluster_id);
+        folkmoot_server::restore_from(source, config, changes, |_| Ok(())).map_err(failed)
+    }
+}

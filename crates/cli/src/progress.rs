@@ -1,0 +1,56 @@
+//! One line on a terminal that shows the progress of a long command.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crate::output::plain;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+/// Shows the line until it is dropped. Shows nothing if standard error is not a terminal.
+pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+
+impl Progress {
+    /// Shows the result of `describe`, and the elapsed time.
+    pub fn new(describe: impl Fn() -> String + Send + 'static) -> Self {
+        let ((sender, receiver), start) = (mpsc::channel(), Instant::now());
+        // The command continues if the terminal is gone.
+        let show = move || {
+            let mut end = "";
+            while receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let _ = write!(io::stderr(), "{CLEAR_LINE}{}, {} s", describe(), start.elapsed().as_secs());
+                end = CLEAR_LINE;
+            }
+            let _ = write!(io::stderr(), "{end}");
+        };
+        Self(io::stderr().is_terminal().then(|| (sender, std::thread::spawn(show))))
+    }
+
+    /// Shows by how much the file or directory at `path` has grown.
+    pub fn of_path(action: &'static str, path: &Path) -> Self {
+        let (before, path) = (size(path), path.to_owned());
+        Self::new(move || format!("{action}: {} written", plain::size(size(&path).saturating_sub(before))))
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if let Some((sender, thread)) = self.0.take() {
+            drop(sender);
+            let _ = thread.join();
+        }
+    }
+}
+
+fn size(path: &Path) -> u64 {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => {
+            path.read_dir().into_iter().flatten().flatten().map(|entry| size(&entry.path())).sum()
+        }
+        found => found.map_or(0, |found| found.len()),
+    }
+}

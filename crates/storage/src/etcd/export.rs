@@ -1,0 +1,90 @@
+//! Writes a store as a database of etcd.
+
+use std::io::{self, Write};
+
+use folkmoot_core::auth::{self, EtcdAuth};
+use folkmoot_core::env::{Engine as _, Family, MemoryEngine, ScanStep, WriteBatch};
+use folkmoot_core::lease;
+use folkmoot_core::mvcc::builder::{revision_key, to_etcd};
+use folkmoot_core::types::Revision;
+use prost::Message as _;
+
+use super::Lease;
+use super::bolt::Writer;
+use crate::archive::RowSource;
+
+/// Writes keys, history, leases, users and roles to `out`. Returns the bytes with which the caller must then overwrite
+/// the start of the file. The file names no version, so etcd 3.4 to 3.7 all start on it.
+pub fn export(rows: &dyn RowSource, out: impl Write) -> io::Result<Vec<u8>> {
+    let (applied, mut writer) = (rows.applied().map_err(io::Error::other)?, Writer::new(out)?);
+    let (mut buffer, mut last_revision) = (Vec::new(), 0);
+    for_each(rows, Family::Rev, |key, row| {
+        let (revision, key, value) = to_etcd(key, row, &mut buffer).map_err(io::Error::other)?;
+        // Later rows belong to a log entry that is only partly written.
+        if revision > applied.revision {
+            return Ok(());
+        }
+        last_revision = revision;
+        writer.put(key, value)
+    })?;
+    writer.end_bucket("key")?;
+
+    for_each(rows, Family::Lease, |key, row| {
+        let (id, lease) = lease::rows::decode(key, row).map_err(io::Error::other)?;
+        writer.put(
+            key,
+            &Lease { id: id.get(), ttl: lease.granted_ttl, remaining_ttl: lease.remaining_ttl }
+                .encode_to_vec(),
+        )
+    })?;
+    writer.end_bucket("lease")?;
+
+    writer.put(b"consistent_index", &1_u64.to_be_bytes())?;
+    if applied.compact_revision > 0 {
+        let compacted = revision_key(Revision::start_of(applied.compact_revision));
+        // After a bump, no row has the revision. etcd 3.4 then takes it only from a finished compaction.
+        if last_revision < applied.compact_revision {
+            writer.put(b"finishedCompactRev", &compacted)?;
+        }
+        writer.put(b"scheduledCompactRev", &compacted)?;
+    }
+    writer.put(b"term", &1_u64.to_be_bytes())?;
+    writer.end_bucket("meta")?;
+
+    let auth = read_auth(rows)?;
+    writer.put(b"authEnabled", &[auth.is_enabled.into()])?;
+    writer.put(b"authRevision", &auth.revision.to_be_bytes())?;
+    writer.end_bucket("auth")?;
+    auth.users.iter().try_for_each(|user| writer.put(&user.name, &user.encode_to_vec()))?;
+    writer.end_bucket("authUsers")?;
+    auth.roles.iter().try_for_each(|role| writer.put(&role.name, &role.encode_to_vec()))?;
+    writer.end_bucket("authRoles")?;
+
+    ["alarm", "cluster", "members", "members_removed"]
+        .into_iter()
+        .try_for_each(|name| writer.end_bucket(name))?;
+    writer.finish()
+}
+
+fn read_auth(rows: &dyn RowSource) -> io::Result<EtcdAuth> {
+    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    for_each(rows, Family::Sys, |key, row| {
+        batch.put(Family::Sys, key, row);
+        Ok(())
+    })?;
+    engine.write(&batch).map_err(io::Error::other)?;
+    Ok(EtcdAuth::from(&auth::rows::load(&engine).map_err(io::Error::other)?))
+}
+
+fn for_each(
+    rows: &dyn RowSource,
+    family: Family,
+    mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut outcome = Ok(());
+    let scanned = rows.visit_rows(family, &mut |key, row| {
+        outcome = visit(key, row);
+        if outcome.is_ok() { ScanStep::Next } else { ScanStep::Stop }
+    });
+    scanned.map_err(io::Error::other).and(outcome)
+}

@@ -1,0 +1,245 @@
+//! Builds the rows of a store from a database of etcd, and from the changes that follow it.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Seek};
+use std::path::Path;
+
+use folkmoot_core::apply::meta::{Applied, SCHEMA, SCHEMA_WITH_USERS};
+use folkmoot_core::auth::{self, Auth, EtcdAuth};
+use folkmoot_core::env::{Engine, Family, RowChange, WriteBatch};
+use folkmoot_core::lease;
+use folkmoot_core::limits::LEASE_TTL_MAX;
+use folkmoot_core::mvcc::builder::{RowBuilder, decode_revision_key};
+use folkmoot_core::raft::ConfState;
+use folkmoot_core::types::{ClusterId, LogIndex, Revision, Term};
+use folkmoot_proto::etcdserverpb::AlarmMember;
+use folkmoot_proto::mvccpb::KeyValue;
+use prost::Message;
+
+use super::bolt::Reader;
+use super::{FENCE, Lease, refused};
+use crate::archive::{RestoreRow, Rewrite};
+use crate::engine::{BATCH_BYTES, write_error};
+use crate::error::StorageError;
+
+const NEWEST_VERSION: [u32; 2] = [3, 7];
+const BUCKETS_MAX: usize = 1000;
+/// Seconds of the lease that replaces a missing one.
+const MISSING_LEASE_TTL: i64 = 60;
+
+/// An import in progress. Keys go to the engine at once. The other fields may change until [`Import::finish`].
+#[derive(Default)]
+pub struct Import<'a> {
+    engine: Option<&'a dyn Engine>,
+    builder: RowBuilder,
+    batch: WriteBatch,
+    /// The leases.
+    pub leases: Vec<Lease>,
+    /// The users and roles.
+    pub auth: EtcdAuth,
+    /// The compacted revision; -1 without a compaction.
+    pub compact_revision: i64,
+    /// Index of the last entry of etcd's log that the database includes.
+    pub consistent_index: u64,
+    /// Version of etcd's layout; empty before 3.6.
+    pub storage_version: String,
+    /// CRC-32C of all names, keys and values, as `etcdutl snapshot status` prints it.
+    pub file_hash: u32,
+    /// Whether the database has the fence, and so all writes of its cluster.
+    pub is_fenced: bool,
+    /// Findings that do not stop the import.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> Import<'a> {
+    /// Reads a database into `engine`; without one, only checks it.
+    ///
+    /// # Errors
+    /// `Etcd` if the file is damaged or too new. Any bytes give an error or a store that a member can open.
+    pub fn read(file: impl Read + Seek, engine: Option<&'a dyn Engine>) -> Result<Self, StorageError> {
+        let (mut import, mut reader) =
+            (Self { engine, compact_revision: -1, ..Self::default() }, Reader::open(file)?);
+        if reader.has_one_meta {
+            import
+                .warnings
+                .push("one meta page is damaged, so etcd's last transaction may be missing".into());
+        }
+        let mut buckets = BTreeMap::new();
+        reader.buckets(&mut |name, value| {
+            buckets.insert(name.to_vec(), value.to_vec());
+            if buckets.len() > BUCKETS_MAX { Err(refused("database has too many buckets")) } else { Ok(()) }
+        })?;
+        // Without this check, a damaged name would silently drop the leases, or disable authentication.
+        let needed = ["key", "meta", "lease", "auth", "authUsers", "authRoles"];
+        if let Some(name) = needed.iter().find(|name| !buckets.contains_key(name.as_bytes())) {
+            return Err(refused(format!("database lacks a bucket of etcd bucket={name}")));
+        }
+        for (name, bucket) in &buckets {
+            import.file_hash = crc32c::crc32c_append(import.file_hash, name);
+            let name = &*shown(name);
+            if !needed.contains(&name) && !["alarm", "cluster", "members", "members_removed"].contains(&name)
+            {
+                import.warnings.push(format!("unknown bucket is left out bucket={name}"));
+            }
+            reader.rows(bucket, &mut |key, value| {
+                import.file_hash = [key, value].into_iter().fold(import.file_hash, crc32c::crc32c_append);
+                let invalid = || refused(format!("row cannot be decoded bucket={name} key={}", shown(key)));
+                if name != "key" {
+                    return import.take(name, key, value).ok_or_else(invalid);
+                }
+                let (revision, is_deletion) = decode_revision_key(key).ok_or_else(invalid)?;
+                import.add(
+                    revision.main,
+                    revision.sub,
+                    &KeyValue::decode(value).map_err(|_| invalid())?,
+                    is_deletion,
+                )
+            })?;
+        }
+        let version = &import.storage_version;
+        if version
+            .split_terminator('.')
+            .take(2)
+            .map(|number| number.parse().unwrap_or(u32::MAX))
+            .gt(NEWEST_VERSION)
+        {
+            return Err(refused(format!(
+                "a newer etcd wrote it, use a newer Folkmoot storageVersion={version}"
+            )));
+        }
+        Auth::try_from(&import.auth).map_err(refused)?;
+        Ok(import)
+    }
+
+    fn take(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Option<()> {
+        let number = || value.try_into().ok().map(u64::from_be_bytes);
+        match (bucket, key) {
+            ("lease", _) => self.leases.push(
+                Lease::decode(value).ok().filter(|lease| lease.id != 0 && lease.id.to_be_bytes() == key)?,
+            ),
+            ("authUsers", _) => self.auth.users.push(Message::decode(value).ok()?),
+            ("authRoles", _) => self.auth.roles.push(Message::decode(value).ok()?),
+            ("auth", b"authEnabled") => self.auth.is_enabled = value != [0],
+            ("auth", b"authRevision") => self.auth.revision = number()?,
+            ("auth", _) => return None,
+            ("meta", b"consistent_index") => self.consistent_index = number()?,
+            ("meta", b"storageVersion") => self.storage_version = shown(value),
+            ("meta", b"scheduledCompactRev" | b"finishedCompactRev") => {
+                self.compact_revision = self.compact_revision.max(decode_revision_key(value)?.0.main);
+            }
+            ("alarm", _) if AlarmMember::decode(key).ok()?.member_id == FENCE => self.is_fenced = true,
+            ("alarm", _) => {
+                let alarm = AlarmMember::decode(key).ok()?;
+                self.warnings.push(format!(
+                    "alarm is left out alarm={} member={:x}",
+                    alarm.alarm().as_str_name(),
+                    alarm.member_id
+                ));
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Adds the change with the number `sub` of a revision. Changes must ascend.
+    pub fn add(
+        &mut self,
+        revision: i64,
+        sub: u32,
+        kv: &KeyValue,
+        is_deletion: bool,
+    ) -> Result<(), StorageError> {
+        self.builder
+            .add(&mut self.batch, Revision { main: revision, sub }, kv, is_deletion)
+            .map_err(refused)?;
+        if self.batch.size_bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> Result<(), StorageError> {
+        let written = self.engine.map_or(Ok(()), |engine| engine.write(&self.batch));
+        self.batch.clear();
+        written.map_err(|error| write_error(Path::new("db"), error))
+    }
+
+    /// Returns the revision of the store.
+    pub fn revision(&self) -> i64 {
+        self.builder.revision().max(self.compact_revision).max(1)
+    }
+
+    /// Returns the number of live keys.
+    pub fn key_count(&self) -> u64 {
+        self.builder.key_count() as u64
+    }
+
+    /// Flushes the keys, reads them again, and returns their [hash](RowBuilder::etcd_hash).
+    pub fn hash(&mut self, compact_revision: i64) -> Result<Option<u32>, StorageError> {
+        self.write()?;
+        let Some(engine) = self.engine else { return Ok(None) };
+        engine.flush().map_err(|error| write_error(Path::new("db"), error))?;
+        self.builder.etcd_hash(engine, compact_revision).map_err(refused)
+    }
+
+    /// Writes the remaining rows, and returns the warnings. `rewrite` works as in [`crate::archive::restore`].
+    pub fn finish(mut self, rewrite: &mut Rewrite<'_>) -> Result<Vec<String>, StorageError> {
+        let mut leases = BTreeMap::from_iter(self.leases.iter().map(|lease| (lease.id, *lease)));
+        let mut missing = Vec::new();
+        for id in self.builder.leases().map(|id| id.get()) {
+            leases.entry(id).or_insert_with(|| {
+                missing.push(id);
+                Lease { id, ttl: MISSING_LEASE_TTL, remaining_ttl: 0 }
+            });
+        }
+        if let Some(first) = missing.iter().min() {
+            let text = format!(
+                "keys have leases that etcd has lost, and expire {MISSING_LEASE_TTL} s after the start"
+            );
+            self.warnings.push(format!("{text} leases={} first={first:x}", missing.len()));
+        }
+        let mut rows = WriteBatch::new();
+        for Lease { id, ttl, remaining_ttl } in leases.into_values() {
+            let ttl = ttl.clamp(1, LEASE_TTL_MAX);
+            let lease = lease::Lease::new(ttl, remaining_ttl.clamp(0, ttl), LogIndex(0));
+            rows.put(Family::Lease, &id.to_be_bytes(), &lease::rows::encode(&lease));
+        }
+        auth::rows::put_changes(&Auth::default(), &Auth::try_from(&self.auth).map_err(refused)?, &mut rows);
+        self.applied(&rows).write(&mut rows);
+        for change in rows.iter() {
+            match change {
+                RowChange::Put(Family::Lease, key, value) => self.batch.put(Family::Lease, key, value),
+                RowChange::Put(family, key, value) => {
+                    rewrite(RestoreRow::Row { family, key, value }, &mut self.batch)
+                        .map_err(StorageError::Rewrite)?;
+                }
+                RowChange::Delete(..) => {}
+            }
+        }
+        rewrite(RestoreRow::End, &mut self.batch).map_err(StorageError::Rewrite)?;
+        self.write().map(|()| self.warnings)
+    }
+
+    fn applied(&self, leases_and_users: &WriteBatch) -> Applied {
+        let (revision, compact_revision) = (self.revision(), self.compact_revision);
+        // Members that keep etcd's cluster id accept each other. This hash reveals it if they imported different states.
+        let numbers = [revision, compact_revision, self.key_count().cast_signed()].map(i64::to_le_bytes);
+        let hash =
+            crc32c::crc32c_append(crc32c::crc32c(numbers.as_flattened()), leases_and_users.bytes_from(0));
+        Applied {
+            index: LogIndex(0),
+            term: Term(0),
+            revision,
+            compact_revision,
+            chain_hash: hash.into(),
+            cluster_id: ClusterId(0),
+            conf_state: ConfState::default(),
+            schema: if self.auth.users.is_empty() && self.auth.roles.is_empty() {
+                SCHEMA
+            } else {
+                SCHEMA_WITH_USERS
+            },
+        }
+    }
+}
+
+fn shown(bytes: &[u8]) -> String {
+    bytes[..bytes.len().min(64)].escape_ascii().to_string()
+}

@@ -1,0 +1,61 @@
+//! Reads and writes the files of etcd 3.4 to 3.7 (decision 39).
+//!
+//! A snapshot is a bbolt database, followed by its SHA-256. Numbers in its buckets are big-endian.
+//!
+//! | bucket | key → value |
+//! |---|---|
+//! | `key` | revision, with `t` for a deletion → `mvccpb.KeyValue` |
+//! | `lease` | id → [`Lease`] |
+//! | `auth` | `authEnabled` → one byte; `authRevision` → u64 |
+//! | `authUsers`, `authRoles` | name → `authpb.User`, `authpb.Role` |
+//! | `meta` | `scheduledCompactRev`, `finishedCompactRev` → revision; `consistent_index`, `term` → u64; `storageVersion` |
+//! | `alarm`, `cluster`, `members`, `members_removed` | describe the old cluster, and are left out |
+
+mod bolt;
+mod export;
+mod import;
+mod wal;
+
+pub use bolt::is_database;
+pub use export::export;
+pub use import::Import;
+pub use wal::{LogTail, read_log};
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::error::StorageError;
+
+/// The member id in the alarm `CORRUPT` that fences a store.
+pub const FENCE: u64 = folkmoot_core::cluster::Alarm::FENCE.member.0;
+
+/// A lease in etcd's database.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Lease {
+    /// The id, which may be negative.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// The granted time, in seconds.
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+    /// Seconds left at the last checkpoint; 0 without one.
+    #[prost(int64, tag = "3")]
+    pub remaining_ttl: i64,
+}
+
+/// Returns the SHA-256 of the first `bytes` of a file.
+pub fn digest(file: &File, bytes: u64) -> std::io::Result<[u8; 32]> {
+    let (mut digest, mut buffer) = (Sha256::new(), vec![0; 256 << 10]);
+    for offset in (0..bytes).step_by(buffer.len()) {
+        buffer.truncate((bytes - offset) as usize);
+        file.read_exact_at(&mut buffer, offset)?;
+        digest.update(&buffer);
+    }
+    Ok(digest.finalize().into())
+}
+
+fn refused(reason: impl ToString) -> StorageError {
+    StorageError::Etcd(reason.to_string())
+}

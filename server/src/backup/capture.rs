@@ -1,0 +1,141 @@
+//! Reads the content of backups from a view of the engine.
+//!
+//! A change file is an archive with the `rev` rows of its revisions, the changed rows of leases and users (an empty
+//! value is a deletion), and the family `meta`. A leader's first file has all leases and users, and the row [`WHOLE`].
+
+use folkmoot_core::auth::rows::is_auth_row;
+use folkmoot_core::cluster::Member;
+use folkmoot_core::env::{Engine, EngineError, Family, MemoryEngine, RowChange, ScanStep, WriteBatch};
+use folkmoot_core::mvcc::copy::first_row_key;
+use folkmoot_storage::archive::RowSource;
+use ring::hmac;
+
+use super::Result;
+use super::envelope::Key;
+
+/// Key in the family `meta` of a change file that replaces all leases and users.
+pub(super) const WHOLE: &[u8] = b"whole-tables";
+/// Key in the family `meta` of a random number from the last forced start. Snapshots carry it to later members.
+const FORCED: &[u8] = b"forced";
+
+/// Separates later backups from the earlier ones, although the member keeps its disk.
+pub(crate) fn begin_history(engine: &dyn Engine) -> std::result::Result<(), EngineError> {
+    let mut batch = WriteBatch::new();
+    batch.put(Family::Meta, FORCED, &rand::random::<[u8; 8]>());
+    engine.write(&batch)
+}
+
+/// Returns the numbers by which a cluster recognises its history. They follow from the random ids of the members'
+/// disks, which every bootstrap and restore replaces.
+pub(super) fn marks(view: &dyn RowSource, members: &[Member]) -> Result<Vec<u64>> {
+    let forced = view.meta()?.get(Family::Meta, FORCED)?.and_then(|row| row.first_chunk().copied());
+    let disks = members.iter().map(|member| member.disk_id).filter(|id| *id != 0);
+    Ok(disks.map(|id| id ^ forced.map_or(0, u64::from_le_bytes)).collect())
+}
+
+/// Hashes the first row of a revision, which has its time, with the key. A leader continues a backup only if it gets
+/// the same result, so a chain never mixes two keys, or two copies of a cluster.
+pub(super) fn fingerprint(view: &dyn RowSource, revision: i64, key: Option<&Key>) -> Result<u32> {
+    let mut hash = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.map_or(&[], |key| &key.0)));
+    visit_revisions(view, revision, revision, &mut |_, row| {
+        hash.update(row);
+        ScanStep::Stop
+    })?;
+    Ok(u32::from_be_bytes(*hash.sign().as_ref().first_chunk().expect("is longer")))
+}
+
+type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ScanStep + 'a;
+
+fn visit_revisions(
+    view: &dyn RowSource,
+    first: i64,
+    last: i64,
+    visit: &mut Visit<'_>,
+) -> std::result::Result<(), EngineError> {
+    let (from, to) = (first_row_key(first), first_row_key(last.saturating_add(1)));
+    view.visit_rows(Family::Rev, &mut |key, row| match key {
+        _ if key < &from[..] => ScanStep::Seek(from.clone()),
+        _ if key < &to[..] => visit(key, row),
+        _ => ScanStep::Stop,
+    })
+}
+
+/// Returns the rows of all leases, users and roles, in order.
+pub(super) fn tables(view: &dyn RowSource) -> Result<WriteBatch> {
+    let mut rows = WriteBatch::new();
+    for family in [Family::Lease, Family::Sys] {
+        view.visit_rows(family, &mut |key, value| {
+            if family == Family::Lease || is_auth_row(key) {
+                rows.put(family, key, value);
+            }
+            ScanStep::Next
+        })?;
+    }
+    Ok(rows)
+}
+
+/// Returns the puts of a batch.
+pub(super) fn puts(rows: &WriteBatch) -> impl Iterator<Item = (Family, &[u8], &[u8])> {
+    rows.iter().filter_map(|row| match row {
+        RowChange::Put(family, key, value) => Some((family, key, value)),
+        RowChange::Delete(..) => None,
+    })
+}
+
+/// Returns the rows in which two results of [`tables`] differ, in order.
+pub(super) fn difference(before: &WriteBatch, after: &WriteBatch) -> WriteBatch {
+    let (mut changed, mut before) = (WriteBatch::new(), puts(before).peekable());
+    for (family, key, value) in puts(after) {
+        while let Some(gone) = before.next_if(|old| (old.0, old.1) < (family, key)) {
+            changed.put(gone.0, gone.1, &[]);
+        }
+        if before.next_if(|old| (old.0, old.1) == (family, key)).is_none_or(|old| old.2 != value) {
+            changed.put(family, key, value);
+        }
+    }
+    before.for_each(|gone| changed.put(gone.0, gone.1, &[]));
+    changed
+}
+
+/// The rows of a change file.
+pub(super) struct Changes<'a> {
+    view: &'a dyn RowSource,
+    revisions: (i64, i64),
+    tables: WriteBatch,
+    meta: MemoryEngine,
+}
+
+impl<'a> Changes<'a> {
+    /// Selects the revisions from `first` on, and the difference between two results of [`tables`].
+    pub fn new(
+        view: &'a dyn RowSource,
+        first: i64,
+        before: Option<&WriteBatch>,
+        after: &WriteBatch,
+    ) -> Result<Self> {
+        let (meta, mut mark) = (view.meta()?, WriteBatch::new());
+        if before.is_none() {
+            mark.put(Family::Meta, WHOLE, &[]);
+            meta.write(&mark)?;
+        }
+        let tables = before.map_or_else(|| after.clone(), |before| difference(before, after));
+        Ok(Self { view, revisions: (first, view.applied()?.revision), tables, meta })
+    }
+}
+
+impl RowSource for Changes<'_> {
+    fn visit_rows(&self, family: Family, visit: &mut Visit<'_>) -> std::result::Result<(), EngineError> {
+        match family {
+            Family::Rev => visit_revisions(self.view, self.revisions.0, self.revisions.1, visit),
+            Family::Meta => self.meta.visit_rows(family, visit),
+            Family::Idx | Family::Lease | Family::Sys => {
+                for (_, key, value) in puts(&self.tables).filter(|row| row.0 == family) {
+                    if visit(key, value) == ScanStep::Stop {
+                        break;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The names at a destination, and the decisions that follow from them. Performs no I/O.
+//!
+//! ```text
+//! HISTORY/full-REVISION-TIME-POINT
+//! HISTORY/changes-FIRST-LAST-TIME-POINT-POINT     leads from the first point to the second
+//! HISTORY/member-MARK                             empty; see `capture::marks`
+//! ```
+//!
+//! Other names are ignored. FIRST is LAST + 1 if only leases or users have changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use jiff::Timestamp;
+
+use super::Result;
+use crate::config::Retention;
+
+/// A write may be committed this long after the leader has stamped it.
+const COMMIT_MS_MAX: i64 = 10_000;
+
+/// Identifies a state of the store. A revision would not, because leases and users change without one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Point {
+    /// The applied log index.
+    pub index: u64,
+    /// See `capture::fingerprint`.
+    pub fingerprint: u32,
+}
+
+impl Point {
+    fn parse(text: &str) -> Option<Self> {
+        let (index, fingerprint) = text.split_once('.')?;
+        Some(Self { index: index.parse().ok()?, fingerprint: u32::from_str_radix(fingerprint, 16).ok()? })
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{:08x}", self.index, self.fingerprint)
+    }
+}
+
+/// A full backup or a change file. It is displayed as its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Object {
+    /// Revision of the store at its end.
+    pub revision: i64,
+    /// Time at which it was taken, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// Size at the destination.
+    pub bytes: u64,
+    pub(super) point: Point,
+    /// First revision of a change file, and the state before it.
+    pub(super) start: Option<(i64, Point)>,
+}
+
+impl Object {
+    /// Returns whether this is a full backup.
+    pub fn is_full(&self) -> bool {
+        self.start.is_none()
+    }
+
+    pub(super) fn parse(name: &str, bytes: u64) -> Option<Self> {
+        let (revision, time, point, start) = match name.split('-').collect::<Vec<_>>()[..] {
+            ["full", revision, time, point] => (revision, time, point, None),
+            ["changes", first, last, time, base, point] => {
+                (last, time, point, Some((first.parse().ok()?, Point::parse(base)?)))
+            }
+            _ => return None,
+        };
+        let time_ms = time.parse::<Timestamp>().ok()?.as_millisecond();
+        let object =
+            Self { revision: revision.parse().ok()?, time_ms, bytes, point: Point::parse(point)?, start };
+        (object.to_string() == name).then_some(object)
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { revision, point, .. }, time) = (self, compact_time(self.time_ms));
+        match self.start {
+            None => write!(f, "full-{revision:012}-{time}-{point}"),
+            Some((first, base)) => write!(f, "changes-{first:012}-{revision:012}-{time}-{base}-{point}"),
+        }
+    }
+}
+
+fn time(time_ms: i64) -> String {
+    format!("{:.3}", Timestamp::from_millisecond(time_ms).unwrap_or_default())
+}
+
+fn compact_time(time_ms: i64) -> String {
+    time(time_ms).replace(['-', ':'], "")
+}
+
+/// The state to restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    /// The newest one.
+    Newest,
+    /// The one with this revision.
+    Revision(i64),
+    /// The one at this time, in milliseconds since 1970.
+    Time(i64),
+}
+
+impl Target {
+    /// Returns whether all of an object is at or before the target.
+    pub(super) fn includes(self, object: &Object) -> bool {
+        match self {
+            Self::Newest => true,
+            Self::Revision(revision) => object.revision <= revision,
+            Self::Time(time_ms) => object.time_ms <= time_ms,
+        }
+    }
+}
+
+/// Two objects between which every state can be restored.
+#[derive(Clone, Copy, Debug)]
+pub struct Range {
+    /// The full backup at the start.
+    pub first: Object,
+    /// The object at the end.
+    pub last: Object,
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, last, from) = (self.first.revision, self.last.revision, time(self.first.time_ms));
+        match self.first == self.last {
+            true => write!(f, "revision {first} ({from})"),
+            false => write!(f, "revisions {first} to {last} ({from} to {})", time(self.last.time_ms)),
+        }
+    }
+}
+
+/// The backups of one cluster, from its bootstrap, restore or forced start on.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// Name of its folder; empty if the URL names that folder.
+    pub name: String,
+    /// The objects, oldest first. A full backup follows the change file that leads to the same state.
+    pub objects: Vec<Object>,
+    pub(super) marks: BTreeSet<u64>,
+}
+
+impl History {
+    /// Returns an empty history. Its name sorts after those of earlier ones.
+    pub(super) fn new(now_ms: i64, random: u32) -> Self {
+        Self { name: format!("{}-{random:08x}", compact_time(now_ms)), ..Self::default() }
+    }
+
+    /// Returns whether [`Self::new`] could have chosen this name.
+    pub(super) fn is_name(name: &str) -> bool {
+        name.split_once('-').is_some_and(|(time, random)| {
+            time.parse::<Timestamp>().is_ok() && u32::from_str_radix(random, 16).is_ok()
+        })
+    }
+
+    /// Groups paths and their sizes into histories, oldest first.
+    pub(super) fn all(listing: &[(String, u64)]) -> Vec<Self> {
+        let mut all = BTreeMap::<&str, Self>::new();
+        for (path, bytes) in listing {
+            let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
+            if folder.is_empty() || Self::is_name(folder) {
+                let history =
+                    all.entry(folder).or_insert_with(|| Self { name: folder.into(), ..Self::default() });
+                history.objects.extend(Object::parse(name, *bytes));
+                history
+                    .marks
+                    .extend(name.strip_prefix("member-").and_then(|mark| u64::from_str_radix(mark, 16).ok()));
+            }
+        }
+        for history in all.values_mut() {
+            history.objects.sort_by_key(|object| (object.point.index, object.is_full(), object.time_ms));
+        }
+        all.into_values().collect()
+    }
+
+    /// Returns the path of an object within the destination.
+    pub fn path(&self, name: impl fmt::Display) -> String {
+        if self.name.is_empty() { name.to_string() } else { format!("{}/{name}", self.name) }
+    }
+
+    pub(super) fn mark_path(&self, mark: u64) -> String {
+        self.path(format!("member-{mark:016x}"))
+    }
+
+    /// Returns the states that can be restored, oldest first.
+    pub fn ranges(&self) -> Vec<Range> {
+        let (mut ranges, mut range_of) = (Vec::<Range>::new(), BTreeMap::<Point, usize>::new());
+        for &object in &self.objects {
+            let at = match range_of.get(&object.start.map_or(object.point, |(_, base)| base)) {
+                Some(at) => *at,
+                None if object.is_full() => {
+                    ranges.push(Range { first: object, last: object });
+                    ranges.len() - 1
+                }
+                None => continue,
+            };
+            ranges[at].last = object;
+            range_of.insert(object.point, at);
+        }
+        ranges
+    }
+
+    /// Returns the change files whose predecessor is missing.
+    pub fn gaps(&self) -> impl Iterator<Item = &Object> {
+        let points: BTreeSet<_> = self.objects.iter().map(|object| object.point).collect();
+        self.objects
+            .iter()
+            .filter(move |object| object.start.is_some_and(|(_, base)| !points.contains(&base)))
+    }
+
+    /// Returns a full backup and the change files that lead from it to the target.
+    pub(super) fn chain(&self, target: Target) -> Result<Vec<Object>> {
+        let mut objects = self.objects.iter();
+        let end = match target {
+            Target::Newest => objects.next_back(),
+            Target::Revision(wanted) => objects.find(|object| {
+                let first = object.start.map_or(object.revision, |(first, _)| first.min(object.revision));
+                (first..=object.revision).contains(&wanted) && self.chain_to(object.point, target).is_some()
+            }),
+            Target::Time(wanted) => objects.find(|object| object.time_ms >= wanted).map(|end| {
+                let next = objects.rfind(|next| next.start.is_some_and(|(_, base)| base == end.point));
+                next.filter(|_| end.time_ms.saturating_sub(wanted) < COMMIT_MS_MAX).unwrap_or(end)
+            }),
+        };
+        end.and_then(|end| self.chain_to(end.point, target)).ok_or_else(|| {
+            let fact = match target {
+                Target::Newest => "a change file or full backup is missing before the newest state".into(),
+                Target::Revision(revision) => format!("the backups do not cover revision {revision}"),
+                Target::Time(time_ms) => format!("the backups do not cover {}", time(time_ms)),
+            };
+            let ranges: String = self.ranges().iter().map(|range| format!("\n  {range}")).collect();
+            let ranges = if ranges.is_empty() { " nothing" } else { &ranges };
+            format!("{fact}; --to-revision or --to-time can restore:{ranges}").into()
+        })
+    }
+
+    /// Follows the links backwards, which skips the files that a deposed leader has added.
+    fn chain_to(&self, mut wanted: Point, target: Target) -> Option<Vec<Object>> {
+        let mut chain = Vec::new();
+        for object in self.objects.iter().rev() {
+            if object.point != wanted || (object.is_full() && !target.includes(object)) {
+                continue;
+            }
+            chain.push(*object);
+            let Some((_, base)) = object.start else {
+                chain.reverse();
+                return Some(chain);
+            };
+            wanted = base;
+        }
+        None
+    }
+
+    /// Returns the objects to delete now that `verified` was read back. The newest come first, so that an interrupted
+    /// deletion leaves no gap.
+    pub(super) fn expired(&self, keep: &Retention, verified: &Object) -> Vec<Object> {
+        let Ok(newest) = self.chain(Target::Newest) else { return Vec::new() };
+        let fulls: Vec<_> = self.objects.iter().filter(|object| object.is_full()).collect();
+        let base =
+            match keep.all.unit_ms.map(|unit_ms| verified.time_ms - i64::from(keep.all.count) * unit_ms) {
+                Some(from_ms) => {
+                    fulls.iter().take_while(|full| full.time_ms <= from_ms).count().saturating_sub(1)
+                }
+                None => fulls.len().saturating_sub(keep.all.count as usize),
+            };
+        let base = base.min(fulls.iter().position(|full| [verified, &newest[0]].contains(full)).unwrap_or(0));
+        // After a failed upload or a change of the leader, change files may bypass a full backup.
+        let is_bypassed = |index| {
+            self.objects
+                .iter()
+                .any(|one| one.start.is_some_and(|(_, from)| from.index < index) && index < one.point.index)
+        };
+        let base = (0..=base).rfind(|at| !is_bypassed(fulls[*at].point.index)).unwrap_or(0);
+        let mut old: BTreeSet<usize> = (0..base).collect();
+        for period in &keep.thinned {
+            // Only units with a backup count, so that an outage or a wrong clock does not expire all of them.
+            let unit = |at: usize| period.unit_ms.map_or(at as i64, |unit_ms| fulls[at].time_ms / unit_ms);
+            let first_of_unit: BTreeMap<_, _> = (0..fulls.len()).rev().map(|at| (unit(at), at)).collect();
+            for at in first_of_unit.values().rev().take(period.count as usize) {
+                old.remove(at);
+            }
+        }
+        let is_old =
+            |object: &&Object| object.start.is_some_and(|(_, from)| from.index < fulls[base].point.index);
+        self.objects.iter().rev().filter(is_old).chain(old.into_iter().map(|at| fulls[at])).copied().collect()
+    }
+}

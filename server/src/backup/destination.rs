@@ -1,0 +1,123 @@
+//! The places that hold backups. All calls block, and must not run on an asynchronous runtime.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::{History, Object};
+use crate::config::BackupUrl;
+
+/// Bytes between two syncs. A larger sync would delay those of the log, if both share a disk.
+const SYNC_BYTES: u64 = 1 << 20;
+/// Suffix of a file that is being written.
+const PARTIAL: &str = ".part";
+/// A partial file without a write for this long was left by a crash.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+
+/// Stores objects under paths with at most one folder.
+pub(super) trait Destination: Send + Sync {
+    /// Returns the paths and sizes of the objects.
+    fn list(&self) -> io::Result<Vec<(String, u64)>>;
+
+    /// Stores an object of this many `bytes` durably. It appears whole or not at all.
+    fn put(&self, path: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()>;
+
+    /// Opens an object.
+    fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>>;
+
+    /// Deletes an object, if it exists.
+    fn delete(&self, path: &str) -> io::Result<()>;
+
+    /// Deletes the remains of uploads into `folder` that a crash has interrupted.
+    fn delete_abandoned(&self, _folder: &str) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the destination at a URL, without accessing it.
+pub(super) fn at(url: &BackupUrl) -> io::Result<Box<dyn Destination>> {
+    match url {
+        BackupUrl::Directory(root) => Ok(Box::new(Directory(root.clone()))),
+        #[cfg(feature = "s3")]
+        BackupUrl::S3 { bucket, prefix } => Ok(Box::new(super::s3::Bucket::new(bucket, prefix)?)),
+        #[cfg(not(feature = "s3"))]
+        BackupUrl::S3 { .. } => Err(io::Error::other("this build lacks S3: build it with the feature s3")),
+    }
+}
+
+struct Directory(PathBuf);
+
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
+    let mut all = Vec::new();
+    for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
+        let entry = entry?;
+        all.extend(entry.file_name().into_string().ok().zip(if_found(entry.metadata())?));
+    }
+    Ok(all)
+}
+
+fn create_dir(dir: &Path) -> io::Result<()> {
+    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
+    create_dir(parent)?;
+    DirBuilder::new().mode(0o700).recursive(true).create(dir)?;
+    File::open(parent)?.sync_all()
+}
+
+impl Destination for Directory {
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let mut all = Vec::new();
+        for (name, metadata) in entries(&self.0)? {
+            if History::is_name(&name) && !metadata.is_file() {
+                let files = entries(&self.0.join(&name))?.into_iter();
+                all.extend(files.map(|(file, metadata)| (format!("{name}/{file}"), metadata.len())));
+            } else {
+                all.push((name, metadata.len()));
+            }
+        }
+        Ok(all)
+    }
+
+    fn put(&self, path: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {
+        let (partial, path) = (self.0.join(format!("{path}{PARTIAL}")), self.0.join(path));
+        let folder = path.parent().unwrap_or(&self.0);
+        let mut write = || {
+            create_dir(folder)?;
+            let mut file =
+                File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+            while io::copy(&mut (&mut *content).take(SYNC_BYTES), &mut file)? > 0 {
+                file.sync_data()?;
+            }
+            fs::rename(&partial, &path)?;
+            File::open(folder)?.sync_all()
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&partial)))
+    }
+
+    fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(File::open(self.0.join(path))?))
+    }
+
+    fn delete(&self, path: &str) -> io::Result<()> {
+        if_found(fs::remove_file(self.0.join(path))).map(drop)
+    }
+
+    fn delete_abandoned(&self, folder: &str) -> io::Result<()> {
+        for (name, metadata) in entries(&self.0.join(folder))? {
+            if name.strip_suffix(PARTIAL).is_some_and(|name| Object::parse(name, 0).is_some())
+                && metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
+            {
+                self.delete(&format!("{folder}/{name}"))?;
+            }
+        }
+        Ok(())
+    }
+}

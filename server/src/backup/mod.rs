@@ -1,0 +1,45 @@
+//! Scheduled backups, and restores to a point in time; see `docs/decisions/0040-backups.md`.
+//!
+//! The leader (`schedule`) writes full backups and change files (`capture`). Both are archives in an `envelope`, at a
+//! `destination`. Their names are the only `catalogue`, from which a `restore` is planned.
+//!
+//! Invariants:
+//! - An object appears under its name only when it is complete.
+//! - A change file is applied only to the state from which it was taken.
+//! - A member deletes only in its own history, only after it has read a new full backup back, and never an object that
+//!   the newest state needs.
+//! - No view of the engine stays open while the destination is waited for.
+
+mod capture;
+mod catalogue;
+mod destination;
+mod envelope;
+mod restore;
+#[cfg(feature = "s3")]
+mod s3;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use capture::begin_history;
+pub use catalogue::{History, Object, Range, Target};
+pub use restore::{Plan, Repository};
+pub(crate) use schedule::{Schedule, request, status};
+
+/// Reason why a backup could not be written or read. It contains no secret.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BackupError(String);
+
+macro_rules! from {
+    ($($error:ty),*) => { $(impl From<$error> for BackupError {
+        fn from(error: $error) -> Self {
+            Self(error.to_string())
+        }
+    })* };
+}
+
+from!(&str, String, std::io::Error, folkmoot_storage::StorageError);
+from!(folkmoot_core::error::Fatal, folkmoot_core::error::Error, folkmoot_core::env::EngineError);
+
+type Result<T> = std::result::Result<T, BackupError>;

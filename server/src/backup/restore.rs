@@ -1,0 +1,317 @@
+//! Reads the backups at a destination.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::auth::rows::is_auth_row;
+use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
+use folkmoot_core::lease;
+use folkmoot_core::mvcc::copy::{Change, describes_history};
+use folkmoot_core::types::LeaseId;
+use folkmoot_storage::archive::{RestoreOptions, RestoreRow, Rewrite, RowSource as _, read_archive};
+use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
+use sha2::{Digest as _, Sha256};
+
+use super::capture::{WHOLE, puts};
+use super::destination::{self, Destination};
+use super::envelope::{self, Key};
+use super::{BackupError, History, Object, Result, Target};
+
+/// Size at which restored rows are written.
+const BATCH_BYTES: usize = 4 << 20;
+
+type Visit<'a> = dyn FnMut(Family, &[u8], &[u8]) -> Result<()> + 'a;
+
+/// A destination and its keys. Its calls block, and must not run on an asynchronous runtime.
+pub struct Repository {
+    url: String,
+    pub(super) destination: Box<dyn Destination>,
+    pub(super) keys: Vec<Key>,
+}
+
+impl Repository {
+    /// Reads the keys, and does not access the destination yet.
+    ///
+    /// # Errors
+    /// The URL, a key file or a variable for S3 is invalid.
+    pub fn new(url: &str, key_files: &[PathBuf]) -> Result<Self> {
+        let keys = key_files.iter().map(|path| Key::load(path)).collect::<Result<_>>()?;
+        Ok(Self { destination: destination::at(&url.parse()?)?, url: url.trim_end_matches('/').into(), keys })
+    }
+
+    /// Returns the URL of a path within the destination.
+    pub fn url(&self, path: &str) -> String {
+        if path.is_empty() { self.url.clone() } else { format!("{}/{path}", self.url) }
+    }
+
+    pub(super) fn failed(&self, action: &str, path: &str, error: impl std::fmt::Display) -> BackupError {
+        format!("cannot {action}: {error}; url={}", self.url(path)).into()
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<History>> {
+        Ok(History::all(
+            &self.destination.list().map_err(|error| self.failed("list the backups", "", error))?,
+        ))
+    }
+
+    /// Returns the histories that have backups, oldest first.
+    ///
+    /// # Errors
+    /// The destination fails.
+    pub fn histories(&self) -> Result<Vec<History>> {
+        Ok(self.list()?.into_iter().filter(|history| !history.objects.is_empty()).collect())
+    }
+
+    /// Reads all of an object, and checks it. `progress` receives the size of each piece.
+    ///
+    /// # Errors
+    /// The destination fails, no key fits, or the object is damaged.
+    pub fn verify(&self, history: &History, object: &Object, progress: &dyn Fn(u64)) -> Result<()> {
+        self.read(history, object, progress, &mut |family, key, row| match family {
+            Family::Rev => Ok(Change::decode(key, row).map(drop)?),
+            _ => Ok(()),
+        })
+    }
+
+    fn read(
+        &self,
+        history: &History,
+        object: &Object,
+        progress: &dyn Fn(u64),
+        visit: &mut Visit<'_>,
+    ) -> Result<()> {
+        let path = history.path(object);
+        let read = || -> Result<()> {
+            let bytes = Counted { inner: self.destination.get(&path)?, progress };
+            let header = read_archive(envelope::open(bytes, &self.keys, &object.to_string())?, visit)?.header;
+            match (header.revision, header.applied.index.0) == (object.revision, object.point.index) {
+                true => Ok(()),
+                false => Err("content does not match the name".into()),
+            }
+        };
+        read().map_err(|error| self.failed("load a backup", &path, error))
+    }
+
+    /// Selects the objects that lead to a state.
+    ///
+    /// # Errors
+    /// The destination fails, has no history or several, or does not cover the target. The error lists the choices.
+    pub fn plan(self, target: Target) -> Result<Plan> {
+        let mut histories = self.histories()?;
+        if histories.len() > 1 {
+            let line = |history: &History| {
+                let newest = history.ranges().last().map_or("no full backup".into(), ToString::to_string);
+                format!("\n  {}  {newest}", self.url(&history.name))
+            };
+            let lines: String = histories.iter().map(line).collect();
+            return Err(format!(
+                "destination has more than one history: restore from one of these URLs{lines}"
+            )
+            .into());
+        }
+        let history = histories.pop().ok_or_else(|| format!("no backups found; url={}", self.url))?;
+        Ok(Plan { chain: history.chain(target)?, repository: self, history, target })
+    }
+}
+
+struct Counted<'a> {
+    inner: Box<dyn Read + 'a>,
+    progress: &'a dyn Fn(u64),
+}
+
+impl Read for Counted<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.inner.read(bytes).inspect(|count| (self.progress)(*count as u64))
+    }
+}
+
+/// A full backup, and the change files that lead from it to a target.
+pub struct Plan {
+    repository: Repository,
+    history: History,
+    chain: Vec<Object>,
+    target: Target,
+}
+
+impl Plan {
+    /// Returns a digest that is equal only for plans with the same result.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        let mut digest = Sha256::new();
+        self.chain.iter().for_each(|object| digest.update(object.to_string()));
+        match self.target {
+            Target::Revision(cut) | Target::Time(cut)
+                if !self.chain.iter().all(|object| self.target.includes(object)) =>
+            {
+                digest.update(cut.to_be_bytes());
+            }
+            _ => {}
+        }
+        digest.finalize().into()
+    }
+
+    /// Creates a member with the state at the target, and returns the size of its rows. Nothing is left after an error.
+    pub(crate) fn restore(
+        &self,
+        dir: &Path,
+        options: RestoreOptions,
+        rewrite: &mut Rewrite<'_>,
+    ) -> Result<u64> {
+        DataDir::check_vacant(dir)?;
+        let (RestoreOptions { identity, engine, wal_dir }, mut loaded) = (options, Ok(0));
+        let created = store::create(
+            dir,
+            CreateOptions { identity, origin: Origin::Backup, wal_dir },
+            engine,
+            |engine| {
+                loaded = self
+                    .load(engine)
+                    .and_then(|()| rewrite_rows(engine, rewrite))
+                    .map(|()| engine.usage().live_bytes);
+                loaded.clone().map(drop).map_err(|error| StorageError::Rewrite(error.0))
+            },
+        );
+        loaded.and_then(|bytes| Ok(created.map(|_| bytes)?))
+    }
+
+    /// Writes the state at the target into an empty engine, without the members and alarms of the old cluster.
+    fn load(&self, engine: &dyn Engine) -> Result<()> {
+        let mut loader = Loader { plan: self, engine, leased: BTreeMap::new(), later: MemoryEngine::new() };
+        let mut applied = loader.full(&self.chain[0])?;
+        for (previous, object) in self.chain.iter().zip(&self.chain[1..]) {
+            loader.changes(previous, object, &mut applied)?;
+            if applied.revision < object.revision {
+                break;
+            }
+        }
+        let mut batch = WriteBatch::new();
+        for id in loader.leased.into_values().flatten().map(lease::rows::key) {
+            if engine.get(Family::Lease, &id)?.is_none() {
+                // A lease that began and ended between two change files is in neither.
+                let row = loader.later.get(Family::Lease, &id)?;
+                batch.put(Family::Lease, &id, &row.unwrap_or_else(|| lease::rows::substitute().into()));
+            }
+        }
+        applied.write(&mut batch);
+        Ok(engine.write(&batch)?)
+    }
+}
+
+fn rewrite_rows(engine: &dyn Engine, rewrite: &mut Rewrite<'_>) -> Result<()> {
+    let (mut found, mut batch) = (WriteBatch::new(), WriteBatch::new());
+    for family in [Family::Sys, Family::Meta] {
+        engine.scan(family, &[], None, &mut |key, value| {
+            found.put(family, key, value);
+            ScanStep::Next
+        })?;
+    }
+    let rows = puts(&found).map(|(family, key, value)| RestoreRow::Row { family, key, value });
+    rows.chain([RestoreRow::End]).try_for_each(|row| rewrite(row, &mut batch))?;
+    Ok(engine.write(&batch)?)
+}
+
+struct Loader<'a> {
+    plan: &'a Plan,
+    engine: &'a dyn Engine,
+    /// The keys that were restored from files which end after the target, with their leases.
+    leased: BTreeMap<Vec<u8>, Option<LeaseId>>,
+    /// The leases in those files.
+    later: MemoryEngine,
+}
+
+fn write_if_large(engine: &dyn Engine, batch: &mut WriteBatch) -> Result<()> {
+    if batch.size_bytes() >= BATCH_BYTES {
+        engine.write(batch)?;
+        batch.clear();
+    }
+    Ok(())
+}
+
+impl Loader<'_> {
+    fn full(&mut self, object: &Object) -> Result<Applied> {
+        let mut batch = WriteBatch::new();
+        self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
+            if family != Family::Sys || is_auth_row(key) {
+                batch.put(family, key, row);
+            }
+            write_if_large(self.engine, &mut batch)
+        })?;
+        self.engine.write(&batch)?;
+        Ok(Applied::load(self.engine)?.ok_or("backup has no applied position")?)
+    }
+
+    /// Applies a change file up to the target, and advances `applied`.
+    fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
+        let (target, mut is_past) = (self.plan.target, false);
+        let is_included = target.includes(object);
+        let (mut batch, mut tables, mut meta_rows) =
+            (WriteBatch::new(), WriteBatch::new(), WriteBatch::new());
+        let mut scratch = Vec::new();
+        self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
+            if family != Family::Rev {
+                if family == Family::Meta { &mut meta_rows } else { &mut tables }.put(family, key, row);
+                return Ok(());
+            }
+            let change = Change::decode(key, row)?;
+            if change.revision() != applied.revision && !is_past {
+                if change.revision() - 1 != applied.revision {
+                    return Err(format!("revisions are missing after {}", applied.revision).into());
+                }
+                is_past = !is_included && is_after(&change, previous, target)?;
+                applied.revision += i64::from(!is_past);
+            }
+            if !is_past {
+                change.write(&mut batch, &mut scratch);
+                if !is_included {
+                    self.leased.insert(change.key().to_vec(), change.lease());
+                }
+            }
+            write_if_large(self.engine, &mut batch)
+        })?;
+        let meta = MemoryEngine::new();
+        meta.write(&meta_rows)?;
+        let end = meta.applied()?;
+        if !is_past && (applied.revision, end.revision) != (object.revision, object.revision) {
+            return Err(format!("change file lacks its last revisions; name={object}").into());
+        }
+        applied.schema = end.schema;
+        if is_included {
+            *applied = end;
+            self.change_tables(&tables, meta.get(Family::Meta, WHOLE)?.is_some(), &mut batch)?;
+            puts(&meta_rows)
+                .filter(|row| describes_history(row.1))
+                .for_each(|row| batch.put(row.0, row.1, row.2));
+        } else {
+            let mut granted = WriteBatch::new();
+            puts(&tables).filter(|row| !row.2.is_empty()).for_each(|row| granted.put(row.0, row.1, row.2));
+            self.later.write(&granted)?;
+        }
+        Ok(self.engine.write(&batch)?)
+    }
+
+    fn change_tables(&self, rows: &WriteBatch, is_whole: bool, batch: &mut WriteBatch) -> Result<()> {
+        for family in [Family::Lease, Family::Sys].into_iter().filter(|_| is_whole) {
+            self.engine.scan(family, &[], None, &mut |key, _| {
+                batch.delete(family, key);
+                ScanStep::Next
+            })?;
+        }
+        for (family, key, row) in puts(rows) {
+            if row.is_empty() { batch.delete(family, key) } else { batch.put(family, key, row) }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the revision that begins with `first` is after the target. It follows the object `previous`.
+fn is_after(first: &Change<'_>, previous: &Object, target: Target) -> Result<bool> {
+    Ok(match target {
+        Target::Newest => false,
+        Target::Revision(revision) => first.revision() > revision,
+        Target::Time(time_ms) if first.time_ms().is_none() && previous.time_ms < time_ms => {
+            return Err(format!("revision {} has no time, use --to-revision", first.revision()).into());
+        }
+        Target::Time(time_ms) => first.time_ms().is_none_or(|own| own.cast_signed() > time_ms),
+    })
+}

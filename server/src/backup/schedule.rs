@@ -1,0 +1,470 @@
+//! The leader's task that writes backups.
+//!
+//! Each round takes one view of the engine, and uploads the changes since the round before. If a full backup is due, it
+//! is written from the same view, so that the change files before and after it fit. Rounds go on during its upload.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use folkmoot_core::apply::meta::Applied;
+use folkmoot_core::cluster::Member;
+use folkmoot_core::env::WriteBatch;
+use folkmoot_core::types::{LogIndex, MemberId};
+use folkmoot_core::wal::LogPoint;
+use folkmoot_proto::etcdserverpb::BackupStatus;
+use folkmoot_proto::folkmootpb::BackUpResponse;
+use folkmoot_storage::Database;
+use folkmoot_storage::archive::{ArchiveHeader, RowSource, write_archive};
+use tokio::sync::oneshot;
+
+use super::capture::{self, Changes};
+use super::catalogue::Point;
+use super::{BackupError, History, Object, Repository, Result, Target, envelope};
+use crate::config::{Backups, ConfigError};
+use crate::limits::CopyWriter;
+use crate::member::{BackupRequest, NodeHandle};
+
+/// Pause between two checks for leadership, requests and due work.
+const POLL: Duration = Duration::from_millis(50);
+/// Time between rounds if change files are disabled.
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// A round counts as failed each time that it lasts this long. A call to a network file system cannot be cancelled.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
+/// A backup from further in the future was written under a wrong clock, and does not postpone the next one.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+fn leads(node: &NodeHandle) -> bool {
+    node.status().leader() == Some(node.member_id())
+}
+
+/// Returns the state of the backups, if this member writes them.
+pub(crate) fn status(node: &NodeHandle) -> Option<BackupStatus> {
+    let metrics = &node.counters().backups;
+    (leads(node) && !node.settings().config.backups.to.is_empty()).then(|| BackupStatus {
+        full_time_ms: metrics.full_ms.get().cast_signed(),
+        current_time_ms: metrics.current_ms.get().max(metrics.full_ms.get()).cast_signed(),
+        failing: metrics.failing.get() > 0,
+    })
+}
+
+/// Waits for a full backup that begins after this call.
+pub(crate) async fn request(node: &NodeHandle) -> std::result::Result<BackUpResponse, String> {
+    if node.settings().config.backups.to.is_empty() {
+        return Err("member has no destination for backups: start it with --backup-to".into());
+    }
+    let (sender, receiver) = oneshot::channel();
+    {
+        let mut requests = node.backup_requests().lock();
+        requests.retain(|request| !request.is_closed());
+        requests.push(sender);
+    }
+    receiver
+        .await
+        .unwrap_or_else(|_| Err("member is not the leader: repeat the request at the leader".into()))
+}
+
+/// The end of the backups at the destination, as far as this leader has listed or written them.
+struct Cursor {
+    /// Name and marks, without objects.
+    history: History,
+    /// The state that the next change file continues, unless only a full backup can follow.
+    last: Option<Object>,
+    /// The full backup that the change files need.
+    base: Option<Object>,
+    /// Leases and users in that state, if this leader has read them.
+    tables: Option<WriteBatch>,
+    /// Time of the newest full backup.
+    full_ms: i64,
+}
+
+/// A full backup in progress.
+struct Upload {
+    /// Its path, and the error of the deletion of old backups after it.
+    result: oneshot::Receiver<Result<(String, Object, Option<BackupError>)>>,
+    requests: Vec<BackupRequest>,
+    began: Instant,
+}
+
+/// Writes the backups while this member leads.
+pub(crate) struct Schedule {
+    repository: Arc<Repository>,
+    settings: Backups,
+    /// `None` if the next round must list the destination.
+    cursor: Option<Cursor>,
+    /// Name of the history of the last round.
+    history: String,
+    upload: Option<Upload>,
+    /// Set after a full backup has failed: the time of the next attempt.
+    retry_at: Option<Instant>,
+    /// Ends the work of the threads when the server stops.
+    alive: Arc<()>,
+}
+
+impl Schedule {
+    /// Returns the schedule, if there is a destination. Reads the key, and does not access the destination.
+    pub fn new(settings: &Backups) -> std::result::Result<Option<Self>, ConfigError> {
+        if settings.to.is_empty() {
+            return Ok(None);
+        }
+        if settings.to.trim_end_matches('/').rsplit('/').next().is_some_and(History::is_name) {
+            return Err(ConfigError("--backup-to names one history: remove the last part of the URL".into()));
+        }
+        let repository = Repository::new(&settings.to, settings.key_file.as_slice());
+        let repository = Arc::new(repository.map_err(|error| ConfigError(error.to_string()))?);
+        Ok(Some(Self {
+            repository,
+            settings: settings.clone(),
+            cursor: None,
+            history: String::new(),
+            upload: None,
+            retry_at: None,
+            alive: Arc::new(()),
+        }))
+    }
+
+    /// Runs until the server stops.
+    pub async fn run(mut self, node: NodeHandle) {
+        let (mut due, mut term, mut auth_revision) = (Instant::now(), 0, 0);
+        loop {
+            tokio::time::sleep(POLL).await;
+            self.finish_upload(&node);
+            // The member has published its disk id before it accepts clients.
+            if !leads(&node) || !node.status().accepts_clients() {
+                node.backup_requests().lock().clear();
+                continue;
+            }
+            if std::mem::replace(&mut term, node.status().term()) != term {
+                (self.cursor, due) = (None, Instant::now());
+            }
+            // Changes of users have neither revision nor time, so a file of their own records when they happened.
+            if std::mem::replace(&mut auth_revision, node.authenticator().load().revision()) != auth_revision
+            {
+                due = Instant::now();
+            }
+            let mut requests = match self.upload {
+                None => std::mem::take(&mut *node.backup_requests().lock()),
+                Some(_) => Vec::new(),
+            };
+            if Instant::now() < due && requests.is_empty() {
+                continue;
+            }
+            due = Instant::now() + self.round_interval();
+            match watched(&node, self.round(&node, &mut requests)).await {
+                Ok(()) => node.counters().backups.failing.set(self.retry_at.is_some().into()),
+                Err(error) => fail(&node, &error, requests),
+            }
+        }
+    }
+
+    fn round_interval(&self) -> Duration {
+        let Backups { interval, changes_interval, .. } = self.settings;
+        interval.min(if changes_interval.is_zero() { ROUND_INTERVAL } else { changes_interval })
+    }
+
+    async fn round(&mut self, node: &NodeHandle, requests: &mut Vec<BackupRequest>) -> Result<()> {
+        let (cursor, repository) = (self.cursor.take(), Arc::clone(&self.repository));
+        let base = cursor.as_ref().and_then(|cursor| Some(cursor.history.path(cursor.base?)));
+        let listing = match base {
+            _ if cursor.is_none() => on_thread(move || repository.list()).await?,
+            // An upload ends with the deletion of old backups, and then with a new listing.
+            Some(path) if self.upload.is_none() => {
+                on_thread(move || repository.check_exists(&path)).await.map(|()| Vec::new())?
+            }
+            _ => Vec::new(),
+        };
+        // A member without a quorum would save old data. The view then also includes all that the listing has.
+        node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
+        if node.status().corrupt() {
+            return Err("member is corrupt".into());
+        }
+        let engine = node.storage().run(Arc::clone).await?;
+        let may_begin = self.upload.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
+        let round = Round {
+            repository: Arc::clone(&self.repository),
+            settings: self.settings.clone(),
+            history: self.history.clone(),
+            members: node.status().members(),
+            member_id: node.member_id(),
+            spool: node.data_dir().temp_path("backup"),
+            alive: Arc::downgrade(&self.alive),
+            full_after: match requests.is_empty() {
+                true if self.retry_at.is_some() => may_begin.then_some(Duration::ZERO),
+                true => may_begin.then(|| self.settings.interval - self.round_interval() / 2),
+                false => Some(Duration::ZERO),
+            },
+        };
+        let ((captured_sender, captured), (result_sender, result)) = (oneshot::channel(), oneshot::channel());
+        spawn(move || round.run(engine, cursor, listing, captured_sender, result_sender))?;
+        let Captured { mut cursor, marks, changes, time_ms, full } = captured.await.map_err(panicked)??;
+        if full.is_some() {
+            self.upload = Some(Upload { result, requests: std::mem::take(requests), began: Instant::now() });
+        }
+        let (repository, metrics) = (Arc::clone(&self.repository), &node.counters().backups);
+        metrics.full_ms.set(cursor.full_ms.unsigned_abs());
+        let cursor = on_thread(move || {
+            repository.mark(&mut cursor.history, &marks)?;
+            changes.map(|changes| repository.upload(&cursor.history, changes)).transpose()?;
+            Ok(cursor)
+        })
+        .await?;
+        if cursor.last.is_some() {
+            metrics.current_ms.set(time_ms.unsigned_abs());
+        }
+        self.history.clone_from(&cursor.history.name);
+        self.cursor = Some(cursor);
+        Ok(())
+    }
+
+    fn finish_upload(&mut self, node: &NodeHandle) {
+        let result = match self.upload.as_mut().map(|upload| upload.result.try_recv()) {
+            None | Some(Err(oneshot::error::TryRecvError::Empty)) => return,
+            Some(result) => result.map_err(panicked).and_then(|result| result),
+        };
+        let Upload { requests, began, .. } = self.upload.take().expect("has a result");
+        // A new listing also finds objects that have vanished.
+        (self.cursor, self.retry_at) = (None, None);
+        match result {
+            Ok((name, Object { revision, time_ms, bytes, .. }, unpruned)) => {
+                tracing::info!(name, revision, bytes, took = ?began.elapsed(), "saved a full backup");
+                let metrics = &node.counters().backups;
+                metrics.full_ms.set(time_ms.unsigned_abs());
+                metrics.current_ms.set(metrics.current_ms.get().max(time_ms.unsigned_abs()));
+                metrics.failing.set(0);
+                if let Some(error) = unpruned {
+                    fail(node, &error, Vec::new());
+                }
+                let response = BackUpResponse { header: node.header(revision), name, size_bytes: bytes };
+                requests.into_iter().for_each(|request| drop(request.send(Ok(response.clone()))));
+            }
+            Err(error) => {
+                // Futile attempts take at most a fifth of the time.
+                self.retry_at = Some(Instant::now() + self.settings.interval.min(4 * began.elapsed()));
+                fail(node, &error, requests);
+            }
+        }
+    }
+}
+
+async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut round = pin!(round);
+    loop {
+        if let Ok(result) = tokio::time::timeout(ROUND_TIME_MAX, &mut round).await {
+            return result;
+        }
+        fail(
+            node,
+            &"destination is slow or does not respond".into(),
+            std::mem::take(&mut *node.backup_requests().lock()),
+        );
+    }
+}
+
+fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
+    tracing::warn!(%error, "backup failed");
+    node.counters().backups.failing.set(1);
+    node.counters().backups.failures.increment();
+    requests.into_iter().for_each(|request| drop(request.send(Err(error.to_string()))));
+}
+
+/// Starts a thread that no shutdown waits for, because the destination may hang.
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new().name("backup".into()).spawn(work).map(drop)
+}
+
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    spawn(move || drop(sender.send(work())))?;
+    receiver.await.map_err(panicked)?
+}
+
+fn panicked<E>(_: E) -> BackupError {
+    "thread panicked".into()
+}
+
+/// The inputs of the thread that reads the engine.
+struct Round {
+    repository: Arc<Repository>,
+    settings: Backups,
+    history: String,
+    members: Arc<Vec<Member>>,
+    member_id: MemberId,
+    spool: PathBuf,
+    alive: Weak<()>,
+    /// Age of the newest full backup at which another is due; `None` if none may begin.
+    full_after: Option<Duration>,
+}
+
+/// The result of reading the engine.
+struct Captured {
+    /// Holds once `marks` and `changes` are uploaded.
+    cursor: Cursor,
+    marks: Vec<u64>,
+    changes: Option<Spooled>,
+    time_ms: i64,
+    /// The full backup that the thread goes on to write.
+    full: Option<Object>,
+}
+
+/// An object in an unlinked file.
+struct Spooled(Object, File);
+
+impl Round {
+    fn run(
+        self,
+        engine: Arc<dyn Database>,
+        cursor: Option<Cursor>,
+        listing: Vec<History>,
+        captured_sender: oneshot::Sender<Result<Captured>>,
+        result_sender: oneshot::Sender<Result<(String, Object, Option<BackupError>)>>,
+    ) {
+        folkmoot_storage::lower_thread_priority();
+        let view = engine.view();
+        let captured = self.capture(&*view, cursor, listing);
+        let full = captured.as_ref().ok().and_then(|all| Some((all.full?, all.cursor.history.clone())));
+        drop(captured_sender.send(captured));
+        let Some((object, history)) = full else { return };
+        folkmoot_storage::thread::lower_current_thread();
+        let spooled = self.spool(&*view, object);
+        drop(view);
+        drop(engine);
+        let saved = spooled.and_then(|spooled| self.repository.upload(&history, spooled));
+        drop(result_sender.send(
+            saved.map(|object| (history.path(object), object, self.prune(&history.name, &object).err())),
+        ));
+    }
+
+    fn capture(
+        &self,
+        view: &dyn RowSource,
+        cursor: Option<Cursor>,
+        listing: Vec<History>,
+    ) -> Result<Captured> {
+        let (time_ms, applied) = (jiff::Timestamp::now().as_millisecond(), view.applied()?);
+        let marks = capture::marks(view, &self.members)?;
+        let fingerprint = |revision| capture::fingerprint(view, revision, self.repository.keys.first());
+        let mut cursor = match cursor {
+            Some(cursor) => cursor,
+            None => Cursor::find(listing, &self.history, &marks, &applied, time_ms, fingerprint)?,
+        };
+        let has_changes = !self.settings.changes_interval.is_zero();
+        cursor.last.take_if(|last| !has_changes || applied.compact_revision > last.revision);
+        let point = Point { index: applied.index.0, fingerprint: fingerprint(applied.revision)? };
+        let mut now = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
+        let mut changes = None;
+        match cursor.last {
+            Some(last) if last.point.index < point.index => {
+                let (first, tables) = (last.revision + 1, capture::tables(view)?);
+                let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
+                changes = Some(self.spool(&rows, Object { start: Some((first, last.point)), ..now })?);
+                (cursor.last, cursor.tables) = (Some(now), Some(tables));
+            }
+            // A compaction may have removed the row of the fingerprint meanwhile.
+            Some(last) => now.point = last.point,
+            None => {}
+        }
+        let age = Duration::from_millis((time_ms - cursor.full_ms).max(0).unsigned_abs());
+        let is_due =
+            self.full_after.is_some_and(|limit| age >= limit || (has_changes && cursor.last.is_none()));
+        Ok(Captured { cursor, marks, changes, time_ms, full: is_due.then_some(now) })
+    }
+
+    fn spool(&self, rows: &dyn RowSource, object: Object) -> Result<Spooled> {
+        let mut file = File::options().read(true).write(true).create_new(true).open(&self.spool)?;
+        std::fs::remove_file(&self.spool)?;
+        let Applied { cluster_id, revision, term, .. } = rows.applied()?;
+        let applied = LogPoint { index: LogIndex(object.point.index), term };
+        let header = ArchiveHeader { cluster_id, member_id: self.member_id, revision, applied };
+        let mut out = CopyWriter::new(&file, self.alive.clone(), 0)?;
+        envelope::seal(&mut out, self.repository.keys.first(), &object.to_string(), |mut content| {
+            let summary = write_archive(rows, &mut content, &header)?;
+            Ok(content.write_all(&summary.sha256)?)
+        })?;
+        let bytes = file.stream_position()?;
+        file.rewind()?;
+        Ok(Spooled(Object { bytes, ..object }, file))
+    }
+
+    fn prune(&self, name: &str, verified: &Object) -> Result<()> {
+        let history =
+            self.repository.list()?.into_iter().find(|history| history.name == name).unwrap_or_default();
+        let (destination, expired) =
+            (&self.repository.destination, history.expired(&self.settings.keep, verified));
+        let deleted = expired.iter().try_for_each(|object| destination.delete(&history.path(object)));
+        deleted
+            .and_then(|()| destination.delete_abandoned(name))
+            .map_err(|error| self.repository.failed("delete old backups", name, error))
+    }
+}
+
+impl Cursor {
+    /// Finds the end of this cluster's history in a listing, or begins a new history.
+    fn find(
+        listing: Vec<History>,
+        known: &str,
+        marks: &[u64],
+        applied: &Applied,
+        now_ms: i64,
+        fingerprint: impl Fn(i64) -> Result<u32>,
+    ) -> Result<Self> {
+        let is_own = |history: &History| {
+            !history.name.is_empty() && marks.iter().any(|mark| history.marks.contains(mark))
+        };
+        // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
+        let is_ahead =
+            |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
+        let own =
+            listing.into_iter().filter(|history| is_own(history) && !history.objects.iter().any(is_ahead));
+        // A copy of a data directory has the same marks, and writes a history of its own.
+        let own = own.max_by_key(|history| {
+            (history.name == known, history.objects.last().map(|last| last.point.index))
+        });
+        let mut history = own.unwrap_or_else(|| History::new(now_ms, rand::random()));
+        let chain = history.chain(Target::Newest).unwrap_or_default();
+        let last = match chain.last().copied() {
+            Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
+            _ => None,
+        };
+        let times =
+            std::mem::take(&mut history.objects).into_iter().filter(Object::is_full).map(|full| full.time_ms);
+        let full_ms = times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0);
+        Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms })
+    }
+}
+
+impl Repository {
+    fn check_exists(&self, path: &str) -> Result<()> {
+        self.destination
+            .get(path)
+            .map(drop)
+            .map_err(|error| self.failed("find the last full backup", path, error))
+    }
+
+    fn mark(&self, history: &mut History, marks: &[u64]) -> Result<()> {
+        for &mark in marks {
+            if history.marks.insert(mark) {
+                let path = history.mark_path(mark);
+                self.destination
+                    .put(&path, &mut io::empty(), 0)
+                    .map_err(|error| self.failed("upload a backup", &path, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads an object. A full backup is read back, and deleted if that fails, so that no restore selects it.
+    fn upload(&self, history: &History, Spooled(object, mut file): Spooled) -> Result<Object> {
+        let path = history.path(object);
+        self.destination
+            .put(&path, &mut file, object.bytes)
+            .map_err(|error| self.failed("upload a backup", &path, error))?;
+        drop(file);
+        if object.is_full() {
+            self.verify(history, &object, &drop).inspect_err(|_| drop(self.destination.delete(&path)))?;
+        }
+        Ok(object)
+    }
+}

@@ -1,0 +1,114 @@
+//! Settings of scheduled backups.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::ConfigError;
+use super::validate::refuse;
+
+/// Settings of scheduled backups.
+#[derive(Clone, Debug)]
+pub struct Backups {
+    /// `--backup-to`, a [`BackupUrl`]; empty for no backups.
+    pub to: String,
+    /// `--backup-interval`: time between full backups.
+    pub interval: Duration,
+    /// `--backup-changes-interval`: time between change files; zero for none.
+    pub changes_interval: Duration,
+    /// `--backup-keep`.
+    pub keep: Retention,
+    /// `--backup-key-file`.
+    pub key_file: Option<PathBuf>,
+}
+
+impl Default for Backups {
+    fn default() -> Self {
+        Self {
+            to: String::new(),
+            interval: Duration::from_secs(3600),
+            changes_interval: Duration::from_secs(10),
+            keep: "24h,7d,4w".parse().expect("is valid"),
+            key_file: None,
+        }
+    }
+}
+
+impl Backups {
+    /// Returns the destination, if there is one.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn url(&self) -> Result<Option<BackupUrl>, ConfigError> {
+        let url = (!self.to.is_empty()).then(|| self.to.parse()).transpose();
+        url.or_else(|reason| refuse(format!("invalid --backup-to: {reason}")))
+    }
+}
+
+/// A place for backups.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BackupUrl {
+    /// `file:///dir`.
+    Directory(PathBuf),
+    /// `s3://bucket/prefix`.
+    S3 {
+        /// Name of the bucket.
+        bucket: String,
+        /// Folder in the bucket; may be empty.
+        prefix: String,
+    },
+}
+
+impl FromStr for BackupUrl {
+    /// Does not repeat the text, which may contain credentials.
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Some(path) = text.strip_prefix("file://").filter(|path| path.starts_with('/')) {
+            return Ok(Self::Directory(path.into()));
+        }
+        let rest = text.strip_prefix("s3://").ok_or("expected file:///DIRECTORY or s3://BUCKET/PREFIX")?;
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        if bucket.is_empty() || !is_name || prefix.contains(['?', '@']) {
+            return Err("expected s3://BUCKET/PREFIX; set endpoint and credentials in the variables \
+                        AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        }
+        Ok(Self::S3 { bucket: bucket.into(), prefix: prefix.into() })
+    }
+}
+
+/// The backups to keep.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Retention {
+    /// Every moment of this period stays restorable.
+    pub(crate) all: Period,
+    /// One full backup stays for each unit of these periods.
+    pub(crate) thinned: Vec<Period>,
+}
+
+/// A number of units of time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Period {
+    pub count: u32,
+    /// `None` if the period counts full backups.
+    pub unit_ms: Option<i64>,
+}
+
+impl FromStr for Retention {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const UNITS: [(char, i64); 5] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];
+        let period = |text: &str| {
+            let timed = UNITS
+                .iter()
+                .find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, Some(seconds * 1000))));
+            let (count, unit_ms) = timed.unwrap_or((text, None));
+            Some(Period { count: count.parse().ok().filter(|count| *count > 0)?, unit_ms })
+        };
+        let periods: Option<Vec<_>> = text.split(',').map(str::trim).map(period).collect();
+        let mut periods = periods.ok_or("expected periods such as 24h,7d,4w, or a number of full backups")?;
+        Ok(Self { all: periods.remove(0), thinned: periods })
+    }
+}

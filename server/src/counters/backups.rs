@@ -1,0 +1,16 @@
+//! Results of the scheduled backups.
+
+use super::instruments::{Counter, Gauge};
+
+/// Results of the scheduled backups, as of the last time that this member led.
+#[derive(Default)]
+pub struct BackupMetrics {
+    /// Time of the newest full backup, in milliseconds since 1970.
+    pub full_ms: Gauge,
+    /// Time up to which all writes are in the destination, in milliseconds since 1970.
+    pub current_ms: Gauge,
+    /// Failed attempts.
+    pub failures: Counter,
+    /// 1 if the last round or the last full backup has failed.
+    pub failing: Gauge,
+}

@@ -1,0 +1,73 @@
+//! The part of a running member in `--initial-cluster-state auto`. [`auto`] makes the decisions.
+
+use std::time::Duration;
+
+use folkmoot_core::auth::Caller;
+use folkmoot_core::cluster::Member;
+use folkmoot_core::cluster::auto::{self, Change};
+use folkmoot_core::codec::cluster::{member_add, member_promote, member_remove};
+use folkmoot_peer::{PeerTls, fetch_cluster};
+use futures_util::future::join_all;
+
+use crate::member::NodeHandle;
+
+const PAUSE: Duration = Duration::from_millis(500);
+/// Timeout for each URL.
+const WITHIN: Duration = Duration::from_secs(2);
+
+/// Replaces the initial members that come back without data. Runs until its runtime stops.
+pub async fn replace_lost_members(node: NodeHandle, tls: PeerTls) {
+    let new = match node.settings().new_cluster() {
+        Ok(new) => new,
+        Err(error) => return tracing::warn!(%error, "this member will not replace lost members"),
+    };
+    let others = new.members.iter().filter(|member| member.id != new.identity.member_id);
+    let tasks = Vec::from_iter(others.map(|initial| keep_replacing(&node, &tls, initial)));
+    join_all(tasks).await;
+}
+
+async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
+    let mut last_failure = None;
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let (id, command, done) = match next_change(node, tls, initial).await {
+            Some(Change::Remove(id)) => (id, member_remove(id), "removed a member that has lost its data"),
+            Some(Change::Add(member)) => {
+                (member.id, member_add(&member), "added an empty member as a learner")
+            }
+            None => continue,
+        };
+        let failure = node.propose(&Caller::Member, command).await.err();
+        match &failure {
+            None => tracing::warn!(name = initial.name, "member-id" = %id, "{done}"),
+            // Another member may have been faster.
+            Some(error) if failure != last_failure => {
+                tracing::info!(name = initial.name, ?error, "step of a replacement failed, checking again");
+            }
+            Some(_) => {}
+        }
+        last_failure = failure;
+    }
+}
+
+async fn next_change(node: &NodeHandle, tls: &PeerTls, initial: &Member) -> Option<Change> {
+    let present = auto::member_at(&node.status().members(), initial).map(|member| member.id);
+    if node.status().leader().is_none() || present.is_some_and(|id| node.peers().connected(id).is_some()) {
+        return None;
+    }
+    // A stale table could list a member that has moved to other URLs.
+    node.read_index().await.ok()?;
+    let members = node.status().members();
+    let standing = fetch_cluster(tls, &initial.peer_urls, WITHIN).await.ok()?.standing;
+    auto::replace(&members, initial, standing)
+}
+
+/// Requests the promotion of this member until it is no longer a learner.
+pub async fn become_voter(node: &NodeHandle) {
+    while auto::wants_promotion(&node.status().members(), node.member_id()) {
+        if let Err(error) = node.propose(&Caller::Member, member_promote(node.member_id())).await {
+            tracing::info!(?error, "this learner is not promoted yet, retrying");
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
