@@ -1,6 +1,6 @@
 # Rules for the binary and the packages that users install. The Makefile at the root includes this file.
 
-.PHONY: dist quick-starts packages packages-aarch64
+.PHONY: dist install image deb release quick-starts packages packages-aarch64
 
 ##@ Packages
 
@@ -20,6 +20,26 @@ dist: setup-test tools ## build and test the release binary (PGO=no for a faster
 	$(call build_dist,$(DIST))
 	$(MAKE) oracle crash tour FOLKMOOT=$(DIST)
 	@ls -lh $(DIST) $(DIST).debug
+
+# These targets compile nothing, so `sudo make install` needs no Rust. They take the binary that was built last.
+BINARY ?= $(or $(shell ls -t $(DIST) $(FOLKMOOT) 2>/dev/null | head -1),$(DIST))
+PREFIX ?= /usr/local
+RELEASE = scripts/release --binary '$(BINARY)' --out $(TARGET)/server
+
+install: ## install the binary of `make dist` or `make build`, with its unit for systemd (PREFIX, DESTDIR)
+	scripts/release --binary '$(BINARY)' --prefix '$(PREFIX)' --out '$(DESTDIR)/' install
+
+deb: ## package that binary for Debian and Ubuntu
+	$(RELEASE) deb
+
+image: ## package that binary as a container image, without Docker
+	scripts/setup buildah
+	$(RELEASE) image
+
+release: BINARY = $(DIST)
+release: ## package the binary of `make dist`: archive, .deb, image, SBOM and checksums
+	scripts/setup buildah
+	$(RELEASE) archive deb image sbom sums
 
 # The quick starts of the SDK READMEs, with the packages that users install. ARGS=--rust adds the one for Rust, which is
 # compiled first.

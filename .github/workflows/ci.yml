@@ -21,6 +21,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
       - id: rust
         run: |
           rustup update stable

@@ -1,4 +1,4 @@
-# Builds the packages of the SDKs for all platforms. It publishes nothing. This workflow has not run yet.
+# Builds the packages of the server and of the SDKs. It publishes nothing. This workflow has not run yet.
 name: release
 
 on:
@@ -10,6 +10,33 @@ permissions:
   contents: read
 
 jobs:
+  server:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # The binary needs the glibc that it was built with, so this is the oldest supported system. Buildah mounts.
+    container: { image: "rust:1-bookworm", options: --privileged }
+    # `make dist` runs only some tests, and does not need the tools whose absence is an error in CI.
+    steps:
+      - uses: actions/checkout@v5
+      - run: env -u CI make dist release
+      - run: gzip <target/package/folkmoot.debug >"target/server/folkmoot-$(dpkg --print-architecture).debug.gz"
+      - uses: actions/upload-artifact@v4
+        with: { name: "server-${{ matrix.runner }}", path: "target/server/folkmoot*" }
+
+  # Adds the chart, and one file of checksums for both architectures.
+  server-packages:
+    needs: server
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v5
+        with: { pattern: "server-*", merge-multiple: true, path: target/server }
+      - run: scripts/release --out target/server chart sums
+      - uses: actions/upload-artifact@v4
+        with: { name: server, path: target/server }
+
   native:
     strategy:
       matrix:

@@ -1,0 +1,77 @@
+{{- if .Values.agent.enabled }}
+{{- $name := print (include "folkmoot.name" .) "-agent" }}
+{{- $labels := include "folkmoot.agents" . }}
+{{- $tokens := required "agent.tokenSecret is required: see docs/install.md" .Values.agent.tokenSecret }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ $name }}
+  labels: { {{ $labels }} }
+spec:
+  selector:
+    matchLabels: { {{ $labels }} }
+  template:
+    metadata:
+      labels: { {{ $labels }} }
+    spec:
+      {{- include "folkmoot.pod" . | nindent 6 }}
+      nodeSelector: {{ toJson .Values.agent.nodeSelector }}
+      tolerations: {{ toJson .Values.agent.tolerations }}
+      containers:
+        - name: agent
+          {{- include "folkmoot.container" . | nindent 10 }}
+          resources: {{ toJson .Values.agent.resources }}
+          env:
+            - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- include "folkmoot.client" . | nindent 12 }}
+          args:
+            - agent
+            - --node=$(NODE)
+            - --log-format=json
+            - --dns-listen=0.0.0.0:8600
+            {{- range .Values.agent.dnsAllow }}
+            - --dns-allow={{ . }}
+            {{- end }}
+            - --http-listen=0.0.0.0:8500
+            - --http-cert-file=/etc/folkmoot/client/tls.crt
+            - --http-key-file=/etc/folkmoot/client/tls.key
+            - --http-token-file=/etc/folkmoot/http/tokens
+            - --xds-listen=0.0.0.0:8502
+            - --xds-cert-file=/etc/folkmoot/client/tls.crt
+            - --xds-key-file=/etc/folkmoot/client/tls.key
+            - --xds-trusted-ca-file=/etc/folkmoot/client/ca.crt
+            {{- range .Values.agent.args }}
+            - {{ quote . }}
+            {{- end }}
+          livenessProbe:
+            httpGet: { path: /livez, port: 8500, scheme: HTTPS }
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: 8500, scheme: HTTPS }
+            periodSeconds: 3
+            timeoutSeconds: 5
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/folkmoot }
+            - { name: client, mountPath: /etc/folkmoot/client }
+            - { name: tokens, mountPath: /etc/folkmoot/http }
+      volumes:
+        - { name: data, emptyDir: {} }
+        - { name: client, secret: { secretName: {{ $name }}, defaultMode: 0440 } }
+        - { name: tokens, secret: { secretName: {{ quote $tokens }}, defaultMode: 0440 } }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: { {{ $labels }} }
+spec:
+  # A registration belongs to one agent, so a pod must always reach the same one.
+  internalTrafficPolicy: Local
+  selector: { {{ $labels }} }
+  ports:
+    - { name: dns, port: 53, targetPort: 8600, protocol: UDP }
+    - { name: dns-tcp, port: 53, targetPort: 8600, protocol: TCP }
+    - { name: https, port: 8500 }
+    - { name: xds, port: 8502 }
+{{- end }}

@@ -1,0 +1,47 @@
+{{- $name := include "folkmoot.name" . }}
+{{- if .Values.monitoring.prometheus }}
+{{- /* The alerts count members by job, so each installation has its own. */}}
+{{- $job := printf "%s/%s" .Release.Namespace $name }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{ toJson .Values.monitoring.labels }}
+spec:
+  selector:
+    matchLabels: { {{ include "folkmoot.members" . }} }
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: {{ $job }} }
+        - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels: {{ toJson .Values.monitoring.labels }}
+spec:
+  groups:
+    {{- $alerts := .Files.Get "files/alerts.yaml" | replace `job="folkmoot"` (printf "job=%q" $job) | fromYaml }}
+    {{- toYaml $alerts.groups | nindent 4 }}
+    # A pod without a node is not a target, so the alerts above miss it.
+    - name: folkmoot-pods
+      rules:
+        - alert: FolkmootPodMissing
+          expr: (count(up{job="{{ $job }}"}) or vector(0)) < {{ .Values.members }}
+          for: 5m
+          labels: { severity: critical, job: {{ $job }} }
+          annotations: { summary: "A member of {{ $job }} has no running pod: see kubectl describe pod" }
+{{- end }}
+{{- if .Values.monitoring.dashboard }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-dashboard
+  labels: { {{ include "folkmoot.labels" . }}, grafana_dashboard: "1" }
+data:
+  folkmoot.json: {{ .Files.Get "files/grafana-dashboard.json" | toJson }}
+{{- end }}
