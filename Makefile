@@ -12,7 +12,7 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 CARGO ?= cargo
 PYTHON ?= python3
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-HOST = $(shell PATH='$(PATH)' rustc --print host-tuple)
+HOST = $(shell PATH='$(PATH)' rustc --print host-tuple 2>/dev/null)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 FOLKMOOT := $(TARGET)/release/folkmoot
 
@@ -42,13 +42,13 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 	scripts/check-macos
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
-# tests that compute; the tests that wait for real deadlines; the browser, which does both; and chaos, which limits the
+# tests that compute; the tests that wait for real deadlines; console and operations, which do both; and chaos, which limits the
 # time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
 	then conformance discovery python-test node-test examples-test software deadlines jvm compat ruby tour \
-	then console-test then chaos
+	then console-test operations then chaos
 test: export ROUNDS = 2
 # More scenarios at a time would starve the other parts of CPU time.
 test: export SCENARIO_JOBS = 4
@@ -72,7 +72,7 @@ soak: setup-test tools ## run the random tests for hours, with new seeds
 	$(MAKE) software SOFTWARE='apiserver kubernetes'
 	$(MAKE) compat TOOL_LINES=5000
 	RESTARTS=10 $(MAKE) example-gateway
-	$(MAKE) discovery-soak
+	$(MAKE) discovery-soak operations-soak
 	$(MAKE) attacks
 	$(MAKE) attacks-generated
 
@@ -112,7 +112,7 @@ setup-test: setup
 build: setup console
 ifeq ($(ROCKSDB),no)
 	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
-	$(CARGO) build --release --locked -p folkmoot --no-default-features
+	$(CARGO) build --release --locked -p folkmoot --no-default-features --features s3
 else
 	@test -x $(FOLKMOOT) || echo 'building folkmoot and RocksDB: about 15 minutes on two cores, seconds for later builds'
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot

@@ -2,7 +2,7 @@
 
 .PHONY: tools programs client-tools clients unit deadlines doctests actors conformance parity oracle oracle-dose crash engines compat \
 	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench \
-	discovery discovery-soak discovery-bench
+	discovery discovery-soak discovery-bench operations operations-soak
 
 ##@ Tests (testing/README.md explains them)
 
@@ -36,8 +36,9 @@ tools: setup console
 programs: setup console
 	$(CARGO) build --release --locked $(ALL) --lib --bins --tests --examples
 
+DISCOVERY := $(abspath $(TARGET))/discovery
 # Downloads and compiles the parts of the SDKs that do not need cargo.
-client-tools: $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(JVM)/arguments
+client-tools: $(DISCOVERY)/ready $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(JVM)/arguments
 
 # Builds the SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in parallel.
 clients:
@@ -132,7 +133,6 @@ SOFTWARE ?= clientv3 jetcd etcd3gw apisix patroni
 software: setup-test tools ## run unchanged software of others, such as Patroni, against three members
 	testing/compat/software.py $(addprefix --only ,$(SOFTWARE)) $(FOLKMOOT) serve
 
-DISCOVERY := $(abspath $(TARGET))/discovery
 IN_DISCOVERY = ETCD="$$(scripts/setup which-etcd)" FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
 	$(DISCOVERY)/bin/python
 $(DISCOVERY)/ready: testing/discovery/requirements.txt
@@ -152,6 +152,13 @@ discovery-bench: setup-test tools $(DISCOVERY)/ready ## compare the speed and th
 	testing/discovery/install $(DISCOVERY)
 	$(IN_DISCOVERY) testing/discovery/bench.py
 
+IN_OPERATIONS = FOLKMOOT=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" $(DISCOVERY)/bin/python -m pytest testing/operations
+operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, backups, lost members and deploy/
+	$(IN_OPERATIONS) -q -m 'not soak' $(ARGS)
+
+operations-soak: setup-test tools $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
+	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
+
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
 
@@ -165,6 +172,7 @@ sim: tools ## simulate clusters under faults (WORLDS=1000 for more)
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile observers
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile volumes
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile pieces
+	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile auto
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim

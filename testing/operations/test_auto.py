@@ -1,0 +1,152 @@
+"""`--initial-cluster-state auto` with real processes. The simulator's profile `auto` covers the orders of events."""
+
+import random
+import shutil
+import time
+
+import pytest
+from conftest import until
+
+AUTO = "--initial-cluster-state=auto"
+
+
+def start(members, *flags):
+    for member in members:
+        member.launch(AUTO, *flags)
+    return [member.ready() for member in members]
+
+
+def wipe(member):
+    member.stop(kill=True)
+    shutil.rmtree(member.dir, ignore_errors=True)
+    member.log.unlink()
+
+
+def voters(member, token=None):
+    members = member.call("cluster/member/list", token, linearizable=True)["members"]
+    assert not any(one.get("isLearner") for one in members)
+    return {one["name"]: one["ID"] for one in members}
+
+
+def waits(member, reason):
+    until(lambda: reason in member.log.read_text() or (member.dir / "member").exists())
+    assert member.process.poll() is None and not (member.dir / "member").exists()
+
+
+def test_a_lost_member_replaces_itself_with_tls_and_without_a_password(site):
+    members = lost, other, _ = site.cluster()
+    for member in members:
+        member.peer, member.cluster = (text.replace("http:", "https:") for text in (member.peer, member.cluster))
+    start(members, "--peer-auto-tls")
+    other.put("key", "value")
+    before, keys = voters(other), other.keys()
+    for line in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]:
+        other.run(*line.split())
+    wipe(lost)
+    start([lost], "--peer-auto-tls")
+    other.stop()
+    token = until(lambda: lost.call("auth/authenticate", name="root", password="secret"))["token"]
+    after = until(lambda: voters(lost, token))
+    assert after.pop(lost.name) != before.pop(lost.name) and after == before
+    assert lost.keys(token=token) == keys
+
+
+def test_an_empty_majority_waits_until_a_quorum_with_data_is_back(site):
+    members = first, second, third = start(site.cluster())
+    first.put("key", "value")
+    keys = third.keys()
+    for member in members:
+        member.stop(kill=True)
+    volume = second.dir.rename(site.folder / "volume")
+    for member in (first, second):
+        wipe(member)
+        member.launch(AUTO)
+    waits(first, "m2: is empty; m3: cannot connect")
+    waits(second, "m1: is empty; m3: cannot connect")
+    third.launch(AUTO)
+    waits(first, "m3: has data, but no leader")
+    second.stop()
+    volume.rename(second.dir)
+    second.start(AUTO)
+    assert first.ready().keys() == keys and len(voters(first)) == 3
+
+
+def test_empty_members_do_not_bootstrap_beside_a_restored_one(site):
+    site.member().start(AUTO).run("snapshot", "save", "backup")
+    restored, *empty = site.cluster()
+    site.run("snapshot", "restore", "backup", *restored.place())
+    for member in (restored, *empty):
+        member.launch(AUTO)
+    for member in empty:
+        waits(member, f"{restored.name}: has data, but no leader")
+
+
+def test_members_with_different_initial_clusters_do_not_bootstrap(site):
+    first, second, _ = site.cluster()
+    first.cluster = first.cluster.rpartition(",")[0]
+    second.launch(AUTO)
+    waits(first.launch(AUTO), "m2: has another --initial-cluster")
+
+
+def test_a_directory_that_has_held_a_member_prevents_a_bootstrap(site):
+    used, empty = site.cluster(2)
+    used.dir.mkdir()
+    (used.dir / "LOCK").write_text("pid 1\n")
+    used.launch(AUTO)
+    waits(empty.launch(AUTO), "m1: waits for an existing cluster")
+    waits(used, "delete its file LOCK")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed, count", [(1, 3), (2, 3), (3, 5)])
+def test_bootstrap_and_replacement_survive_kills(site, seed, count):
+    choice, members = random.Random(seed), site.cluster(count)
+
+    def kill_often(victims):
+        for _ in range(12):
+            # The pause only chooses the moment of the fault.
+            time.sleep(choice.random() ** 2)
+            victim = choice.choice(victims)
+            assert victim.process.poll() is None, victim.log.read_text()[-3000:]
+            victim.stop(kill=True)
+            victim.launch(AUTO)
+        for member in members:
+            member.ready()
+
+    kill_often([member.launch(AUTO) for member in members])
+    for number in range(3):
+        until(lambda: members[0].put(f"key{number}", "value"))
+        keys, lost = until(members[0].keys), choice.sample(members, count // 2)
+        for member in lost:
+            wipe(member)
+        kill_often([member.launch(AUTO) for member in lost])
+        assert all(until(member.keys) == keys and len(voters(member)) == count for member in members)
+
+
+@pytest.mark.soak
+def test_waiting_members_join_a_forced_survivor_and_an_old_volume_stays_out(site):
+    members = survivor, first, second = start(site.cluster())
+    survivor.put("key", "value")
+    keys = survivor.keys()
+    for member in members:
+        member.stop(kill=True)
+    volume = first.dir.rename(site.folder / "volume")
+    for member in (first, second):
+        wipe(member)
+        member.launch(AUTO)
+    waits(first, "m3: is empty")
+    survivor.start(AUTO, "--force-new-cluster")
+    assert first.ready().keys() == second.ready().keys() == keys
+    before = voters(survivor)
+    wipe(first)
+    volume.rename(first.dir)
+    assert first.launch(AUTO).process.wait(60) == 0 and "permanently removed" in first.log.read_text()
+    assert until(lambda: voters(survivor)) == before
+
+
+def test_a_waiting_member_stops_when_its_directory_receives_data(site):
+    site.member().start().run("snapshot", "save", "backup")
+    member = site.cluster()[0].launch(AUTO)
+    waits(member, "waiting for")
+    site.run("snapshot", "restore", "backup", *member.place())
+    assert member.process.wait(60) == 1 and "has received data" in member.log.read_text()

@@ -1,0 +1,164 @@
+"""The procedures of docs/upgrades.md. The file `previous-release` names the commit to upgrade from."""
+
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from conftest import FOLKMOOT, ROOT, b64, until
+
+
+@pytest.fixture
+def previous():
+    """Returns the binary of the previous release: that of FOLKMOOT_PREVIOUS, or one that is built once."""
+    if given := os.environ.get("FOLKMOOT_PREVIOUS"):
+        return os.path.abspath(given)
+    commit = Path(__file__).with_name("previous-release").read_text().strip()
+    folder = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "previous" / commit
+    binary, source = folder / "folkmoot", folder / "source"
+    if not binary.exists():
+        archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE)
+        assert archive.returncode == 0, "previous release not found: fetch the history, or set FOLKMOOT_PREVIOUS"
+        source.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["tar", "x"], cwd=source, input=archive.stdout, check=True)
+        build = "cargo build --release --locked --package folkmoot --target-dir target"
+        subprocess.run(build.split(), cwd=source, check=True)
+        (source / "target/release/folkmoot").rename(binary)
+        shutil.rmtree(source)
+    return binary
+
+
+@contextlib.contextmanager
+def repeating(*steps):
+    """Repeats each step on a thread of its own. Raises its error at the end."""
+    done = threading.Event()
+
+    def repeat(step):
+        while not done.wait(0.002):
+            step()
+
+    with ThreadPoolExecutor(len(steps)) as pool:
+        tasks = [pool.submit(repeat, step) for step in steps]
+        try:
+            yield
+        finally:
+            done.set()
+            for task in tasks:
+                task.result()
+
+
+class Writer:
+    """Puts new keys through the members in turn, and records the acknowledged ones with their revisions."""
+
+    def __init__(self, members):
+        self.members, self.numbers, self.written = members, itertools.count(), []
+
+    def __call__(self):
+        number = next(self.numbers)
+        member, key = self.members[number % len(self.members)], f"load/{number}"
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            self.written.append((key, member.put(key, "v" * 256)))
+
+    def advance(self, count):
+        goal = len(self.written) + count
+        until(lambda: len(self.written) >= goal)
+
+
+def version(member, program=FOLKMOOT):
+    return json.loads(member.run("endpoint", "status", "-w", "json", program=program))[0]["Status"]["version"]
+
+
+def hash_at(member, revision):
+    return member.call("maintenance/hashkv", revision=revision)["hash"]
+
+
+def test_only_the_tools_of_folkmoot_show_the_real_version(site):
+    member, real = site.member().start(), json.loads(site.run("version", "-w", "json"))["version"]
+    assert version(member) == real and f" {real} " in member.run("inspect")
+    (site.folder / "etcdctl").symlink_to(FOLKMOOT)
+    assert version(member, site.folder / "etcdctl") == member.call("maintenance/status")["version"] == "3.7.0"
+
+
+@pytest.mark.parametrize("copies", [4, pytest.param(40, marks=pytest.mark.soak)])
+def test_a_copy_of_a_live_directory_is_correct_or_refused(site, copies):
+    member, opened = site.member().start(), 0
+    writer = Writer([member])
+    with repeating(writer, writer):
+        for number in range(copies):
+            writer.advance(50)
+            copy, (_, acknowledged) = site.member(), writer.written[-1]
+            # A defragmentation replaces the files of the database, so `cp` may miss some.
+            with repeating(lambda: number % 2 and member.call("maintenance/defragment")):
+                subprocess.run(["cp", "-r", member.dir, copy.dir], stderr=subprocess.DEVNULL)
+            copy.launch()
+            until(lambda: copy.process.poll() is not None or copy.request("/health"))
+            if copy.process.poll() is None:
+                revision = int(copy.call("kv/range", key=b64("a"))["header"]["revision"])
+                until(lambda: writer.written[-1][1] >= revision)
+                assert revision >= acknowledged and hash_at(copy, revision) == hash_at(member, revision)
+                opened += 1
+                copy.stop(kill=True)
+            else:
+                reason = copy.log.read_text().splitlines()[-1]
+                assert copy.process.returncode == 1 and str(copy.dir) in reason, reason
+            shutil.rmtree(copy.dir)
+    print(f"{opened} of {copies} copies opened")
+    # Under load, all copies may be refused.
+    copy = site.member()
+    subprocess.run(["cp", "-r", member.dir, copy.dir], check=True)
+    assert copy.start().keys() == member.keys()
+
+
+@pytest.mark.soak
+def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, previous):
+    members = [member.launch() for member in site.cluster(program=previous)]
+    old = [version(member.ready()) for member in members][0]
+    versions = {previous: old, FOLKMOOT: json.loads(site.run("version", "-w", "json"))["version"]}
+    client = ["--endpoints", ",".join(member.endpoint for member in members), "--command-timeout=60s"]
+    events, lock = site.folder / "events", site.folder / "lock"
+    watcher = site.spawn(previous, *client, "watch", "load/", "--prefix", "--rev=1", log=events)
+    holder = site.spawn(previous, *client, "lock", "lock", log=lock)
+    until(lock.read_text)
+    writer, reads, programs = Writer(members), itertools.count(), itertools.cycle(versions)
+
+    def read():
+        key, _ = writer.written[-1]
+        assert key in site.run(*client, "get", key, program=next(programs)).split()
+        next(reads)
+
+    def switch(member, program):
+        member.stop()
+        writer.advance(300)
+        member.program = program
+        assert version(member.start()) == versions[program]
+        # Both builds must lead followers of the other one.
+        site.run(*client, "move-leader", f"{int(member.call('maintenance/status')['header']['member_id']):x}")
+        writer.advance(1000)
+
+    with repeating(writer, writer, writer):
+        writer.advance(1000)
+        with repeating(read):
+            # The second rollback holds only for a release that keeps the entry format.
+            for count in (2, 3):
+                for program in (FOLKMOOT, previous):
+                    for member in members[:count]:
+                        switch(member, program)
+
+    revision = members[0].put("load/end", "")
+    for member in members:
+        stored = {kv["key"]: int(kv["mod_revision"]) for kv in member.keys(keys_only=True)}
+        assert all(stored.get(b64(key)) == at for key, at in writer.written)
+        assert hash_at(member, revision) == hash_at(members[0], revision)
+    assert stored.pop(b64(lock.read_text().split()[0])) and holder.poll() is None and watcher.poll() is None
+    until(lambda: "load/end" in events.read_text())
+    watched = [b64(line) for line in events.read_text().splitlines() if line.startswith("load/")]
+    assert watched == sorted(stored, key=stored.get)
+    assert not members[0].call("maintenance/alarm").get("alarms")
+    print(f"{len(writer.written)} acknowledged writes, {next(reads)} reads, {len(watched)} events")
