@@ -44,11 +44,16 @@ nav:
           - Envoy: gateways/envoy.md
           - gRPC clients: gateways/grpc.md
           - Go programs: gateways/go.md
+          - Services of go-zero and Kratos: gateways/frameworks.md
           - Prometheus: gateways/prometheus.md
           - Programs written for Consul: gateways/consul-clients.md
       - Run Folkmoot:
+          - Install: install.md
           - Start a cluster: cluster.md
+          - Move from etcd, and back: migration.md
           - Monitor, back up and repair: operations.md
+          - Scheduled backups: backups.md
+          - Upgrade and roll back: upgrades.md
           - Everyday questions: history.md
           - Secure a cluster: security.md
           - Choose a storage engine: engines.md
