@@ -299,3 +299,16 @@ def test_a_restore_to_a_time_does_not_drop_revisions_without_one(site, url):
     target = datetime.now(timezone.utc)
     member.run("backup", "now")
     assert "has no time" in refused(site, url, "--to-time", target)
+
+
+def test_a_compaction_waits_for_the_change_file_of_its_revisions(site, url):
+    member = site.member().start("--backup-to", url, RARELY)
+    member.run("backup", "now")
+    for role in "ab":
+        revision = member.put("key", role)
+        member.run("role", "add", role)
+        saved(site, url, revision)
+    fulls = files(site, "full")
+    member.run("del", "key")
+    member.call("kv/compaction", revision=[member.put("end", value) for value in "12"][-1], physical=True)
+    assert state(restored(site, url)) == state(member) and files(site, "full") == fulls

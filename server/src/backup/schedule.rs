@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::cluster::Member;
 use folkmoot_core::env::WriteBatch;
+use folkmoot_core::mvcc::gc;
 use folkmoot_core::types::{LogIndex, MemberId};
 use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb::BackupStatus;
@@ -129,12 +130,17 @@ impl Schedule {
     /// Runs until the server stops.
     pub async fn run(mut self, node: NodeHandle) {
         let (mut due, mut term, mut auth_revision) = (Instant::now(), 0, 0);
+        // The revision up to which change files exist, while this member writes them without a failure.
+        let mut saved = None;
         loop {
             tokio::time::sleep(POLL).await;
             self.finish_upload(&node);
             // The member has published its disk id before it accepts clients.
             if !leads(&node) || !node.status().accepts_clients() {
                 node.backup_requests().lock().clear();
+                if saved.take().is_some() {
+                    node.storage().hold_garbage(i64::MAX);
+                }
                 continue;
             }
             if std::mem::replace(&mut term, node.status().term()) != term {
@@ -149,7 +155,8 @@ impl Schedule {
                 None => std::mem::take(&mut *node.backup_requests().lock()),
                 Some(_) => Vec::new(),
             };
-            if Instant::now() < due && requests.is_empty() {
+            let has_garbage = saved.is_some_and(|saved| node.reader().compact_revision() > saved);
+            if Instant::now() < due && requests.is_empty() && !has_garbage {
                 continue;
             }
             due = Instant::now() + self.round_interval();
@@ -157,6 +164,9 @@ impl Schedule {
                 Ok(()) => node.counters().backups.failing.set(self.retry_at.is_some().into()),
                 Err(error) => fail(&node, &error, requests),
             }
+            // Otherwise a compaction would end the change files until the next full backup is complete.
+            saved = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
+            node.storage().hold_garbage(saved.unwrap_or(i64::MAX));
         }
     }
 
@@ -255,6 +265,7 @@ async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> 
         if let Ok(result) = tokio::time::timeout(ROUND_TIME_MAX, &mut round).await {
             return result;
         }
+        node.storage().hold_garbage(i64::MAX);
         fail(
             node,
             &"destination is slow or does not respond".into(),
@@ -351,7 +362,8 @@ impl Round {
             None => Cursor::find(listing, &self.history, &marks, &applied, time_ms, fingerprint)?,
         };
         let has_changes = !self.settings.changes_interval.is_zero();
-        cursor.last.take_if(|last| !has_changes || applied.compact_revision > last.revision);
+        let collected = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
+        cursor.last.take_if(|last| !has_changes || collected > last.revision);
         let point = Point { index: applied.index.0, fingerprint: fingerprint(applied.revision)? };
         let mut now = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
         let mut changes = None;

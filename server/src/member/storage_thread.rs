@@ -65,6 +65,7 @@ enum Job {
     Store(StoreWrite),
     FlushAndReport,
     CollectGarbage(i64),
+    HoldGarbage(i64),
     Run(Work),
     MakeSnapshot(SnapshotId),
     InstallSnapshot(SnapshotId, LogIndex),
@@ -115,6 +116,11 @@ impl StorageHandle {
     /// Flushes the engine and notifies the core.
     pub fn flush_and_report(&self) {
         self.send(Job::FlushAndReport);
+    }
+
+    /// Postpones the garbage collection of compactions above `revision`, so that a backup can still read their rows.
+    pub fn hold_garbage(&self, revision: i64) {
+        self.send(Job::HoldGarbage(revision));
     }
 
     /// Removes the key versions made obsolete by compacting at `compact_revision`. The write that records that
@@ -238,6 +244,7 @@ pub fn storage_thread(
         stored_index: LogIndex(0),
         stored_revision: revision,
         gc_state: None,
+        gc_limit: i64::MAX,
         gc_began: None,
         written_at: Instant::now(),
         written_bytes: 0,
@@ -267,6 +274,8 @@ pub struct StorageThread {
     written_bytes: usize,
     bytes_since_eviction: usize,
     gc_state: Option<GcState>,
+    /// Highest compacted revision for which a scan may begin.
+    gc_limit: i64,
     /// Time of the first step of the current compaction.
     gc_began: Option<Instant>,
     usage_at: Option<Instant>,
@@ -324,6 +333,10 @@ impl StorageThread {
                 None if self.flush_due() => self.flush_and_report(context)?,
                 None | Some(Job::Store(_)) => {}
                 Some(Job::FlushAndReport) => self.flush_and_report(context)?,
+                Some(Job::HoldGarbage(revision)) => {
+                    self.gc_limit = revision;
+                    self.plan_garbage()?;
+                }
                 Some(Job::CollectGarbage(revision)) => {
                     self.compact_revision = self.compact_revision.max(revision);
                     self.plan_garbage()?;
@@ -492,7 +505,7 @@ impl StorageThread {
     fn plan_garbage(&mut self) -> Result<(), Fatal> {
         if self.gc_state.is_none() && self.compact_revision > self.garbage.borrow().finished {
             let state = gc::load(self.engine.as_ref())?;
-            self.gc_state = gc::plan(state, self.compact_revision, self.stored_revision);
+            self.gc_state = gc::plan(state, self.compact_revision, self.stored_revision.min(self.gc_limit));
             if self.gc_state.is_none() && state.is_some_and(|state| state.to >= self.compact_revision) {
                 self.garbage_finished(self.compact_revision);
             }
