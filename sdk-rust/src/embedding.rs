@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
+#[doc(hidden)]
 pub use crate::transport::{ANONYMOUS, Socket};
 use crate::transport::{CallOptions, status};
 
@@ -26,6 +27,7 @@ tokio::task_local! {
 
 /// Opens the sockets of a `unix:` endpoint, in place of its path.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct SocketSource(pub Arc<dyn Fn() -> std::io::Result<Box<dyn Socket>> + Send + Sync>);
 
 impl std::fmt::Debug for SocketSource {
@@ -35,11 +37,13 @@ impl std::fmt::Debug for SocketSource {
 }
 
 /// Runs `work`, whose key-value calls fail once their responses together exceed `bytes`. An inner limit replaces it.
+#[doc(hidden)]
 pub fn limit_reads<F: Future>(bytes: usize, work: F) -> impl Future<Output = F::Output> {
     BYTES_LEFT.scope(Cell::new(bytes), work)
 }
 
 /// Returns whether a call failed because of [`limit_reads`].
+#[doc(hidden)]
 pub fn is_over_limit(error: &Error) -> bool {
     error.message() == OVER_LIMIT
 }
@@ -54,6 +58,7 @@ pub(crate) fn count_read(bytes: usize) -> Result<(), Status> {
 
 /// Waits up to `timeout` for a change in `ranges` after the revision `after`; with 0, returns at once. Returns a recent
 /// revision for the next call. Unlike a watcher, it needs no memory for a large revision.
+#[doc(hidden)]
 pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Duration) -> Result<i64> {
     let start_revision = if after > 0 { after.saturating_add(1) } else { 0 };
     let requests = Vec::from_iter(ranges.iter().map(|keys| {

@@ -37,6 +37,7 @@ use super::token::UsedToken;
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// The byte stream of a connection.
+#[doc(hidden)]
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for S {}
 
