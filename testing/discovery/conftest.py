@@ -1,5 +1,10 @@
+import os
+
 import pytest
 from stage import Stage
+
+# gRPC would start its threads again in a forked child, which can abort it before it has run its program.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
 
 @pytest.fixture
