@@ -317,7 +317,7 @@ def masked(line, text, is_read):
         return "help" if text else ""
     masks = [r"[\d.]+[µnm]?s\b", r"(?<=version: 3\.7\.)\d+", r'(?<=ttl)" ?: ?\d{4}', r"127\.1\.\d+\.\d+"]
     if "etcdutl" in line:
-        # The snapshots have different formats, and Folkmoot's JSON has further fields.
+        # The data directories differ, and Folkmoot's JSON has further fields.
         text = re.sub(r',"sha256".*}', "}", text)
         masks += [r"[\d.]+ k?B", r"\b[0-9a-f]+\b"]
     elif "status" in line:
@@ -392,8 +392,8 @@ def compare(sides, store, line, prepared):
     return "FAILED"
 
 
-def prepare(folder, server, programs):
-    """Creates a folder with the two programs, and with a snapshot and a stopped member in their format."""
+def prepare(folder, server, programs, snapshot=None):
+    """Creates a folder with the two programs, a stopped member, and its snapshot unless one is given."""
     folder.mkdir()
     for name, program in zip(["etcdctl", "etcdutl"], programs):
         (folder / name).symlink_to(program)
@@ -401,6 +401,9 @@ def prepare(folder, server, programs):
         store = Store(stack, [*server, "--data-dir=stopped"], folder)
         save = [folder / "etcdctl", "--endpoints", store.names["plain"], "snapshot", "save", "s.db"]
         status, until = [folder / "etcdutl", "snapshot", "status", "-w=json", "s.db"], time.monotonic() + 60
+        if snapshot:
+            shutil.copy(snapshot, folder)
+            return folder
         # etcd stores its storage version only some time after it starts to serve.
         while True:
             subprocess.run(save, cwd=folder, check=True, capture_output=True)
@@ -426,7 +429,7 @@ def main(stack):
     serve = [options.folkmoot, "serve"]
     sides = [
         prepare(work / "real", [options.etcd], [tools / "etcdctl", tools / "etcdutl"]),
-        prepare(work / "ours", serve, [options.folkmoot] * 2),
+        prepare(work / "ours", serve, [options.folkmoot] * 2, work / "real/s.db"),
     ]
     certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out ca.pem
         -subj /CN=test -addext subjectAltName=DNS:localhost,IP:127.0.0.1"""
