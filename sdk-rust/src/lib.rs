@@ -7,6 +7,9 @@
 //!   valid.
 //! - [`Mutex`](recipes::mutex) and [`Election`](recipes::election): one holder or leader at a time, with a fencing
 //!   token that keeps a former holder or leader from writing.
+//! - [Jobs](Client::every) that run once for each tick, [shards](Client::shards), [semaphores](Client::semaphore),
+//!   [read-write locks](Client::read_lock), [barriers](Client::double_barrier) and a [queue](Client::receive).
+//! - [`Stm`] to change several keys atomically, [counters](Client::increment), and a [`View`] of a prefix.
 //! - [`Registry`](recipes::registry): service discovery with load balancing in the client.
 //! - [`Config`](recipes::config): typed configuration that is watched, validated and cached on disk. It needs the
 //!   feature `config`.
@@ -83,16 +86,22 @@ pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
+pub use recipes::job::{JobOptions, JobRun, MissedTicks, RunState, Tick};
 pub use recipes::locks::LockStatus;
+pub use recipes::message_queue::Message;
 pub use recipes::mutex::{Contender, Guard, Mutex};
+pub use recipes::shards::Partition;
+pub use recipes::stm::Stm;
+pub use recipes::view::{View, ViewSnapshot};
 pub use runtime::private as runtime;
 pub use session::{LostReason, Session, SessionBuilder, SessionState};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
-    environment::host, recipes::queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView,
-    view::ViewEvent,
+    environment::host, recipes::claim::Claim, recipes::claim::ClaimInfo, recipes::group::Claims,
+    recipes::queue::WITHDRAWAL_MAX, recipes::shared_lock::LockMode, transport::endpoint::dial,
+    view::PrefixView, view::ViewEvent,
 };
 
 #[cfg(feature = "uniffi")]

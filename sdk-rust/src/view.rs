@@ -145,6 +145,24 @@ impl PrefixView {
         self.table.map.values()
     }
 
+    /// Returns the keys with a longer prefix.
+    pub(crate) fn below(&self, prefix: String) -> impl Iterator<Item = &KeyValue> {
+        let prefix = Bytes::from(prefix);
+        self.table
+            .map
+            .range(prefix.clone()..)
+            .map(|(_, kv)| kv)
+            .take_while(move |kv| kv.key.starts_with(&prefix))
+    }
+
+    /// Waits for the next event, but at most for `limit`. The read of a new snapshot is not interrupted.
+    pub(crate) async fn next_within(&mut self, limit: std::time::Duration) -> Result<()> {
+        if self.watcher.is_none() && self.ready.is_empty() {
+            return self.resync().await;
+        }
+        tokio::time::timeout(limit, self.next()).await.map_or(Ok(()), |event| event.map(drop))
+    }
+
     async fn snapshot(&mut self) -> Result<Change> {
         let (revision, kvs) =
             selection::get(&self.client, &self.keys, self.table.selection.as_deref()).await?;

@@ -227,14 +227,25 @@ impl Client {
         options: sdk::AcquireOptions,
         caller: i64,
     ) -> Result<Held, BridgeError> {
+        self.lock_as(name, sdk::LockMode::Exclusive, options, caller).await
+    }
+
+    /// As [`Client::lock`], also for semaphores and read-write locks.
+    pub async fn lock_as(
+        &self,
+        name: String,
+        mode: sdk::LockMode,
+        options: sdk::AcquireOptions,
+        caller: i64,
+    ) -> Result<Held, BridgeError> {
         let holders = &self.0.life.holders;
         // A forked child holds none of its parent's locks.
         if holders.load().is_foreign() {
             holders.store(Arc::new(OwnedByProcess::new(Holders::default())));
         }
-        let lock = async { Ok(Resource::Lock(self.sdk()?.lock_with(&name, options).await?)) };
+        let lock = async { Ok(Resource::Lock(self.sdk()?.lock_as(&name, mode, options).await?)) };
         let full_name = [&self.0.prefix, name.as_bytes()].concat();
-        ffi_future(holders.load_full().get()?.acquire(&full_name, caller, lock)).await
+        ffi_future(holders.load_full().get()?.acquire(&full_name, mode, caller, lock)).await
     }
 
     /// Waits for a leadership that has a session of its own. See [`Held::should_retry`] for the loop around it.

@@ -1,6 +1,5 @@
-//! A held lock or leadership. Its rules are the same in all languages, and are kept here.
+//! A held lock, leadership or claim. Its rules are the same in all languages, and are kept here.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,6 +17,7 @@ use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
 pub(crate) enum Resource {
     Lock(sdk::Guard),
     Leadership(sdk::Leadership),
+    Claim(Box<sdk::Claim>),
 }
 
 /// Evaluates the same expression for each kind of resource.
@@ -26,6 +26,7 @@ macro_rules! each {
         match $resource {
             Resource::Lock($one) => $body,
             Resource::Leadership($one) => $body,
+            Resource::Claim($one) => $body,
         }
     };
 }
@@ -37,37 +38,53 @@ pub(crate) enum Status {
     Released,
 }
 
-/// The tasks or threads that hold the locks of a session or client, by the name of the lock (M-11).
+/// The tasks or threads that hold the locks of a session or client (M-11).
 #[derive(Debug, Default)]
-pub(crate) struct Holders(Lock<HashMap<Vec<u8>, Holder>>);
+pub(crate) struct Holders(Lock<Vec<Holder>>);
 
-/// The id of a task or thread, and the status of its lock.
-type Holder = (i64, watch::Receiver<Status>);
+#[derive(Debug)]
+struct Holder {
+    name: Vec<u8>,
+    mode: sdk::LockMode,
+    caller: i64,
+    status: watch::Receiver<Status>,
+}
 
 impl Holders {
     /// Waits for `acquire`, unless `caller` holds the lock. It identifies a task or thread, or is 0.
     pub async fn acquire(
         &self,
         name: &[u8],
+        mode: sdk::LockMode,
         caller: i64,
         acquire: impl Future<Output = Result<Resource>>,
     ) -> Result<Held> {
-        if self.holder(name) == Some(caller) {
+        if self.would_deadlock(name, mode, caller) {
             let text = "already held by this task or thread, which would wait for itself; release it first";
             let name = String::from_utf8_lossy(name);
             return Err(BridgeError::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?}")));
         }
         let held = Held::new(acquire.await?);
         if caller != 0 {
-            self.0.lock().insert(name.to_vec(), (caller, held.0.get()?.status.subscribe()));
+            let mut holders = self.0.lock();
+            // A holder that excludes this one has lost the lock.
+            holders.retain(|holder| holder.name != name || !holder.mode.deadlocks(mode));
+            holders.push(Holder {
+                name: name.to_vec(),
+                mode,
+                caller,
+                status: held.0.get()?.status.subscribe(),
+            });
         }
         Ok(held)
     }
 
-    fn holder(&self, name: &[u8]) -> Option<i64> {
+    fn would_deadlock(&self, name: &[u8], mode: sdk::LockMode, caller: i64) -> bool {
         let mut holders = self.0.lock();
-        holders.retain(|_, (_, status)| matches!(*status.borrow(), Status::Held));
-        holders.get(name).map(|(caller, _)| *caller)
+        holders.retain(|holder| matches!(*holder.status.borrow(), Status::Held));
+        holders
+            .iter()
+            .any(|holder| holder.caller == caller && holder.name == name && holder.mode.deadlocks(mode))
     }
 }
 
@@ -99,7 +116,7 @@ impl Queue {
             };
             Ok(resource?)
         };
-        holders.acquire(name.as_bytes(), caller, in_time).await
+        holders.acquire(name.as_bytes(), sdk::LockMode::Exclusive, caller, in_time).await
     }
 }
 
@@ -108,6 +125,7 @@ struct State {
     /// Only a release takes the write lock, which waits for running proclamations.
     resource: RwLock<Option<Resource>>,
     token: sdk::FencingToken,
+    info: Option<sdk::ClaimInfo>,
     noun: &'static str,
     error_kind: ErrorKind,
     status: watch::Sender<Status>,
@@ -153,14 +171,22 @@ impl Drop for State {
 #[derive(Clone, Debug)]
 pub struct Held(Arc<OwnedByProcess<State>>);
 
+impl From<sdk::Claim> for Held {
+    fn from(claim: sdk::Claim) -> Self {
+        Self::new(Resource::Claim(Box::new(claim)))
+    }
+}
+
 impl Held {
     pub(crate) fn new(resource: Resource) -> Self {
-        let (noun, error_kind) = match resource {
+        let (noun, error_kind) = match &resource {
+            Resource::Claim(claim) => (claim.noun(), ErrorKind::NotHeld),
             Resource::Lock(_) => ("lock", ErrorKind::NotHeld),
             Resource::Leadership(_) => ("leadership", ErrorKind::NotLeader),
         };
         Self(Arc::new(OwnedByProcess::new(State {
             token: each!(&resource, one => one.token()),
+            info: if let Resource::Claim(claim) = &resource { Some(claim.info().clone()) } else { None },
             resource: RwLock::new(Some(resource)),
             noun,
             error_kind,
@@ -206,7 +232,12 @@ impl Held {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn commit(&self, txn: sdk::Txn) -> Result<sdk::TxnResponse, BridgeError> {
-        let txn = self.with(|resource| each!(resource, one => one.txn().with(txn)))?;
+        let fenced = match self.0.get()?.resource.try_read().as_deref() {
+            // The work of a partition that must move may still save its progress. The store decides.
+            Ok(Some(Resource::Claim(claim))) => claim.txn(),
+            _ => self.with(|resource| each!(resource, one => one.txn()))?,
+        };
+        let txn = fenced.with(txn);
         ffi_future(async { Ok(txn.commit().await?) }).await
     }
 
@@ -244,6 +275,41 @@ impl Held {
         self.start_release().map_ok(|was_held| was_held == Some(true))
     }
 
+    /// Returns the subject of a tick, partition or message.
+    pub fn info(&self) -> Result<sdk::ClaimInfo, BridgeError> {
+        Ok(self.0.get()?.info.clone().unwrap_or_default())
+    }
+
+    /// Ends a claim after its work, instead of a release: records a tick, releases a partition, acknowledges a message,
+    /// or waits until all have left a double barrier. `error` is the failure of the work.
+    ///
+    /// # Cancel safety
+    /// As for [`Held::release`]. Dropping the future ends only the wait at a barrier.
+    pub fn finish(
+        &self,
+        error: Option<String>,
+    ) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
+        let before = self.0.get().map(|state| state.status.send_replace(Status::Released));
+        let state = self.0.clone();
+        let started = detached(async move {
+            let state = state.get()?;
+            let resource = match before? {
+                Status::Released => None,
+                _ => state.resource.write().await.take(),
+            };
+            match resource {
+                Some(Resource::Claim(claim)) => Ok(Some(claim.finish(error))),
+                // The work may have released a tick or partition itself. Only an acknowledgement must not fail silently.
+                _ if state.noun == "message" => Err(state.error("already acknowledged or released")),
+                _ => Ok(None),
+            }
+        });
+        async move {
+            let Some(finish) = started.await? else { return Ok(()) };
+            Ok(finish.await?)
+        }
+    }
+
     /// Ends a scope: releases, unless the holder has done so. Fails after a loss, because the work in the scope may
     /// have run unprotected.
     ///
@@ -275,6 +341,7 @@ impl Held {
             let was_held = match resource {
                 Some(Resource::Lock(guard)) => guard.unlock().await,
                 Some(Resource::Leadership(leadership)) => leadership.resign().await,
+                Some(Resource::Claim(claim)) => claim.release().await,
                 None => return Ok(None),
             };
             let was_lost =

@@ -6,7 +6,7 @@
 //!
 //! # Types
 //!
-//! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Election`], [`Held`], [`Registry`],
+//! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Election`], [`Held`], [`Claims`], [`View`], [`Stm`], [`Registry`],
 //! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Auth`]. They are `Clone + Send + Sync`,
 //! and clones refer to the same object. Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
@@ -64,6 +64,7 @@ mod held;
 mod kv;
 mod log;
 mod mutex;
+mod recipes;
 mod registry;
 mod session;
 mod shared_task;
@@ -92,15 +93,16 @@ pub use folkmoot_client::recipes::registry::{
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
 pub use folkmoot_client::{
-    Access, AcquireOptions, Activity, Alarm, AlarmKind, ClientActivity, Compare, Contender, Delete,
-    DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, KeyValue,
-    KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockStatus, LostReason, Member, MemberStatus, Op,
-    OpResponse, Permission, PrefixActivity, Put, PutResponse, SessionState, SortBy, Txn, TxnResponse,
-    WatchBatch,
+    Access, AcquireOptions, Activity, Alarm, AlarmKind, ClaimInfo, ClientActivity, Compare, Contender,
+    Delete, DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, JobOptions,
+    JobRun, KeyValue, KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockMode, LockStatus,
+    LostReason, Member, MemberStatus, MissedTicks, Op, OpResponse, Permission, PrefixActivity, Put,
+    PutResponse, RunState, SessionState, SortBy, Txn, TxnResponse, ViewSnapshot, WatchBatch,
 };
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};
 pub use mutex::Mutex;
+pub use recipes::{Claims, Stm, View};
 pub use registry::{
     Balancer, HealthCheck, Pick, Probe, Registration, RegistrationStream, Registry, ServiceStream,
 };

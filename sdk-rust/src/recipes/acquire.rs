@@ -13,6 +13,7 @@ use super::keys::check_name;
 use super::mutex::{Guard, owner_or_default};
 use super::queue::{self, HeldLock, WITHDRAWAL_MAX, WaiterOptions};
 use super::retry::is_outage;
+use super::shared_lock::LockMode;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -49,8 +50,14 @@ impl Client {
     /// As [`Client::lock`], with options. Fails with [`DeadlineExceeded`](ErrorKind::DeadlineExceeded) after the
     /// timeout.
     pub async fn lock_with(&self, name: &str, options: AcquireOptions) -> Result<Guard> {
+        self.lock_as(name, LockMode::Exclusive, options).await
+    }
+
+    /// As [`Client::lock_with`], in any mode.
+    #[doc(hidden)]
+    pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
         let options = AcquireOptions { value: owner_or_default(options.value), ..options };
-        self.acquire(name, options, "lock not acquired").await.map(Guard)
+        self.acquire(name, mode, options, "lock not acquired").await.map(Guard)
     }
 
     /// Runs `work` under [`Client::lock`], and unlocks. If the lock is lost, `work` is dropped.
@@ -97,55 +104,73 @@ impl Client {
     /// Runs one campaign of [`Client::lead`], for language bindings.
     #[doc(hidden)]
     pub async fn campaign(&self, name: &str, options: AcquireOptions) -> Result<Leadership> {
-        self.acquire(name, options, "election not won").await.map(Leadership::new)
+        self.acquire(name, LockMode::Exclusive, options, "election not won").await.map(Leadership::new)
     }
 
-    async fn acquire(&self, name: &str, options: AcquireOptions, failure: &str) -> Result<HeldLock> {
-        check_name(name)?;
-        runtime::within(&self.connections()?.handle, async {
-            let timeout = options.timeout.unwrap_or(Duration::MAX);
-            let mut session = None;
-            let acquired =
-                tokio::time::timeout(timeout, self.wait_in_queue(name, &options, &mut session)).await;
-            let acquired = acquired.unwrap_or_else(|_| {
-                let text = format!("{failure} in time timeout={timeout:?}");
-                Err(Error::new(ErrorKind::DeadlineExceeded, text).with_maybe_applied(false))
-            });
-            if let (Err(_), Some(session)) = (&acquired, session) {
-                // If the revocation fails, the lease expires.
-                let _ = tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await;
-            }
-            acquired
-        })
-        .await
+    async fn acquire(
+        &self,
+        name: &str,
+        mode: LockMode,
+        options: AcquireOptions,
+        failure: &str,
+    ) -> Result<HeldLock> {
+        let waiter = &WaiterOptions { value: options.value.clone(), ..WaiterOptions::default() };
+        let attempt =
+            |session| async move { queue::acquire_as(&session, name, mode, true, waiter.clone()).await };
+        self.in_private_session(name, &options, failure, attempt).await
     }
 
-    /// Joins the queue again after each loss. Leaves the last session in `session`.
-    async fn wait_in_queue(
+    /// Runs `attempt` in a private session, and again in a new one after each loss or outage.
+    pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
         &self,
         name: &str,
         options: &AcquireOptions,
-        session: &mut Option<Session>,
-    ) -> Result<HeldLock> {
-        let open = self.session().options(SessionOptions { ttl: options.ttl, allow_short_ttl: false });
-        let waiter = WaiterOptions { value: options.value.clone(), ..WaiterOptions::default() };
-        let mut backoff = Backoff::default();
-        loop {
-            let attempt = async {
-                let session = session.insert(open.clone().private().open().await?);
-                queue::acquire(session, name, waiter.clone()).await
-            };
-            match attempt.await {
-                Err(error) if is_loss(&error) || is_outage(&error) => {
-                    tracing::warn!(%error, name, "wait for a lock or leadership was interrupted, will retry");
+        failure: &str,
+        attempt: impl Fn(Session) -> F,
+    ) -> Result<T> {
+        check_name(name)?;
+        let handle = self.connections()?.handle.clone();
+        let open =
+            self.session().options(SessionOptions { ttl: options.ttl, allow_short_ttl: false }).private();
+        let (mut last_session, mut backoff) = (None, Backoff::default());
+        let attempts = async {
+            loop {
+                let result = match open.clone().open_or_revoke().await {
+                    Ok(session) => attempt(last_session.insert(session).clone()).await,
+                    Err(error) => Err(error),
+                };
+                match result {
+                    Err(error) if is_loss(&error) || is_outage(&error) => {
+                        tracing::warn!(%error, name, "wait was interrupted, will retry");
+                    }
+                    result => return result,
                 }
-                result => return result,
+                backoff.wait().await;
             }
-            backoff.wait().await;
+        };
+        let result = runtime::within(&handle, in_time(options.timeout, failure, attempts)).await;
+        if let (Err(_), Some(session)) = (&result, last_session) {
+            // If the revocation fails, the lease expires.
+            let close = async { tokio::time::timeout(WITHDRAWAL_MAX, tokio::spawn(session.close())).await };
+            let _ = runtime::within(&handle, close).await;
         }
+        result
     }
 }
 
-fn is_loss(error: &Error) -> bool {
+/// Limits a wait. `failure` begins the text of the error.
+pub(super) async fn in_time<T>(
+    timeout: Option<Duration>,
+    failure: &str,
+    wait: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let Some(timeout) = timeout else { return wait.await };
+    tokio::time::timeout(timeout, wait).await.unwrap_or_else(|_| {
+        let text = format!("{failure} in time timeout={timeout:?}");
+        Err(Error::new(ErrorKind::DeadlineExceeded, text).with_maybe_applied(false))
+    })
+}
+
+pub(super) fn is_loss(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld | ErrorKind::NotLeader)
 }

@@ -1,43 +1,93 @@
-//! Finds the locks and elections in a store. Their keys end with their own lease, also those of other etcd clients.
+//! Finds the holders of all recipes in a store, by the names of their keys. The key of a contender or of a replica ends
+//! with its own lease, also that of another etcd client.
 
 use std::collections::{BTreeSet, HashSet};
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::admission::{admits, limit_of};
 use super::keys;
 use super::mutex::Contender;
 use crate::client::Client;
 use crate::error::Result;
-use crate::kv::{Get, KeyValue, Keys};
+use crate::kv::{Get, Keys};
 
 const PAGE_KEYS: i64 = 10_000;
 const CONCURRENT_READS: usize = 16;
 /// Most earlier waiters whose departure is looked up, and most versions of each.
 const LOOKUPS_MAX: u32 = 16;
 
-/// A held lock, or an election with a leader. The store does not distinguish them.
+/// One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct LockStatus {
-    /// Name of the lock or election.
+    /// Name of the recipe. A partition is named `NAME/INDEX`.
     pub name: String,
-    /// The holder or leader.
+    /// The holder or leader. It is empty, with lease 0, for an idle job and for a double barrier that is not full yet.
     pub holder: Contender,
-    /// Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
-    /// history is compacted, this is the time at which it joined the queue.
+    /// Time at which it became a holder, in milliseconds since 1970; `None` on etcd. If that part of the history is
+    /// compacted, this is the time at which it joined the queue.
     pub since_ms: Option<i64>,
-    /// The other contenders, in the order of the queue.
+    /// The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
     pub waiters: Vec<Contender>,
+    /// `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+    pub kind: String,
 }
 
-/// Returns the name and the lease in a queue key.
-fn split(kv: &KeyValue) -> Option<(&str, i64)> {
-    let (name, lease) = std::str::from_utf8(&kv.key).ok()?.rsplit_once('/')?;
-    Some((name, i64::from_str_radix(lease, 16).ok().filter(|lease| *lease != 0)?))
+fn status(kind: &str, name: &str, holder: Option<Contender>, waiters: &[Contender]) -> LockStatus {
+    let holder =
+        holder.unwrap_or(Contender { key: Bytes::new(), owner: Bytes::new(), lease: 0, revision: 0 });
+    LockStatus { name: name.into(), holder, since_ms: None, waiters: waiters.into(), kind: kind.into() }
+}
+
+/// Splits a key into its folder and its last segment.
+fn split(key: &[u8]) -> Option<(&str, &str)> {
+    std::str::from_utf8(key).ok()?.rsplit_once('/')
+}
+
+fn lease_in(key: &[u8]) -> Option<i64> {
+    i64::from_str_radix(split(key)?.1, 16).ok().filter(|lease| *lease != 0)
+}
+
+/// Returns the name and the kind of the lock that has a key in `folder`.
+fn lock_of(folder: &str) -> (&str, &str) {
+    match folder.rsplit_once('/').filter(|(name, _)| !name.is_empty()) {
+        Some((name, kind @ ("read" | "write"))) => (name, kind),
+        Some((name, mode)) if mode.strip_prefix("limit-").is_some_and(is_count) => (name, "semaphore"),
+        _ => (folder, "lock"),
+    }
+}
+
+fn is_count(value: &str) -> bool {
+    value.parse::<u32>().is_ok()
+}
+
+/// Distinguishes a schedule from `host:pid`, because the name of a lock may end with `/members`, too.
+fn is_schedule(value: &str) -> bool {
+    value.split_whitespace().next().is_some_and(|word| {
+        word.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first)) && !word.contains(':')
+    })
+}
+
+fn is_admitted(name: &str, own: &Contender, ahead: &[Contender]) -> bool {
+    let limit = |one: &Contender| limit_of(&one.key[name.len() + 1..]);
+    admits(limit(own), ahead.iter().map(limit))
+}
+
+fn admitted(name: &str, queue: &[Contender]) -> Vec<LockStatus> {
+    let count = (0..queue.len()).take_while(|&at| is_admitted(name, &queue[at], &queue[..at])).count();
+    let (holders, waiters) = queue.split_at(count);
+    let describe = |holder: &Contender| {
+        let kind = split(&holder.key).map_or("lock", |(folder, _)| lock_of(folder).1);
+        status(kind, name, Some(holder.clone()), waiters)
+    };
+    holders.iter().map(describe).collect()
 }
 
 impl Client {
-    /// Returns the held locks and the elections whose names begin with `prefix`. Reads the names of all keys with it.
+    /// Returns each holder of a lock, election, semaphore, job, partition, message or double barrier whose name begins
+    /// with `prefix`. Reads the names of all keys with it.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
@@ -45,50 +95,123 @@ impl Client {
         self.locks_in(vec![Keys::prefix(prefix)], usize::MAX).await
     }
 
-    /// As [`Client::locks`], for the first `limit` locks with keys in `ranges`.
+    /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.
     #[doc(hidden)]
-    pub async fn locks_in(&self, mut ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
+    pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
+        let folders = self.recipe_folders(ranges).await?;
+        let mut reads =
+            stream::iter(folders).map(|folder| self.holders_in(folder)).buffered(CONCURRENT_READS);
+        let mut locks = Vec::new();
+        while let Some(found) = reads.try_next().await? {
+            locks.extend(found);
+            if locks.len() >= limit {
+                break;
+            }
+        }
+        drop(reads);
+        locks.truncate(limit);
+        let dated =
+            |lock: LockStatus| async move { LockStatus { since_ms: self.held_since(&lock).await, ..lock } };
+        Ok(stream::iter(locks).map(dated).buffered(CONCURRENT_READS).collect().await)
+    }
+
+    /// Returns the folders that may contain contenders, replicas or claims of messages.
+    async fn recipe_folders(&self, mut ranges: Vec<Keys>) -> Result<BTreeSet<String>> {
         // Newer stores omit the leases from a list of keys. Without the right to list leases, each name is a candidate.
         let leases = self.leases().await.ok().map(HashSet::<i64>::from_iter);
-        let mut names = BTreeSet::new();
+        let is_alive = |lease: i64| leases.as_ref().is_none_or(|leases| leases.contains(&lease));
+        let (mut folders, mut with_claims) = (BTreeSet::new(), HashSet::new());
         while let Some(mut keys) = ranges.pop() {
             let page = self.get(Get::new(keys.clone()).keys_only().limit(PAGE_KEYS)).await?;
-            for (kv, (name, lease)) in page.kvs.iter().filter_map(|kv| Some((kv, split(kv)?))) {
-                if kv.lease == lease || leases.as_ref().is_none_or(|leases| leases.contains(&lease)) {
-                    names.insert(name.to_owned());
+            for kv in &page.kvs {
+                let Some((folder, _)) = split(&kv.key) else { continue };
+                if lease_in(&kv.key).is_some_and(|lease| kv.lease == lease || is_alive(lease)) {
+                    folders.insert(lock_of(folder).0.to_owned());
                 }
+                // The claims of a queue sort before its items.
+                with_claims.extend(folder.strip_suffix("/claims").map(str::to_owned));
+                let queue = folder.strip_suffix("/items").and_then(|name| with_claims.take(name));
+                folders.extend(queue.map(|name| format!("{name}/claims")));
             }
             let Some(last) = page.kvs.last().filter(|_| page.more) else { continue };
             keys.key = [&last.key[..], b"\0"].concat().into();
             ranges.push(keys);
         }
-        let reads = stream::iter(names).map(|name| self.lock_status(name)).buffered(CONCURRENT_READS);
-        reads.try_filter_map(|lock| std::future::ready(Ok(lock))).take(limit).try_collect().await
+        Ok(folders)
     }
 
-    async fn queue_at(&self, name: &str, revision: i64) -> Result<Vec<Contender>> {
-        let mut kvs = self.get(Get::prefix(keys::prefix(name)).at_revision(revision)).await?.kvs;
-        kvs.retain(|kv| split(kv).is_some_and(|(_, lease)| lease == kv.lease));
+    /// Reads keys, and returns those with a lease, oldest first.
+    async fn leased_keys(&self, get: Get) -> Result<Vec<Contender>> {
+        let mut kvs = self.get(get).await?.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
-        Ok(kvs.into_iter().map(Contender::from).collect())
+        Ok(kvs.into_iter().filter(|kv| kv.lease != 0).map(Contender::from).collect())
     }
 
-    async fn lock_status(&self, name: String) -> Result<Option<LockStatus>> {
-        let mut queue = self.queue_at(&name, 0).await?.into_iter();
-        let Some(holder) = queue.next() else { return Ok(None) };
-        let since_ms = self.first_since(&name, &holder).await;
-        Ok(Some(LockStatus { name, holder, since_ms, waiters: queue.collect() }))
+    async fn holders_in(&self, folder: String) -> Result<Vec<LockStatus>> {
+        let leased = self.leased_keys(Get::prefix(keys::prefix(&folder))).await?;
+        let (mut queue, claims): (Vec<_>, Vec<_>) =
+            leased.into_iter().partition(|one| lease_in(&one.key) == Some(one.lease));
+        let value =
+            queue.first().map(|one| String::from_utf8_lossy(&one.owner).into_owned()).unwrap_or_default();
+        Ok(match folder.rsplit_once('/') {
+            Some((name, "members")) if is_count(&value) => self.partition_owners(name).await?,
+            Some((name, "members")) if is_schedule(&value) => {
+                let runner = self.leased_keys(Get::new(format!("{name}/runner").as_bytes())).await?.pop();
+                queue.retain(|replica| runner.as_ref().is_none_or(|runner| runner.lease != replica.lease));
+                vec![status("job", name, runner, &queue)]
+            }
+            Some((name, "waiters")) if is_count(&value) => {
+                queue.iter_mut().for_each(|one| one.owner.clear());
+                match self.get(Get::new(format!("{name}/ready").as_bytes())).await?.kvs.is_empty() {
+                    true => vec![status("barrier", name, None, &queue)],
+                    false => queue.into_iter().map(|one| status("barrier", name, Some(one), &[])).collect(),
+                }
+            }
+            Some((name, "claims")) if queue.is_empty() => {
+                claims.into_iter().map(|one| status("message", name, Some(one), &[])).collect()
+            }
+            _ => admitted(&folder, &queue),
+        })
     }
 
-    async fn first_since(&self, name: &str, holder: &Contender) -> Option<i64> {
+    async fn partition_owners(&self, name: &str) -> Result<Vec<LockStatus>> {
+        let owners = self.leased_keys(Get::prefix(format!("{name}/partitions/"))).await?;
+        let mut owners: Vec<(u32, _)> =
+            owners.into_iter().filter_map(|one| Some((split(&one.key)?.1.parse().ok()?, one))).collect();
+        owners.sort_by_key(|(index, _)| *index);
+        let describe = |(index, one)| status("partition", &format!("{name}/{index}"), Some(one), &[]);
+        Ok(owners.into_iter().map(describe).collect())
+    }
+
+    async fn held_since(&self, LockStatus { name, holder, kind, .. }: &LockStatus) -> Option<i64> {
+        if holder.lease == 0 {
+            return None;
+        }
         let mut since = self.history_at(&holder.key, holder.revision, 1).await.ok()?.first()?.time_ms;
-        let queue = self.queue_at(name, holder.revision).await.unwrap_or_default();
-        for earlier in queue.iter().rev().skip(1).take(LOOKUPS_MAX as usize) {
+        if !matches!(&kind[..], "lock" | "read" | "write" | "semaphore") {
+            return since;
+        }
+        let at_join = Get::prefix(keys::prefix(name)).at_revision(holder.revision);
+        let mut ahead = self.leased_keys(at_join).await.unwrap_or_default();
+        ahead.retain(|one| one.key != holder.key && lease_in(&one.key) == Some(one.lease));
+        if is_admitted(name, holder, &ahead) {
+            return since;
+        }
+        let mut departures = Vec::new();
+        for earlier in ahead.iter().rev().take(LOOKUPS_MAX as usize) {
             let versions = self.history(&earlier.key, LOOKUPS_MAX).await.ok()?;
             let left = versions
                 .iter()
                 .rfind(|version| version.revision > holder.revision && version.value.is_none());
-            since = since.max(left.and_then(|version| version.time_ms));
+            departures.extend(left.map(|version| (version.revision, version.time_ms, earlier.lease)));
+        }
+        departures.sort_unstable();
+        for (_, time_ms, lease) in departures {
+            since = since.max(time_ms);
+            ahead.retain(|one| one.lease != lease);
+            if is_admitted(name, holder, &ahead) {
+                break;
+            }
         }
         since
     }

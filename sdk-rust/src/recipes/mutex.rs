@@ -28,6 +28,7 @@ use super::fence::{FencedTxn, FencingToken};
 #[doc(hidden)]
 pub use super::queue::WaiterOptions as MutexOptions;
 use super::queue::{self, HeldLock};
+use super::shared_lock::LockMode;
 use super::waiter::Waiter;
 use super::{keys, orphan_cleanup, retry};
 use crate::environment;
@@ -41,6 +42,7 @@ pub struct Mutex {
     session: Session,
     name: String,
     options: MutexOptions,
+    mode: LockMode,
 }
 
 /// The holder of a lock, or a client that waits for it.
@@ -71,8 +73,13 @@ pub(super) fn owner_or_default(owner: Bytes) -> Bytes {
 impl Session {
     /// Returns the lock with this name, which must not be empty or end with a slash.
     pub fn mutex(&self, name: impl Into<String>) -> Mutex {
-        Mutex { session: self.clone(), name: name.into(), options: MutexOptions::default() }
-            .owner(environment::process())
+        Mutex {
+            session: self.clone(),
+            name: name.into(),
+            options: MutexOptions::default(),
+            mode: LockMode::Exclusive,
+        }
+        .owner(environment::process())
     }
 }
 
@@ -81,6 +88,13 @@ impl Mutex {
     #[doc(hidden)]
     pub fn options(mut self, options: MutexOptions) -> Self {
         self.options = MutexOptions { value: owner_or_default(options.value), ..options };
+        self
+    }
+
+    /// Shares the lock with other sessions.
+    #[doc(hidden)]
+    pub fn mode(mut self, mode: LockMode) -> Self {
+        self.mode = mode;
         self
     }
 
@@ -111,7 +125,7 @@ impl Mutex {
     /// Dropping the future removes this waiter from the queue in the background. If the lock had just been acquired, it
     /// is released.
     pub async fn lock(&self) -> Result<Guard> {
-        queue::acquire(&self.session, &self.name, self.options.clone()).await.map(Guard)
+        queue::acquire_as(&self.session, &self.name, self.mode, true, self.options.clone()).await.map(Guard)
     }
 
     /// Acquires the lock if it is free and no other client waits for it. Needs one round trip.
@@ -124,6 +138,11 @@ impl Mutex {
     /// # Cancel safety
     /// As for [`Mutex::lock`].
     pub async fn try_lock(&self) -> Result<Guard> {
+        if self.mode != LockMode::Exclusive {
+            return queue::acquire_as(&self.session, &self.name, self.mode, false, self.options.clone())
+                .await
+                .map(Guard);
+        }
         keys::check_name(&self.name)?;
         self.session.check()?;
         let busy = || Error::new(ErrorKind::WouldBlock, format!("the lock is taken name={:?}", self.name));

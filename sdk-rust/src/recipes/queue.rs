@@ -12,11 +12,12 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
-use super::retry::{is_transient, or_lost};
+use super::retry::{commit_with_retry, is_transient, or_lost};
+use super::shared_lock::LockMode;
 use super::waiter::Waiter;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Get, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Put, Txn, TxnResponse};
 use crate::session::Session;
 
 /// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
@@ -85,6 +86,37 @@ impl HeldLock {
         Self { waiter: Some(waiter), gate: Some(gate) }
     }
 
+    /// Holds a key that no other task of the session competes for.
+    pub fn without_gate(waiter: Waiter) -> Self {
+        Self { waiter: Some(waiter), gate: None }
+    }
+
+    /// Leaves the deletion of the key to the caller.
+    pub fn into_waiter(mut self) -> Waiter {
+        self.waiter.take().expect("present until released")
+    }
+
+    /// Deletes the key in one transaction with `txn`, which is applied only while the key is held.
+    pub async fn release_with(self, txn: Txn) -> Result<TxnResponse> {
+        let waiter = self.waiter();
+        let txn = txn.when(waiter.fence()).and_then(Delete::new(waiter.key.clone()));
+        let mut backoff = Backoff::default();
+        let response = loop {
+            match commit_with_retry(&waiter.session, &txn).await {
+                // A release without the result would make finished work run again.
+                Err(error) if error.kind() == ErrorKind::ResourceExhausted => {
+                    tracing::warn!(%error, name = waiter.name, "result of the work was not stored, will retry");
+                    backoff.wait().await;
+                }
+                response => break response?,
+            }
+        };
+        if response.succeeded || waiter.session.is_private() {
+            close_if_private(self.into_waiter().session).await;
+        }
+        Ok(response)
+    }
+
     pub fn waiter(&self) -> &Waiter {
         self.waiter.as_ref().expect("present until released")
     }
@@ -139,7 +171,7 @@ impl Drop for HeldLock {
             return;
         }
         if let Some(gate) = &gate {
-            waiter.session.begin_withdrawal(&waiter.name, gate.pending.subscribe());
+            waiter.session.begin_withdrawal(waiter.folder(), gate.pending.subscribe());
         }
         let handle = waiter.session.connections().handle.clone();
         handle.spawn(async move {
@@ -153,11 +185,15 @@ impl Drop for HeldLock {
 async fn leave(waiter: Waiter, gate: Option<Gate>) -> Result<bool> {
     let left = waiter.leave().await;
     drop(gate);
-    if waiter.session.is_private() {
-        // If the revocation fails, the lease expires.
-        let _ = waiter.session.close().await;
-    }
+    close_if_private(waiter.session).await;
     left
+}
+
+async fn close_if_private(session: Session) {
+    if session.is_private() {
+        // If the revocation fails, the lease expires.
+        let _ = session.close().await;
+    }
 }
 
 /// Options for a waiter. Public so that language bindings can configure locks.
@@ -175,45 +211,75 @@ pub struct WaiterOptions {
 /// # Cancel safety
 /// If the future is dropped, the key is deleted in the background.
 pub(crate) async fn acquire(session: &Session, name: &str, options: WaiterOptions) -> Result<HeldLock> {
+    acquire_as(session, name, LockMode::Exclusive, true, options).await
+}
+
+/// The request of one waiter.
+struct Request {
+    name: String,
+    /// See [`Waiter::folder`].
+    folder: String,
+    limit: u32,
+    may_wait: bool,
+    options: WaiterOptions,
+}
+
+/// As [`acquire`], in any mode. Unless `may_wait` is set, fails with `WouldBlock` if other sessions hold the lock.
+pub(crate) async fn acquire_as(
+    session: &Session,
+    name: &str,
+    mode: LockMode,
+    may_wait: bool,
+    options: WaiterOptions,
+) -> Result<HeldLock> {
     check_name(name)?;
+    let folder = mode.folder(name)?;
     session.check()?;
     check_not_held(session, name)?;
-    let gate = session.gate(name);
+    let gate = session.gate(&folder);
     let gate = tokio::select! {
         biased;
         why = session.lost() => return Err(why),
         gate = gate.lock_owned() => gate,
     };
-    let delivered = attempt(session, name, gate, |gate| {
+    let request =
+        Request { name: name.to_owned(), folder: folder.clone(), limit: mode.limit(), may_wait, options };
+    let delivered = attempt(session, &folder, gate, |gate| {
         let (deliver, delivered) = oneshot::channel();
-        let task = wait_until_first(session.clone(), name.to_owned(), options, gate, deliver);
+        let task = wait_until_admitted(session.clone(), request, gate, deliver);
         session.connections().handle.spawn(task);
         delivered
     });
     delivered.await.unwrap_or_else(|_| Err(Error::internal("lock task ended without a result")))
 }
 
-/// Joins the queue, waits until this waiter is first, and delivers the result to [`acquire`].
-async fn wait_until_first(
+/// Joins the queue, waits until this waiter may enter, and delivers the result to [`acquire`].
+async fn wait_until_admitted(
     session: Session,
-    name: String,
-    options: WaiterOptions,
+    request: Request,
     gate: Gate,
     mut deliver: oneshot::Sender<Result<HeldLock>>,
 ) {
     let lost_before = session.connections().lost_responses();
-    let outcome = match join(&session, &name, &options, &mut deliver).await {
+    let Request { name, folder, limit, may_wait, options } = &request;
+    let outcome = match join(&session, &request, &mut deliver).await {
         Ok(None) => {
             // The caller is gone, and it is unknown whether the key exists.
-            withdraw(&session, &name).await;
+            withdraw(&session, folder).await;
             return;
         }
         Ok(Some(Joined { mut waiter, is_first, other_lease })) => {
+            let wait = async {
+                match (limit, may_wait) {
+                    (1, true) => waiter.wait(options.lock_delay, other_lease).await,
+                    _ => session.unless_lost(waiter.wait_for_admission(*limit, *may_wait)).await,
+                }
+            };
             let waited = tokio::select! {
                 biased;
                 () = deliver.closed() => None,
                 () = std::future::ready(()), if is_first => Some(session.check()),
-                waited = waiter.wait(options.lock_delay, other_lease) => Some(waited),
+                waited = wait => Some(waited),
             };
             let held = HeldLock::new(waiter, gate);
             match waited {
@@ -231,7 +297,7 @@ async fn wait_until_first(
             if session.check().is_ok()
                 && (error.maybe_applied() || session.connections().lost_responses() != lost_before)
             {
-                withdraw(&session, &name).await;
+                withdraw(&session, folder).await;
             }
             Err(error)
         }
@@ -253,11 +319,10 @@ struct Joined {
 /// Puts the key of this session. Returns `None` if the caller went away before the key was confirmed.
 async fn join(
     session: &Session,
-    name: &str,
-    options: &WaiterOptions,
+    Request { name, folder, options, .. }: &Request,
     deliver: &mut oneshot::Sender<Result<HeldLock>>,
 ) -> Result<Option<Joined>> {
-    let key = key_of(name, session.lease());
+    let key = key_of(folder, session.lease());
     // Finding any other key is enough to show that this waiter must wait. Fetch the oldest key only if the lock delay
     // needs it, because sorting makes every etcd member read the whole queue.
     let others = match options.lock_delay.is_zero() {

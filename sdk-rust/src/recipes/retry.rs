@@ -17,6 +17,17 @@ pub(super) fn is_outage(error: &Error) -> bool {
     (is_transient(error) && error.kind() != ErrorKind::Conflict) || error.kind() == ErrorKind::ClusterReset
 }
 
+/// Repeats a read until the store is available.
+pub(super) async fn through_outages<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> Result<T> {
+    let mut backoff = Backoff::default();
+    loop {
+        match read().await {
+            Err(error) if is_outage(&error) => backoff.wait().await,
+            result => return result,
+        }
+    }
+}
+
 /// Commits a transaction, retrying until the store responds or the session ends. The transaction's conditions must make
 /// it safe to apply twice.
 pub(super) async fn commit_with_retry(session: &Session, txn: &Txn) -> Result<TxnResponse> {

@@ -1,10 +1,12 @@
 //! One waiter's entry in a lock or election queue.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 
+use super::admission::{admits, limit_of};
 use super::fence::FencingToken;
 use super::keys::{is_queue_key, prefix};
 use super::orphan_cleanup;
@@ -50,6 +52,34 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
+    /// Returns the holder of an existing key.
+    pub fn of(session: &Session, name: &str, kv: &KeyValue) -> Self {
+        Self {
+            session: session.clone(),
+            name: name.to_owned(),
+            key: kv.key.clone(),
+            created: kv.create_revision,
+            read_revision: kv.mod_revision,
+            maybe_in_flight: false,
+        }
+    }
+
+    /// As [`Waiter::of`], if the key belongs to the session. Fails if it has no lease, and so would never be free.
+    pub fn if_own(session: &Session, name: &str, kv: &KeyValue) -> Result<Option<Self>> {
+        if kv.lease == 0 {
+            return Err(blocked_by(&kv.key));
+        }
+        Ok((kv.lease == session.lease()).then(|| Self::of(session, name, kv)))
+    }
+
+    /// Returns the key without its last segment. Gates and cleanups use it as their name.
+    pub fn folder(&self) -> &str {
+        std::str::from_utf8(&self.key)
+            .ok()
+            .and_then(|key| key.rsplit_once('/'))
+            .map_or(&self.name, |(folder, _)| folder)
+    }
+
     /// Returns a condition that holds only while the key exists.
     pub fn fence(&self) -> Compare {
         Compare::create_revision(self.key.clone(), Is::Equal, self.created)
@@ -63,7 +93,7 @@ impl Waiter {
         let txn = Txn::new().when(self.fence()).and_then(Delete::new(self.key.clone()));
         let response = commit_with_retry(&self.session, &txn).await?;
         if self.maybe_in_flight {
-            orphan_cleanup::start(&self.session, &self.name, response.header.revision);
+            orphan_cleanup::start(&self.session, self.folder(), response.header.revision);
         }
         Ok(response.succeeded || self.session.connections().lost_responses() != lost_before)
     }
@@ -92,17 +122,12 @@ impl Waiter {
 
     /// Returns the error for a missing key: either the session ended and the key was deleted with its lease, or another
     /// client deleted it.
-    fn missing_key(&self) -> Error {
+    pub fn missing_key(&self) -> Error {
         if let Err(over) = self.session.check() {
             return over;
         }
         let key = String::from_utf8_lossy(&self.key).into_owned();
         Error::new(ErrorKind::NotHeld, format!("queue key was deleted by another client key={key:?}"))
-    }
-
-    fn blocked_by(&self, key: &Bytes) -> Error {
-        let text = "a key without a lease blocks the queue, delete it or choose another name";
-        Error::new(ErrorKind::Conflict, format!("{text} key={:?}", String::from_utf8_lossy(key)))
     }
 
     /// Waits until the key is deleted.
@@ -147,7 +172,7 @@ impl Waiter {
                 (Position::First, _) => return session.check(),
                 // This is an unrelated key with no lease. It never expires, so it would block the queue forever.
                 (Position::Behind { key, lease: 0 }, _) if !is_queue_key(&self.name, &key) => {
-                    return Err(self.blocked_by(&key));
+                    return Err(blocked_by(&key));
                 }
                 (Position::Behind { key, lease }, _) => {
                     predecessor_lease = Some(lease);
@@ -172,6 +197,45 @@ impl Waiter {
                     Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
                     Err(error) => return Err(or_lost(&session, error)),
                 },
+            }
+        }
+    }
+
+    /// Waits until this waiter may share the lock with all keys ahead of it. The deletion of any of them can admit it,
+    /// so it watches the whole queue.
+    pub async fn wait_for_admission(&self, limit: u32, may_wait: bool) -> Result<()> {
+        let prefix = prefix(&self.name);
+        let read = Txn::new()
+            .when(self.fence())
+            .and_then(Get::prefix(&prefix).max_create_revision(self.created - 1));
+        loop {
+            let response = commit_with_retry(&self.session, &read).await?;
+            let ahead = &response.get(0).ok_or_else(|| self.missing_key())?.kvs;
+            if let Some(kv) = ahead.iter().find(|kv| kv.lease == 0 && !is_queue_key(&self.name, &kv.key)) {
+                return Err(blocked_by(&kv.key));
+            }
+            let mut limits: HashMap<_, _> =
+                ahead.iter().map(|kv| (&kv.key, limit_of(&kv.key[prefix.len()..]))).collect();
+            if admits(limit, limits.values().copied()) {
+                return Ok(());
+            }
+            if !may_wait {
+                return Err(Error::new(
+                    ErrorKind::WouldBlock,
+                    format!("the lock is taken name={:?}", self.name),
+                ));
+            }
+            let watch = self.session.client().watch(Keys::prefix(&prefix)).no_puts();
+            let mut deletions = watch.open_at(response.header.revision + 1)?;
+            while !admits(limit, limits.values().copied()) {
+                let batch = match deletions.next().await.ok_or_else(|| Error::closed("the watch"))? {
+                    Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => break,
+                    batch => batch.map_err(|error| or_lost(&self.session, error))?,
+                };
+                if batch.events.iter().any(|event| event.kv.key == self.key) {
+                    return Err(self.missing_key());
+                }
+                limits.retain(|key, _| batch.events.iter().all(|event| event.kv.key != **key));
             }
         }
     }
@@ -216,6 +280,11 @@ impl Waiter {
     pub fn check(&self) -> Result<()> {
         self.session.check()
     }
+}
+
+pub(super) fn blocked_by(key: &Bytes) -> Error {
+    let text = "a key without a lease blocks the queue, delete it or choose another name";
+    Error::new(ErrorKind::Conflict, format!("{text} key={:?}", String::from_utf8_lossy(key)))
 }
 
 /// Waits for a deletion of the watched key.

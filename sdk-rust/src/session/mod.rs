@@ -102,6 +102,12 @@ impl SessionBuilder {
         self
     }
 
+    /// Opens the session on a task of its own, which revokes the lease if the future was dropped meanwhile.
+    pub(crate) async fn open_or_revoke(self) -> Result<Session> {
+        let task = self.client.connections()?.handle.spawn(self.open());
+        task.await.map_err(|error| Error::internal(format!("session task failed: {error}")))?
+    }
+
     /// Opens the session.
     ///
     /// # Errors
@@ -269,6 +275,15 @@ impl Session {
         drop(kept);
         let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
         lease::revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
+    }
+
+    /// Runs `work`, but drops it and fails when the session is over.
+    pub(crate) async fn unless_lost<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            biased;
+            why = self.lost() => Err(why),
+            done = work => done.and_then(|done| self.check().map(|()| done)),
+        }
     }
 
     /// See [`SessionBuilder::private`].

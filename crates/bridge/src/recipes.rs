@@ -1,0 +1,203 @@
+//! Jobs, shards, views, STM, barriers and queues. The Rust client documents each call.
+//!
+//! Jobs and shards share one loop in each language: [`Claims::claim`], the work, [`Held::finish`]; and at the end, after
+//! all work has stopped, [`Claims::leave`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use folkmoot_client as sdk;
+use tokio::sync::{Mutex, watch};
+
+use crate::client::Client;
+use crate::error::BridgeError;
+use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+use crate::held::Held;
+
+impl Client {
+    /// Checks the schedule, and returns the ticks that this replica will claim.
+    pub fn job(
+        &self,
+        name: String,
+        schedule: String,
+        options: sdk::JobOptions,
+    ) -> Result<Claims, BridgeError> {
+        ffi_call(|| Ok(Claims::new(self.sdk()?.job(&name, &schedule, options)?)))
+    }
+
+    /// Returns the partitions that this member will own.
+    pub fn shards(
+        &self,
+        name: String,
+        partitions: u32,
+        ttl: Option<Duration>,
+    ) -> Result<Claims, BridgeError> {
+        ffi_call(|| Ok(Claims::new(self.sdk()?.partitions(&name, partitions, ttl)?)))
+    }
+
+    /// Returns the newest run of a job.
+    pub async fn last_run(&self, name: String) -> Result<Option<sdk::JobRun>, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.last_run(&name).await?) }).await
+    }
+
+    /// Reads a prefix, and keeps it current.
+    pub async fn view(&self, prefix: Bytes) -> Result<View, BridgeError> {
+        ffi_future(async { Ok(View(Arc::new(OwnedByProcess::new(self.sdk()?.view(prefix).await?)))) }).await
+    }
+
+    /// Adds to a counter, and returns the sum.
+    pub async fn increment(&self, key: Bytes, by: i64) -> Result<i64, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.increment(key, by).await?) }).await
+    }
+
+    /// Begins a transaction. See [`Stm::commit`] for the loop around its body.
+    pub fn stm(&self) -> Result<Stm, BridgeError> {
+        Ok(Stm(Arc::new(OwnedByProcess::new(Some(sdk::Stm::begin(self.sdk()?)).into()))))
+    }
+
+    /// Closes a barrier. Returns false if it was closed already.
+    pub async fn hold_barrier(&self, name: String) -> Result<bool, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.hold_barrier(&name).await?) }).await
+    }
+
+    /// Opens a barrier. Returns false if it was open already.
+    pub async fn release_barrier(&self, name: String) -> Result<bool, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.release_barrier(&name).await?) }).await
+    }
+
+    /// Waits until a barrier is open.
+    pub async fn wait_barrier(&self, name: String, timeout: Option<Duration>) -> Result<(), BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.wait_barrier(&name, timeout).await?) }).await
+    }
+
+    /// Waits until `count` participants have entered a double barrier. [`Held::finish`] waits until all have left.
+    pub async fn enter_barrier(
+        &self,
+        name: String,
+        count: u32,
+        options: sdk::AcquireOptions,
+    ) -> Result<Held, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.enter_barrier(&name, count, options).await?.into()) }).await
+    }
+
+    /// Appends a message to a queue.
+    pub async fn enqueue(&self, name: String, value: Bytes) -> Result<(), BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.enqueue(&name, value).await?) }).await
+    }
+
+    /// Waits for a message. [`Held::finish`] acknowledges it.
+    pub async fn receive(&self, name: String, options: sdk::AcquireOptions) -> Result<Held, BridgeError> {
+        ffi_future(async { Ok(self.sdk()?.claim_message(&name, options).await?.into()) }).await
+    }
+}
+
+#[derive(Debug)]
+struct Membership {
+    claims: Mutex<sdk::Claims>,
+    has_left: watch::Sender<bool>,
+}
+
+/// The ticks of a job, or the partitions of a member.
+#[derive(Clone, Debug)]
+pub struct Claims(Arc<OwnedByProcess<Membership>>);
+
+impl Claims {
+    fn new(claims: sdk::Claims) -> Self {
+        Self(Arc::new(OwnedByProcess::new(Membership {
+            claims: claims.into(),
+            has_left: watch::Sender::new(false),
+        })))
+    }
+
+    /// Waits for the next tick or partition, also through outages. Partitions move only while a call is pending.
+    pub async fn claim(&self) -> Result<Held, BridgeError> {
+        let Membership { claims, has_left } = self.0.get()?;
+        let mut has_left = has_left.subscribe();
+        ffi_future(async {
+            tokio::select! {
+                biased;
+                _ = has_left.wait_for(|has_left| *has_left) => Err(BridgeError::closed("the group")),
+                claim = async { claims.lock().await.claim().await } => Ok(claim?.into()),
+            }
+        })
+        .await
+    }
+
+    /// Leaves the group, which ends all claims.
+    ///
+    /// # Cancel safety
+    /// As for [`Held::release`].
+    pub fn leave(&self) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
+        let membership = self.0.clone();
+        detached(async move {
+            let Membership { claims, has_left } = membership.get()?;
+            has_left.send_replace(true);
+            claims.lock().await.leave().await;
+            Ok(())
+        })
+    }
+}
+
+/// All keys with a prefix, in memory.
+#[derive(Clone, Debug)]
+pub struct View(Arc<OwnedByProcess<sdk::View>>);
+
+impl View {
+    /// Returns a key, given with its prefix.
+    pub fn get(&self, key: Bytes) -> Result<Option<sdk::KeyValue>, BridgeError> {
+        Ok(self.0.get()?.get(key)?)
+    }
+
+    /// Returns all keys.
+    pub fn snapshot(&self) -> Result<sdk::ViewSnapshot, BridgeError> {
+        Ok(self.0.get()?.snapshot()?)
+    }
+
+    /// Waits until the view has reached `revision`.
+    pub async fn wait_for(&self, revision: i64) -> Result<(), BridgeError> {
+        ffi_future(async { Ok(self.0.get()?.wait_for(revision).await?) }).await
+    }
+
+    /// Ends the watch. Later calls fail with `CLOSED`.
+    pub fn stop(&self) {
+        if let Ok(view) = self.0.get() {
+            view.close();
+        }
+    }
+}
+
+/// The reads and writes of a transaction. After the commit, calls fail with `CLOSED`.
+#[derive(Clone, Debug)]
+pub struct Stm(Arc<OwnedByProcess<parking_lot::Mutex<Option<sdk::Stm>>>>);
+
+impl Stm {
+    fn run(&self) -> Result<sdk::Stm> {
+        self.0.get()?.lock().clone().ok_or_else(|| BridgeError::closed("the transaction"))
+    }
+
+    /// Reads a value.
+    pub async fn get(&self, key: Bytes) -> Result<Option<Bytes>, BridgeError> {
+        ffi_future(async { Ok(self.run()?.get(key).await?) }).await
+    }
+
+    /// Stores a value at the commit.
+    pub fn put(&self, key: Bytes, value: Bytes) -> Result<(), BridgeError> {
+        self.run().map(|run| run.put(key, value))
+    }
+
+    /// Deletes a key at the commit.
+    pub fn delete(&self, key: Bytes) -> Result<(), BridgeError> {
+        self.run().map(|run| run.delete(key))
+    }
+
+    /// Commits. After a conflict, backs off, starts anew and returns false: the body must run again.
+    pub async fn commit(&self) -> Result<bool, BridgeError> {
+        let (run, slot) = (self.run()?, self.0.get()?);
+        *slot.lock() = None;
+        let next = ffi_future(async { Ok(run.commit().await?) }).await?;
+        let is_done = next.is_none();
+        *slot.lock() = next;
+        Ok(is_done)
+    }
+}

@@ -1,0 +1,211 @@
+//! Barriers and double barriers, with the keys of Go's `recipes` package.
+
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use super::acquire::{AcquireOptions, in_time};
+use super::claim::{Claim, ClaimInfo, Kind};
+use super::fence::FencingToken;
+use super::group::disagreement;
+use super::keys::{check_name, key_of, prefix};
+use super::retry::{commit_with_retry, through_outages};
+use super::waiter::{Waiter, blocked_by};
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Put, Txn};
+use crate::runtime;
+use crate::session::Session;
+use crate::view::PrefixView;
+
+impl Client {
+    /// Closes the barrier, which is the key `name`. Returns false if it was closed already.
+    ///
+    /// The key has no lease, so a crash of this process does not open the barrier.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn hold_barrier(&self, name: &str) -> Result<bool> {
+        check_name(name)?;
+        Ok(self.txn().when(Compare::absent(name)).put(name, "").commit().await?.succeeded)
+    }
+
+    /// Opens the barrier. Returns false if it was open already.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn release_barrier(&self, name: &str) -> Result<bool> {
+        check_name(name)?;
+        Ok(self.delete(Delete::new(name)).await?.deleted > 0)
+    }
+
+    /// Waits until the barrier is open, also through outages. Fails with
+    /// [`DeadlineExceeded`](ErrorKind::DeadlineExceeded) after `timeout`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn wait_barrier(&self, name: &str, timeout: Option<Duration>) -> Result<()> {
+        check_name(name)?;
+        let wait = async {
+            let mut view = through_outages(|| PrefixView::of_keys(self, Keys::one(name))).await?;
+            while view.get(name.as_bytes()).is_some() {
+                view.next().await?;
+            }
+            Ok(())
+        };
+        runtime::within(&self.connections()?.handle, in_time(timeout, "barrier not released", wait)).await
+    }
+
+    /// Waits until `count` participants have entered, runs `work`, and waits until all have left or died.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the barrier is full, or others state another `count`;
+    /// [`NotHeld`](ErrorKind::NotHeld) or [`SessionLost`](ErrorKind::SessionLost) after a loss, which drops `work`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves the barrier in the background.
+    pub async fn double_barrier<F: Future>(
+        &self,
+        name: &str,
+        count: u32,
+        work: impl FnOnce(FencingToken) -> F,
+    ) -> Result<F::Output> {
+        self.double_barrier_with(name, count, AcquireOptions::default(), work).await
+    }
+
+    /// As [`Client::double_barrier`], with a TTL and a timeout for the entry.
+    pub async fn double_barrier_with<F: Future>(
+        &self,
+        name: &str,
+        count: u32,
+        options: AcquireOptions,
+        work: impl FnOnce(FencingToken) -> F,
+    ) -> Result<F::Output> {
+        let place = self.enter_barrier(name, count, options).await?;
+        let done = tokio::select! {
+            biased;
+            why = place.lost() => return Err(why),
+            done = work(place.token()) => done,
+        };
+        place.finish(None).await.map(|()| done)
+    }
+
+    /// Enters a double barrier, for language bindings.
+    #[doc(hidden)]
+    pub async fn enter_barrier(&self, name: &str, count: u32, options: AcquireOptions) -> Result<Claim> {
+        if count == 0 {
+            return Err(Error::invalid("count must be at least 1 count=0"));
+        }
+        // A loss causes no further attempt: the others may have counted this participant, and gone on.
+        let entered = |session: Session| async move {
+            let cleanup = Cleanup(Some((session.clone(), name.to_owned())));
+            Ok(match session.unless_lost(enter(&session, name, count)).await {
+                Ok((own, opened)) => {
+                    Ok(Claim::new(own, Kind::Participant { opened, cleanup }, ClaimInfo::default()))
+                }
+                Err(error) => {
+                    cleanup.run().await;
+                    Err(error)
+                }
+            })
+        };
+        self.in_private_session(name, &options, "barrier not complete", entered).await?
+    }
+}
+
+/// Ends the session of a participant, and deletes `<name>/ready` after the last one. It also runs when it is dropped.
+///
+/// That key has no lease, because it must separate the rounds for as long as any participant remains.
+#[derive(Debug)]
+pub(super) struct Cleanup(Option<(Session, String)>);
+
+impl Cleanup {
+    pub async fn run(mut self) {
+        if let Some(task) = self.start() {
+            let outcome = task.await;
+            tracing::debug!(?outcome, "left the barrier");
+        }
+    }
+
+    fn start(&mut self) -> Option<JoinHandle<Result<()>>> {
+        let (session, name) = self.0.take().filter(|(session, _)| !session.connections().is_foreign())?;
+        Some(session.connections().handle.clone().spawn(async move {
+            // `close` would not wait if another task is closing the session.
+            let (client, lease) = (session.client().clone(), session.lease());
+            session.detach();
+            client.lease_revoke(lease).await?;
+            let is_empty = Txn::new().when(Compare::absent(Keys::prefix(format!("{name}/waiters/"))));
+            client.commit_idempotent(is_empty.and_then(Delete::new(format!("{name}/ready")))).await.map(drop)
+        }))
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        self.start();
+    }
+}
+
+/// Returns this participant, and the revision at which all were present.
+async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64)> {
+    let (folder, ready, value) = (format!("{name}/waiters"), format!("{name}/ready"), count.to_string());
+    let key = key_of(&folder, session.lease());
+    // The view starts before the put, so that it passes through every state after it.
+    let mut view = through_outages(|| PrefixView::open(session.client(), prefix(name))).await?;
+    let is_foreign = |kv: &&KeyValue| kv.lease == 0 && (kv.key != ready || !kv.value.is_empty());
+    if let Some(kv) = view.below(prefix(&folder)).chain(view.get(ready.as_bytes())).find(is_foreign) {
+        return Err(blocked_by(&kv.key));
+    }
+    let put =
+        Txn::new().when(Compare::absent(key.clone())).and_then(Put::new(&key, &value).lease(session.lease()));
+    commit_with_retry(session, &put).await?;
+    let own = loop {
+        match view.get(&key) {
+            Some(own) => break Waiter::of(session, name, own),
+            None => view.next().await?,
+        };
+    };
+    let opened = |view: &PrefixView| view.get(ready.as_bytes()).map_or(0, |kv| kv.mod_revision);
+    if opened(&view) < own.created {
+        // Go's participants state no count.
+        let stated = view.below(prefix(&folder)).filter(|kv| !kv.value.is_empty());
+        if let Some(other) = stated.min_by_key(|kv| kv.create_revision).filter(|kv| kv.value != value) {
+            return Err(disagreement("count", name, &value, other));
+        }
+        let agreeing = view.below(prefix(&folder)).filter(|kv| kv.value.is_empty() || kv.value == value);
+        let earlier: Vec<_> =
+            agreeing.map(|kv| kv.create_revision).filter(|created| *created < own.created).collect();
+        if earlier.len() >= count as usize || earlier.iter().any(|created| *created < opened(&view)) {
+            let text =
+                format!("barrier is full until all participants have left name={name:?} count={count}");
+            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        }
+        if earlier.len() + 1 == count as usize {
+            let once =
+                Txn::new().when(own.fence()).when(Compare::mod_revision(&*ready, Is::Less, own.created));
+            commit_with_retry(session, &once.and_then(Put::new(&ready, ""))).await?;
+        }
+    }
+    while opened(&view) < own.created {
+        view.get(&key).ok_or_else(|| own.missing_key())?;
+        view.next().await?;
+    }
+    Ok((own, opened(&view)))
+}
+
+/// Leaves, and waits for all that had entered at the revision `opened`. Newer keys belong to the next round.
+pub(super) async fn leave(own: &Waiter, opened: i64) -> Result<()> {
+    let Waiter { session, name, .. } = own;
+    if !own.leave().await? {
+        return Err(own.missing_key());
+    }
+    let wait = async {
+        let mut view =
+            through_outages(|| PrefixView::open(session.client(), format!("{name}/waiters/"))).await?;
+        while view.values().any(|kv| kv.create_revision < opened) {
+            view.next().await?;
+        }
+        Ok(())
+    };
+    session.unless_lost(wait).await
+}

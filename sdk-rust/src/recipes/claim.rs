@@ -1,0 +1,193 @@
+//! A held key that ends with more than its deletion: a tick, a partition, a message, or a place in a double barrier.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::fence::{FencedTxn, FencingToken};
+use super::queue::HeldLock;
+use super::waiter::Waiter;
+use super::{barrier, job, message_queue};
+use crate::error::{Error, ErrorKind, Result};
+use crate::runtime;
+use crate::session::Session;
+
+/// Pause before the work of a partition starts again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct ClaimInfo {
+    /// Scheduled time of a tick, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// Number of a partition, from 0.
+    pub index: u32,
+    /// Number of this attempt at a tick or message, from 1.
+    pub attempt: u32,
+    /// Content of a message.
+    pub value: Bytes,
+}
+
+#[derive(Debug)]
+pub(super) enum Kind {
+    Tick(job::Record),
+    /// The channel closes when the partition must move.
+    Partition(watch::Receiver<()>),
+    Message {
+        item: Bytes,
+    },
+    /// `opened` is the revision at which all participants were present.
+    Participant {
+        opened: i64,
+        cleanup: barrier::Cleanup,
+    },
+}
+
+/// A held tick, partition, message or place in a barrier, for language bindings. Dropping it releases it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Claim {
+    pub(super) held: HeldLock,
+    kind: Kind,
+    info: ClaimInfo,
+}
+
+#[doc(hidden)]
+impl Claim {
+    pub(super) fn new(waiter: Waiter, kind: Kind, info: ClaimInfo) -> Self {
+        Self { held: HeldLock::without_gate(waiter), kind, info }
+    }
+
+    /// Returns the subject.
+    pub fn info(&self) -> &ClaimInfo {
+        &self.info
+    }
+
+    /// Returns the word for the subject in errors.
+    pub fn noun(&self) -> &'static str {
+        match self.kind {
+            Kind::Tick(_) => "tick",
+            Kind::Partition(_) => "partition",
+            Kind::Message { .. } => "message",
+            Kind::Participant { .. } => "place in the barrier",
+        }
+    }
+
+    /// Returns the session that holds the claim.
+    pub fn session(&self) -> &Session {
+        &self.held.waiter().session
+    }
+
+    /// Returns the fencing token.
+    pub fn token(&self) -> FencingToken {
+        self.held.waiter().token()
+    }
+
+    /// Starts a transaction that is applied only while the claim is held.
+    pub fn txn(&self) -> FencedTxn {
+        FencedTxn::new(self.held.waiter(), ErrorKind::NotHeld)
+    }
+
+    /// Fails if the session is over, or the partition must move. Sends no request.
+    pub fn check(&self) -> Result<()> {
+        self.session().check()?;
+        match &self.kind {
+            Kind::Partition(assigned) if assigned.has_changed().is_err() => Err(moved(self.info.index)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the work must stop, and returns the reason.
+    pub async fn lost(&self) -> Error {
+        self.watch_lost().await
+    }
+
+    /// As [`Claim::lost`], but the future does not borrow the claim.
+    pub fn watch_lost(&self) -> impl Future<Output = Error> + Send + use<> {
+        let (waiter, index) = (self.held.waiter().clone(), self.info.index);
+        let assigned = if let Kind::Partition(assigned) = &self.kind { Some(assigned.clone()) } else { None };
+        async move {
+            // The group already watches the keys of all partitions.
+            let Some(mut assigned) = assigned else { return waiter.lost().await };
+            tokio::select! {
+                biased;
+                why = waiter.session.lost() => why,
+                _ = assigned.changed() => moved(index),
+            }
+        }
+    }
+
+    /// Releases the claim without a result. Returns whether it was still held.
+    pub async fn release(self) -> Result<bool> {
+        let was_held = self.held.release().await;
+        if let Kind::Participant { cleanup, .. } = self.kind {
+            cleanup.run().await;
+        }
+        was_held
+    }
+
+    /// Ends the claim after its work, which has failed if there is an `error`.
+    ///
+    /// Records a tick, releases a partition, acknowledges a message, or waits until all have left a barrier. Failures of
+    /// the first two are only logged, because their loops go on.
+    ///
+    /// # Cancel safety
+    /// A record or an acknowledgement starts with this call, and continues if the future is dropped.
+    pub fn finish(self, error: Option<String>) -> impl Future<Output = Result<()>> + Send + use<> {
+        let connections = self.session().connections().clone();
+        let (alive, cancelled) = watch::channel(());
+        let task = (!connections.is_foreign()).then(|| connections.handle.spawn(self.end(error, cancelled)));
+        runtime::within(&connections.handle, async move {
+            let _alive = alive;
+            task.ok_or_else(Error::forked)?
+                .await
+                .map_err(|error| Error::internal(format!("task failed: {error}")))?
+        })
+    }
+
+    async fn end(self, error: Option<String>, mut cancelled: watch::Receiver<()>) -> Result<()> {
+        match self.kind {
+            Kind::Tick(record) => job::record_end(self.held, record, error).await,
+            Kind::Partition(_) => {
+                if let (Some(error), Ok(())) = (error, self.check()) {
+                    let (name, index) = (&self.held.waiter().name, self.info.index);
+                    tracing::error!(name, index, error, "work of a partition failed, will start again");
+                }
+                let _ = tokio::time::timeout(RESTART_DELAY, self.lost()).await;
+                let released = self.release().await;
+                tracing::debug!(?released, "partition released");
+            }
+            Kind::Message { item } => message_queue::acknowledge(self.held, item).await?,
+            Kind::Participant { opened, cleanup } => {
+                let waiter = self.held.into_waiter();
+                let left = tokio::select! {
+                    left = barrier::leave(&waiter, opened) => left,
+                    _ = cancelled.changed() => Ok(()),
+                };
+                cleanup.run().await;
+                left?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work`, and finishes with its result. A loss drops `work`.
+    pub(super) async fn run<E: std::fmt::Display>(
+        self,
+        work: impl Future<Output = Result<(), E>>,
+    ) -> Result<()> {
+        let error = tokio::select! {
+            biased;
+            why = self.lost() => Some(why.to_string()),
+            done = work => done.err().map(|error| error.to_string()),
+        };
+        self.finish(error).await
+    }
+}
+
+fn moved(index: u32) -> Error {
+    Error::new(ErrorKind::NotHeld, format!("partition is no longer assigned to this member index={index}"))
+}

@@ -1,0 +1,183 @@
+//! The membership behind jobs and shards: a key `<name>/members/<lease>`, and a view of all keys below the name.
+//!
+//! A member claims keys with conditional transactions, but learns of its claims only from the view. So a lost response
+//! or a delayed request needs no handling of its own.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+
+use super::acquire::is_loss;
+use super::claim::Claim;
+use super::job::{self, Job};
+use super::keys::{check_name, key_of, prefix};
+use super::retry::{commit_with_retry, is_outage};
+use super::shards::Shards;
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::runtime;
+use crate::session::{Session, SessionOptions};
+use crate::view::PrefixView;
+
+/// Longest wait after a claim. A compaction can hide a key that made the claim fail and is gone again.
+const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
+const RECORD_WAIT: Duration = Duration::from_secs(2);
+
+/// The membership of one session.
+#[derive(Debug)]
+pub(super) struct Group {
+    pub name: String,
+    pub session: Session,
+    pub view: PrefixView,
+    key: Bytes,
+}
+
+impl Group {
+    /// Joins with `value`. If `agreed` names that value, all members must have the same.
+    async fn join(session: Session, name: &str, value: &str, agreed: Option<&str>) -> Result<Self> {
+        let folder = format!("{name}/members");
+        let (key, members) = (key_of(&folder, session.lease()), Keys::prefix(prefix(&folder)));
+        let put = Txn::new().and_then(Put::new(&key, value).lease(session.lease()));
+        loop {
+            let mut txn = put.clone();
+            if let Some(what) = agreed {
+                txn = txn.when(match session.client().get(Get::new(members.clone())).await?.kvs.as_slice() {
+                    [] => Compare::absent(members.clone()),
+                    others => match others.iter().find(|other| other.value != value) {
+                        Some(other) => return Err(disagreement(what, name, value, other)),
+                        None => Compare::value(members.clone(), Is::Equal, value),
+                    },
+                });
+            }
+            if commit_with_retry(&session, &txn).await?.succeeded {
+                let view = PrefixView::open(session.client(), prefix(name)).await?;
+                return Ok(Self { name: name.to_owned(), session, view, key });
+            }
+        }
+    }
+
+    /// Returns all members, the oldest first. Fails if the key of this one was deleted.
+    pub fn members(&self) -> Result<Vec<&KeyValue>> {
+        let mut members: Vec<_> =
+            self.view.below(format!("{}/members/", self.name)).filter(|kv| kv.lease != 0).collect();
+        members.sort_by_key(|kv| kv.create_revision);
+        let is_member = members.iter().any(|kv| kv.key == self.key);
+        is_member
+            .then_some(members)
+            .ok_or_else(|| Error::new(ErrorKind::NotHeld, "key of this member was deleted"))
+    }
+
+    /// Applies the changes that have arrived.
+    pub fn catch_up(&mut self) -> Result<()> {
+        while self.view.next().now_or_never().transpose()?.is_some() {}
+        Ok(())
+    }
+
+    /// Sends a claim, and waits for a change: its own, or the one that made it fail.
+    pub async fn try_claim(&mut self, txn: Txn) -> Result<()> {
+        commit_with_retry(&self.session, &txn).await?;
+        self.view.next_within(CLAIM_INTERVAL).await
+    }
+}
+
+/// Returns the error for a client whose setting `what` differs from the one in the key `other`.
+pub(super) fn disagreement(what: &str, name: &str, own: &str, other: &KeyValue) -> Error {
+    let theirs: String = other.value_text().chars().take(20).collect();
+    let text = format!("{what} differs from that of other clients, stop them first or choose another name");
+    Error::new(ErrorKind::FailedPrecondition, format!("{text} name={name:?} own={own} theirs={theirs:?}"))
+}
+
+#[derive(Debug)]
+pub(super) enum Recipe {
+    Job(Box<Job>),
+    Shards(Shards),
+}
+
+/// The ticks of a job or the partitions of a member, one after the other, for language bindings.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Claims {
+    client: Client,
+    name: String,
+    ttl: Option<Duration>,
+    recipe: Recipe,
+    group: Option<Group>,
+}
+
+#[doc(hidden)]
+impl Claims {
+    pub(super) fn new(client: &Client, name: &str, ttl: Option<Duration>, recipe: Recipe) -> Result<Self> {
+        check_name(name)?;
+        Ok(Self { client: client.clone(), name: name.to_owned(), ttl, recipe, group: None })
+    }
+
+    /// Waits for the next claim, also through outages and losses. Partitions move only while a call is pending.
+    ///
+    /// # Cancel safety
+    /// The future may be dropped and the method called again; nothing is lost.
+    pub async fn claim(&mut self) -> Result<Claim> {
+        let mut backoff = Backoff::default();
+        loop {
+            let error = match runtime::within(&self.client.connections()?.handle, self.claim_once()).await {
+                Ok(claim) => return Ok(claim),
+                Err(error) => error,
+            };
+            // A full store must not cost the claims that are held.
+            if error.kind() != ErrorKind::ResourceExhausted {
+                self.reset();
+                if !is_loss(&error) && !is_outage(&error) {
+                    return Err(error);
+                }
+            }
+            tracing::warn!(%error, name = self.name, "wait for a tick or partition was interrupted, will retry");
+            backoff.wait().await;
+        }
+    }
+
+    async fn claim_once(&mut self) -> Result<Claim> {
+        let group = match &mut self.group {
+            Some(group) => group,
+            absent => {
+                let options = SessionOptions { ttl: self.ttl, ..SessionOptions::default() };
+                let session = self.client.session().options(options).open_or_revoke().await?;
+                let (value, agreed) = match &self.recipe {
+                    Recipe::Job(job) => (job.schedule.to_string(), None),
+                    Recipe::Shards(shards) => (shards.count.to_string(), Some("number of partitions")),
+                };
+                absent.insert(Group::join(session, &self.name, &value, agreed).await?)
+            }
+        };
+        let session = group.session.clone();
+        session
+            .unless_lost(async {
+                match &mut self.recipe {
+                    Recipe::Job(job) => job.claim(group).await,
+                    Recipe::Shards(shards) => shards.claim(group).await,
+                }
+            })
+            .await
+    }
+
+    /// Forgets the membership. Its session ends with the last claim.
+    fn reset(&mut self) -> Option<Group> {
+        if let Recipe::Shards(shards) = &mut self.recipe {
+            shards.revoke_all();
+        }
+        self.group.take()
+    }
+
+    /// Leaves the group, which ends all claims at once. If the store is unreachable, they end after the TTL.
+    pub async fn leave(&mut self) {
+        if let Some(mut group) = self.reset() {
+            // The record of a finished run may be in flight.
+            let handle = group.session.connections().handle.clone();
+            let recorded = async { tokio::time::timeout(RECORD_WAIT, job::until_released(&mut group)).await };
+            let _ = runtime::within(&handle, recorded).await;
+            let closed = group.session.close().await;
+            tracing::debug!(?closed, name = self.name, "left the group");
+        }
+    }
+}

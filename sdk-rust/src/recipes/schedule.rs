@@ -1,0 +1,150 @@
+//! The ticks of an interval or a cron expression, in milliseconds since 1970.
+
+use std::fmt;
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Year};
+use jiff::tz::TimeZone;
+use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime};
+
+use crate::error::{Error, Result};
+
+const INTERVAL_MIN_MS: i64 = 10;
+
+#[derive(Clone, Debug)]
+pub(super) enum Schedule {
+    /// The multiples of this many milliseconds, so that all replicas compute the same ticks.
+    Interval(i64),
+    Cron(Box<Cron>, TimeZone),
+}
+
+impl Schedule {
+    /// Parses a schedule that has a tick after `now`.
+    pub fn parse(text: &str, time_zone: Option<&str>, now: i64) -> Result<Self> {
+        let invalid = |why: &str| Error::invalid(format!("{why} schedule={text:?}"));
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let zone = time_zone.map_or(Ok(TimeZone::UTC), |name| {
+            let why =
+                "unknown time zone, use a name such as Europe/Berlin, and check that tzdata is installed";
+            TimeZone::get(name).map_err(|_| Error::invalid(format!("{why} time_zone={name:?}")))
+        })?;
+        let schedule = if let Ok(span) = text.parse::<Span>() {
+            if zone.iana_name() != Some("UTC") {
+                return Err(invalid("an interval has no time zone, use a cron expression"));
+            }
+            // The parser would read the time of day `03:00:00` as three hours.
+            let length =
+                span.to_duration(SpanRelativeTo::days_are_24_hours()).ok().filter(|_| !text.contains(':'));
+            let length =
+                length.ok_or_else(|| invalid("months, years and times of day need a cron expression"))?;
+            let millis = i64::try_from(length.as_millis()).ok().filter(|millis| *millis >= INTERVAL_MIN_MS);
+            Self::Interval(millis.ok_or_else(|| invalid("interval must be at least 10 ms"))?)
+        } else {
+            let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
+            let cron =
+                parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(&text).map_err(|error| {
+                    invalid(&format!(
+                        "schedule is neither an interval such as 30s nor a cron expression ({error})"
+                    ))
+                })?;
+            Self::Cron(Box::new(cron), zone)
+        };
+        schedule.after(now).map(|_| schedule.clone()).ok_or_else(|| invalid("schedule never fires"))
+    }
+
+    /// Returns the first tick after `time`.
+    pub fn after(&self, time: i64) -> Option<i64> {
+        match self {
+            Self::Interval(length) => (time.div_euclid(*length) + 1).checked_mul(*length),
+            Self::Cron(cron, zone) => {
+                cron.find_next_occurrence(&second(time, zone)?, false).ok().map(|at| millis(&at))
+            }
+        }
+    }
+
+    /// Returns the last tick at or before `time`.
+    pub fn until(&self, time: i64) -> Option<i64> {
+        match self {
+            Self::Interval(length) => time.div_euclid(*length).checked_mul(*length),
+            Self::Cron(cron, zone) => {
+                cron.find_previous_occurrence(&second(time, zone)?, true).ok().map(|at| millis(&at))
+            }
+        }
+    }
+}
+
+fn second(time: i64, zone: &TimeZone) -> Option<ZonedDateTime> {
+    Some(Timestamp::from_second(time.div_euclid(1000)).ok()?.to_zoned_datetime(zone.clone()))
+}
+
+fn millis(time: &ZonedDateTime) -> i64 {
+    time.timestamp().as_millisecond()
+}
+
+/// Replicas compare this text, so it must not change between versions.
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Interval(millis) if millis % 1000 == 0 => write!(f, "{}s", millis / 1000),
+            Self::Interval(millis) => write!(f, "{millis}ms"),
+            Self::Cron(cron, zone) => write!(f, "{} {}", cron.as_str(), zone.iana_name().unwrap_or("UTC")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn in_berlin(text: &str) -> Schedule {
+        let Ok(Schedule::Cron(cron, _)) = Schedule::parse(text, None, 0) else { panic!("{text}") };
+        Schedule::Cron(cron, TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
+    }
+
+    fn at(time: &str) -> i64 {
+        format!("2026-{time}Z").parse::<Timestamp>().unwrap().as_millisecond()
+    }
+
+    #[test]
+    fn j_6_a_daily_job_runs_once_on_the_days_when_the_clocks_change() {
+        let daily = in_berlin("30 2 * * *");
+        for ticks in
+            [["03-28T01:30", "03-29T01:00", "03-30T00:30"], ["10-24T00:30", "10-25T00:30", "10-26T01:30"]]
+        {
+            assert_eq!(daily.after(at(ticks[0])), Some(at(ticks[1])));
+            assert_eq!(daily.after(at(ticks[1])), Some(at(ticks[2])));
+        }
+    }
+
+    #[test]
+    fn equal_schedules_have_one_text_and_invalid_ones_none() {
+        let text = |text| Schedule::parse(text, None, 0).map(|schedule| schedule.to_string()).ok();
+        for (given, expected) in
+            [("1h 30m", "5400s"), ("1d", "86400s"), ("0.25s", "250ms"), (" 0  3 * * mon", "0 3 * * 1 UTC")]
+        {
+            assert_eq!(text(given).as_deref(), Some(expected));
+        }
+        for invalid in
+            ["", "5", "0s", "-1s", "1ms", "1 month", "03:00:00", "0 0 30 2 *", "61 * * * *", "@reboot"]
+        {
+            assert_eq!(text(invalid), None, "{invalid}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn both_directions_find_the_same_ticks_when_the_clocks_change(
+            text in prop::sample::select(&["30 2 * * *", "0 * * * *", "*/20 2 * * *", "0,30 1-3 * * *"][..]),
+            change in prop::sample::select(&["03-29T01:00", "10-25T01:00"][..]),
+            offset in -8_000_000..8_000_000i64,
+        ) {
+            let (schedule, time) = (in_berlin(text), at(change) + offset);
+            let (last, next) = (schedule.until(time).unwrap(), schedule.after(time).unwrap());
+            prop_assert!(last <= time && time < next);
+            prop_assert_eq!(schedule.after(last), Some(next));
+            prop_assert_eq!(schedule.after(last - 1), Some(last));
+        }
+    }
+}

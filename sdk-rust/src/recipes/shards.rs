@@ -1,0 +1,217 @@
+//! Partitions that the live members of a group share evenly.
+//!
+//! The key `<name>/partitions/<index>` belongs to the lease of its owner, and is only created while it is absent. This
+//! alone excludes two owners. Each member computes the same assignment from its view, so there is no coordinator.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::time::Duration;
+
+use futures_util::{TryStreamExt as _, stream};
+use tokio::sync::watch;
+
+use super::claim::{Claim, ClaimInfo, Kind};
+use super::fence::{FencedTxn, FencingToken};
+use super::group::{Claims, Group, Recipe};
+use super::waiter::Waiter;
+use crate::client::Client;
+use crate::environment;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Put, Txn};
+
+const PARTITIONS_MAX: u32 = 4096;
+/// Partitions in one transaction. A store allows 128 operations by default.
+const BATCH: usize = 64;
+
+/// An owned partition.
+#[derive(Clone, Debug)]
+pub struct Partition {
+    /// Its number, from 0.
+    pub index: u32,
+    waiter: Waiter,
+}
+
+impl Partition {
+    /// Returns the fencing token, which is greater than those of all earlier owners of this partition.
+    pub fn token(&self) -> FencingToken {
+        self.waiter.token()
+    }
+
+    /// Starts a transaction that is applied only while this member owns the partition.
+    pub fn txn(&self) -> FencedTxn {
+        FencedTxn::new(&self.waiter, ErrorKind::NotHeld)
+    }
+}
+
+/// Returns the member that should own each partition. `members` are leases, the oldest first.
+///
+/// Owners keep partitions up to their share. The oldest members have the larger shares, so that a join raises no share
+/// and a departure lowers none.
+fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
+    let share = |rank| owners.len().saturating_sub(rank).div_ceil(members.len());
+    let mut room: BTreeMap<_, _> =
+        members.iter().enumerate().map(|(rank, member)| (*member, share(rank))).collect();
+    let mut keeps =
+        |owner: &i64| room.get_mut(owner).filter(|room| **room > 0).map(|room| *room -= 1).is_some();
+    let kept: Vec<_> = owners.iter().map(|owner| owner.filter(&mut keeps)).collect();
+    let mut vacancies = room.into_iter().flat_map(|(member, room)| std::iter::repeat_n(member, room));
+    kept.into_iter().map(|owner| owner.or_else(|| vacancies.next())).collect()
+}
+
+/// One member of a group.
+#[derive(Debug)]
+pub(super) struct Shards {
+    pub count: u32,
+    /// The token of each owned partition, by index. Dropping the sender stops its work.
+    owned: BTreeMap<u32, (i64, Option<watch::Sender<()>>)>,
+    undelivered: Vec<Claim>,
+}
+
+impl Shards {
+    pub fn revoke_all(&mut self) {
+        self.owned.clear();
+        self.undelivered.clear();
+    }
+
+    pub async fn claim(&mut self, group: &mut Group) -> Result<Claim> {
+        loop {
+            // Dropping a claim that must move already releases it.
+            while let Some(claim) = self.undelivered.pop() {
+                if claim.check().is_ok() {
+                    return Ok(claim);
+                }
+            }
+            group.catch_up()?;
+            let txn = self.rebalance(group)?;
+            match (self.undelivered.is_empty(), txn.success.is_empty()) {
+                (false, _) => {}
+                (true, false) => group.try_claim(txn).await?,
+                (true, true) => drop(group.view.next().await?),
+            }
+        }
+    }
+
+    /// Starts and stops work to match the view. Returns a transaction that claims free partitions.
+    fn rebalance(&mut self, group: &Group) -> Result<Txn> {
+        let (lease, mut txn) = (group.session.lease(), Txn::new());
+        let key = |index| format!("{}/partitions/{index}", group.name);
+        // A job with the same name has members too, which would never claim their shares.
+        let count = self.count.to_string();
+        let members: Vec<_> =
+            group.members()?.iter().filter(|kv| kv.value == count).map(|kv| kv.lease).collect();
+        let kvs: Vec<_> = (0..self.count).map(|index| group.view.get(key(index).as_bytes())).collect();
+        let owners: Vec<_> = kvs.iter().map(|kv| kv.map(|kv| kv.lease)).collect();
+        self.owned
+            .retain(|index, (token, _)| kvs[*index as usize].is_some_and(|kv| kv.create_revision == *token));
+        for ((index, kv), assignee) in (0..).zip(kvs).zip(assign(&members, &owners)) {
+            let Some(kv) = kv else {
+                if assignee == Some(lease) && txn.success.len() < BATCH {
+                    let put = Put::new(key(index), environment::process()).lease(lease);
+                    txn = txn.when(Compare::absent(key(index))).and_then(put);
+                }
+                continue;
+            };
+            let Some(waiter) = Waiter::if_own(&group.session, &group.name, kv)? else { continue };
+            let (_, assigned) = self.owned.entry(index).or_insert_with(|| {
+                let (sender, receiver) = watch::channel(());
+                let info = ClaimInfo { index, ..ClaimInfo::default() };
+                self.undelivered.push(Claim::new(waiter, Kind::Partition(receiver), info));
+                (kv.create_revision, Some(sender))
+            });
+            assigned.take_if(|_| assignee != Some(lease));
+        }
+        Ok(txn)
+    }
+}
+
+impl Client {
+    /// Joins a group that shares `partitions` (1 to 4,096), and runs `work` for each one that this member owns, until the
+    /// future is dropped.
+    ///
+    /// If a partition moves or is lost, its work is dropped. Work that returns starts again after a second.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if other members have another number of partitions.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops all work, and leaves the group in the background.
+    pub async fn shards<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        partitions: u32,
+        work: impl FnMut(Partition) -> F,
+    ) -> Result<Infallible> {
+        self.shards_with(name, partitions, None, work).await
+    }
+
+    /// As [`Client::shards`]. Partitions survive for `ttl` without contact with the store; 15 s by default, at least 5 s.
+    pub async fn shards_with<E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        partitions: u32,
+        ttl: Option<Duration>,
+        mut work: impl FnMut(Partition) -> F,
+    ) -> Result<Infallible> {
+        let next = |mut claims: Claims| async move { Ok(Some((claims.claim().await?, claims))) };
+        let run = |claim: Claim| {
+            let work = work(Partition { index: claim.info().index, waiter: claim.held.waiter().clone() });
+            claim.run(work)
+        };
+        stream::try_unfold(self.partitions(name, partitions, ttl)?, next)
+            .try_for_each_concurrent(None, run)
+            .await?;
+        Err(Error::closed("the group"))
+    }
+
+    /// Returns the partitions of [`Client::shards`], for language bindings.
+    #[doc(hidden)]
+    pub fn partitions(&self, name: &str, count: u32, ttl: Option<Duration>) -> Result<Claims> {
+        if !(1..=PARTITIONS_MAX).contains(&count) {
+            return Err(Error::invalid(format!(
+                "partitions must be between 1 and {PARTITIONS_MAX} partitions={count}"
+            )));
+        }
+        Claims::new(
+            self,
+            name,
+            ttl,
+            Recipe::Shards(Shards { count, owned: BTreeMap::new(), undelivered: Vec::new() }),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn g_2_shares_are_even_and_only_those_of_the_changed_member_move(
+            count in 1..300usize,
+            changes in prop::collection::vec(1..12i64, 1..30),
+        ) {
+            let (mut members, mut owners) = (vec![], vec![None; count]);
+            for changed in changes {
+                match members.contains(&changed) {
+                    true => members.retain(|member| *member != changed),
+                    false => members.push(changed),
+                }
+                let next = assign(&members, &owners);
+                prop_assert!(members.is_empty() || !next.contains(&None));
+                for member in &members {
+                    let share = next.iter().filter(|owner| **owner == Some(*member)).count();
+                    prop_assert!((count / members.len()..=count.div_ceil(members.len())).contains(&share));
+                }
+                for index in 0..count {
+                    let (old, new) = (std::mem::replace(&mut owners[index], next[index]), next[index]);
+                    prop_assert!(old == new || [old, new].contains(&Some(changed)));
+                    // A move in progress does not change the goal.
+                    prop_assert!(old == new || assign(&members, &owners) == next);
+                }
+            }
+        }
+    }
+}

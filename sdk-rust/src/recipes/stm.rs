@@ -1,0 +1,171 @@
+//! Software transactional memory, and counters on top of it.
+//!
+//! A body reads one revision and buffers its writes. The commit requires that no key that it has read or written has
+//! changed since. Go's `concurrency` package calls this level `SerializableSnapshot`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, Is, KeyValue, Put, Txn};
+
+const BACKOFF_FIRST: Duration = Duration::from_millis(4);
+const BACKOFF_MOST: Duration = Duration::from_millis(250);
+
+/// The reads and writes of one run of the body of [`Client::stm`]. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Stm(Arc<Attempt>);
+
+#[derive(Debug)]
+struct Attempt {
+    client: Client,
+    backoff: Backoff,
+    /// The revision of the first read.
+    revision: OnceCell<i64>,
+    reads: Mutex<BTreeMap<Bytes, Option<KeyValue>>>,
+    /// `None` deletes the key.
+    writes: Mutex<BTreeMap<Bytes, Option<Bytes>>>,
+}
+
+impl Stm {
+    /// Begins the first run, for language bindings.
+    #[doc(hidden)]
+    pub fn begin(client: &Client) -> Self {
+        Self::new(client.clone(), Backoff::new(BACKOFF_FIRST, BACKOFF_MOST))
+    }
+
+    fn new(client: Client, backoff: Backoff) -> Self {
+        Self(Arc::new(Attempt {
+            client,
+            backoff,
+            revision: OnceCell::new(),
+            reads: Mutex::default(),
+            writes: Mutex::default(),
+        }))
+    }
+
+    /// Returns the value that this run has written, or else the one at the revision of its first read.
+    ///
+    /// # Errors
+    /// [`Compacted`](ErrorKind::Compacted) if that revision was compacted while the body ran.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        if let Some(value) = self.0.writes.lock().get(&key) {
+            return Ok(value.clone());
+        }
+        let revision = *self.0.revision.get_or_try_init(|| self.read(&key, 0)).await?;
+        if !self.0.reads.lock().contains_key(&key) {
+            self.read(&key, revision).await?;
+        }
+        Ok(self.0.reads.lock()[&key].as_ref().map(|kv| kv.value.clone()))
+    }
+
+    /// Adds a key to the reads, and returns the store's revision.
+    async fn read(&self, key: &Bytes, revision: i64) -> Result<i64> {
+        let mut response = self.0.client.get(Get::new(key.clone()).at_revision(revision)).await?;
+        self.0.reads.lock().insert(key.clone(), response.kvs.pop());
+        Ok(response.header.revision)
+    }
+
+    /// Stores a value, without a lease, at the commit.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.0
+            .writes
+            .lock()
+            .insert(Bytes::copy_from_slice(key.as_ref()), Some(Bytes::copy_from_slice(value.as_ref())));
+    }
+
+    /// Deletes a key at the commit.
+    pub fn delete(&self, key: impl AsRef<[u8]>) {
+        self.0.writes.lock().insert(Bytes::copy_from_slice(key.as_ref()), None);
+    }
+
+    fn txn(&self) -> Txn {
+        let (reads, mut txn) = (self.0.reads.lock(), Txn::new());
+        for (key, kv) in reads.iter() {
+            txn = txn.when(Compare::mod_revision(
+                key.clone(),
+                Is::Equal,
+                kv.as_ref().map_or(0, |kv| kv.mod_revision),
+            ));
+        }
+        for (key, value) in self.0.writes.lock().iter() {
+            if let Some(revision) = self.0.revision.get().filter(|_| !reads.contains_key(key)) {
+                txn = txn.when(Compare::mod_revision(key.clone(), Is::Less, revision + 1));
+            }
+            txn = match value {
+                Some(value) => txn.and_then(Put::new(key, value)),
+                None => txn.and_then(Delete::new(key.clone())),
+            };
+        }
+        txn
+    }
+
+    /// Commits. After a conflict, backs off and returns the next run.
+    #[doc(hidden)]
+    pub async fn commit(&self) -> Result<Option<Self>> {
+        let txn = self.txn();
+        if txn.success.is_empty() || self.0.client.commit(txn).await?.succeeded {
+            return Ok(None);
+        }
+        let mut backoff = self.0.backoff.clone();
+        backoff.wait().await;
+        Ok(Some(Self::new(self.0.client.clone(), backoff)))
+    }
+}
+
+impl Client {
+    /// Runs `body`, and applies its writes atomically. After a conflict, `body` runs again, so it must have no other
+    /// effects.
+    ///
+    /// # Errors
+    /// The error of `body`, or [`TooManyOps`](ErrorKind::TooManyOps) for more keys than the store allows (128 by
+    /// default); nothing is written then. [`Ambiguous`](ErrorKind::Ambiguous) if the response to the commit was lost.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, all writes or none are applied.
+    pub async fn stm<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        &self,
+        mut body: impl FnMut(Stm) -> F,
+    ) -> Result<T, E> {
+        let mut stm = Stm::begin(self);
+        loop {
+            let result = body(stm.clone()).await?;
+            let Some(next) = stm.commit().await? else { return Ok(result) };
+            stm = next;
+        }
+    }
+
+    /// Adds `by` to the decimal number in `key`, and returns the sum. A missing key counts as 0. Adding 0 only reads.
+    ///
+    /// # Errors
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the value or the sum is no 64-bit integer; otherwise as
+    /// for [`Client::stm`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may or may not be applied.
+    pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64> {
+        let key = key.as_ref();
+        let refuse = move |why| {
+            Error::new(ErrorKind::FailedPrecondition, format!("{why} key=\"{}\" by={by}", key.escape_ascii()))
+        };
+        self.stm(|stm| async move {
+            let number =
+                stm.get(key).await?.map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse::<i64>());
+            let number = number.map_err(|_| refuse("value is no decimal 64-bit integer"))?;
+            let sum = number.checked_add(by).ok_or_else(|| refuse("counter would overflow"))?;
+            if by != 0 {
+                stm.put(key, sum.to_string());
+            }
+            Ok(sum)
+        })
+        .await
+    }
+}
