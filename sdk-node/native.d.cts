@@ -33,6 +33,11 @@ export declare class Balancer {
   instances(): Array<Instance>
 }
 
+export declare class Claims {
+  claim(cancel?: number | undefined | null): Promise<Held>
+  leave(): Promise<undefined>
+}
+
 export declare class Client {
   leaseGrant(ttlMs: number, id?: bigint | undefined | null, cancel?: number | undefined | null): Promise<Lease>
   leaseRevoke(id: bigint, cancel?: number | undefined | null): Promise<boolean>
@@ -70,8 +75,20 @@ export declare class Client {
   leader(name: string, cancel?: number | undefined | null): Promise<Leader | undefined | null>
   observe(name: string, cancel?: number | undefined | null): Promise<LeaderStream>
   config(namespace: string): Config
+  job(name: string, schedule: string, options: JobIn): Claims
+  shards(name: string, partitions: number, ttlMs?: number | undefined | null): Claims
+  stm(): Stm
+  lastRun(name: string, cancel?: number | undefined | null): Promise<JobRun | undefined | null>
+  view(prefix: Buffer, cancel?: number | undefined | null): Promise<View>
+  increment(key: Buffer, by: bigint, cancel?: number | undefined | null): Promise<bigint>
+  holdBarrier(name: string, cancel?: number | undefined | null): Promise<boolean>
+  releaseBarrier(name: string, cancel?: number | undefined | null): Promise<boolean>
+  waitBarrier(name: string, timeout?: number | undefined | null, cancel?: number | undefined | null): Promise<undefined>
+  enterBarrier(name: string, count: number, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
+  enqueue(name: string, value: Buffer, cancel?: number | undefined | null): Promise<undefined>
+  receive(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
   registry(namespace: string, zone: string): Registry
-  lock(name: string, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
+  lock(name: string, mode: string, limit: number, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
   campaign(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
   configs(cancel?: number | undefined | null): Promise<Array<string>>
   locks(prefix: string, cancel?: number | undefined | null): Promise<Array<LockStatus>>
@@ -117,7 +134,7 @@ export declare class Election {
   observe(cancel?: number | undefined | null): Promise<LeaderStream>
 }
 
-/** A lock or leadership, and whether it has a session of its own. */
+/** A held resource, and whether it has a session of its own. */
 export declare class Held {
   token(): Token
   check(): void
@@ -125,6 +142,8 @@ export declare class Held {
   release(cancel?: number | undefined | null): Promise<boolean>
   detach(): void
   leave(): Promise<undefined>
+  finish(error?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
+  info(): ClaimInfo
   proclaim(value: Buffer, cancel?: number | undefined | null): Promise<undefined>
   shouldRetry(): boolean
   handOver(): void
@@ -227,6 +246,20 @@ export declare class StateStream {
   stop(): void
 }
 
+export declare class Stm {
+  get(key: Buffer, cancel?: number | undefined | null): Promise<Buffer | undefined | null>
+  put(key: Buffer, value: Buffer): void
+  delete(key: Buffer): void
+  commit(cancel?: number | undefined | null): Promise<boolean>
+}
+
+export declare class View {
+  get(key: Buffer): KeyValue | null
+  snapshot(): ViewSnapshot
+  waitFor(revision: bigint, cancel?: number | undefined | null): Promise<undefined>
+  stop(): void
+}
+
 export declare class WatchStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
@@ -273,6 +306,13 @@ export interface CheckRequest {
   number: number
   document: Document
   old?: Document
+}
+
+export interface ClaimInfo {
+  timeMs: number
+  index: number
+  attempt: number
+  value: Buffer
 }
 
 export interface ClientActivity {
@@ -436,6 +476,24 @@ export interface Items {
   revision: bigint
 }
 
+export interface JobIn {
+  timeZone?: string
+  /** `latest`, `all` or `skip`. */
+  missed: string
+  repeat: boolean
+  ttlMs?: number
+}
+
+export interface JobRun {
+  tickMs: number
+  attempt: number
+  runner: string
+  state: 'running' | 'succeeded' | 'failed' | 'interrupted'
+  error?: string
+  startedMs: number
+  endedMs?: number
+}
+
 export interface Keys {
   /** `one`, `prefix`, `range`, `from` or `all`. */
   kind: string
@@ -491,6 +549,7 @@ export interface LockStatus {
   holder: Contender
   sinceMs?: number
   waiters: Array<Contender>
+  kind: string
 }
 
 export interface Member {
@@ -664,6 +723,12 @@ export interface TxnOut {
   header: Header
   succeeded: boolean
   responses: Array<OpOut>
+}
+
+export interface ViewSnapshot {
+  revision: bigint
+  stale: boolean
+  kvs: Array<KeyValue>
 }
 
 export interface WatchBatch {

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "python/folkmoot"
-GENERATED = ("_client", "_config", "_registry", "_session", "_txn")
+GENERATED = ("_client", "_config", "_recipes", "_registry", "_session", "_txn")
 BY_HAND = ("_call", "_scope", "_stream")
 RULES = (
     (r"    # asyncio only\n.*\n(?:(?:     .*|    \).*|)\n)*", ""),

@@ -20,6 +20,8 @@ const text = (value) => value ?? ''
 const number = (value) => Number(value ?? 0)
 const keysOf = (args) =>
   args.prefix === undefined ? text(args.key) : args.prefix === '' ? all() : prefix(args.prefix)
+const timeoutOf = (args) => number(args.timeout) * 1000 || undefined
+const waiting = (args, signal) => ({ ttl: args.ttl || undefined, timeoutMs: timeoutOf(args), signal })
 const leaseOf = (value) => BigInt(`0x${value}`)
 
 function opened(args, ...kinds) {
@@ -72,11 +74,39 @@ async function reasonOf(lost, signal) {
 }
 
 /** Work done while a lock is held: puts a key, and returns when another actor deletes it. */
-const work = (args, heedsLoss) => async (guard) => {
-  const { header } = await client.put(args.key, '')
-  const watch = await client.watch(args.key, { fromRevision: header.revision + 1n })
-  await watch.read({ signal: heedsLoss ? guard.lostSignal : undefined }).finally(() => watch.close())
+const work = (args, signal) => async (guard) => {
+  await changed(args.key, await client.put(args.key, ''), signal ?? guard.lostSignal)
   return show.token(guard.fencingToken)
+}
+
+/** Waits for the first change of a key after a write. */
+async function changed(key, { header }, signal) {
+  const watch = await client.watch(key, { fromRevision: header.revision + 1n })
+  await watch.read({ signal }).finally(() => watch.close())
+}
+
+/** The failure of work that a scenario has requested. */
+const BOOM = new Error('boom')
+
+const job = (args) => async (tick) => {
+  const key = `${text(args.key)}${tick.timeMs}/${tick.attempt}`
+  const signal = tick.lostSignal
+  const begun = await tick.txn().put(key, text(args.value)).commit({ signal })
+  if (args.hold) await changed(key, begun, signal)
+  if (args.fail) throw BOOM
+}
+
+const own = (args) => async (partition) => {
+  const signal = partition.lostSignal
+  await partition.txn().put(`${text(args.key)}${partition.index}`, text(args.value)).commit({ signal })
+  if (!signal.aborted) await once(signal, 'abort')
+}
+
+const body = (args) => async (tx) => {
+  const key = (index) => `${text(args.prefix)}${index}`
+  for (let i = 0; i < number(args.count); i++) tx.put(key(i), `${number(await tx.get(key(i))) + 1}`)
+  if (args.fail) throw BOOM
+  return { value: number(await tx.get(key(0))) }
 }
 
 function compare(one) {
@@ -111,8 +141,16 @@ const held = (kind, guard) => [{ kind, guard }, show.token(guard.fencingToken)]
 
 const opens = {
   'mutex.lock': async (args, signal) => held('lock', await mutex(args).lock({ signal })),
-  'client.lock': async (args, signal) =>
-    held('lock', await client.lock(args.name, { timeoutMs: args.timeout && args.timeout * 1000, signal })),
+  'client.lock': async (args, signal) => {
+    const method = { '': 'lock', read: 'readLock', write: 'writeLock', semaphore: 'semaphore' }[text(args.mode)]
+    const limit = args.mode === 'semaphore' ? [number(args.limit)] : []
+    return held('lock', await client[method](args.name, ...limit, waiting(args, signal)))
+  },
+  'view.open': async (args, signal) => [{ kind: 'view', view: await client.view(text(args.prefix), { signal }) }, {}],
+  'queue.receive': async (args, signal) => {
+    const message = await client.receive(args.name, waiting(args, signal))
+    return [{ kind: 'message', message }, { value: `${message.value}`, attempt: message.attempt }]
+  },
   'mutex.try_lock': async (args, signal) => held('lock', await mutex(args).tryLock({ signal })),
   'election.campaign': async (args, signal) =>
     held('lead', await election(args).campaign(text(args.value), { signal })),
@@ -231,11 +269,12 @@ const operations = {
   'session.close': async () => (await needSession().close()) ?? {},
   'session.lease': async () => ({ id: needSession().lease.toString(16) }),
   'mutex.contenders': async (args, signal) => (await mutex(args).contenders({ signal })).map(show.contender),
-  'mutex.run': (args, signal) => mutex(args).withLock(work(args), { signal }),
-  'client.with_lock': (args) => client.withLock(args.name, args.nested ? () => client.lock(args.name) : work(args)),
-  'client.lead': (args, signal) => client.lead(args.name, work(args, true), { value: args.value, signal }),
+  'mutex.run': (args, signal) => mutex(args).withLock(work(args, signal), { signal }),
+  'client.with_lock': (args, signal) =>
+    client.withLock(args.name, args.nested ? () => client.lock(args.name) : work(args, signal), { signal }),
+  'client.lead': (args, signal) => client.lead(args.name, work(args), { value: args.value, signal }),
   'mutex.unlock': async (args) => ({ held: await taken(args, 'lock').guard.unlock() }),
-  'election.run': (args, signal) => election(args).lead(text(args.value), work(args), { signal }),
+  'election.run': (args, signal) => election(args).lead(text(args.value), work(args, signal), { signal }),
   'election.resign': async (args) => ({ held: await taken(args, 'lead').guard.resign() }),
   'election.proclaim': async (args, signal) =>
     (await opened(args, 'lead').guard.proclaim(text(args.value), { signal })) ?? {},
@@ -255,6 +294,42 @@ const operations = {
     void guard[Symbol.asyncDispose]()
     return {}
   },
+  'client.every': (args, signal) =>
+    client.every(args.name, text(args.schedule), job(args), {
+      timeZone: args.time_zone || undefined,
+      missed: args.missed || undefined,
+      repeat: args.repeat,
+      ttl: args.ttl || undefined,
+      signal,
+    }),
+  'client.last_run': async (args, signal) => {
+    const run = await client.lastRun(args.name, { signal })
+    return run ? { tick: run.tickMs, attempt: run.attempt, state: run.state, error: run.error ?? null } : null
+  },
+  'client.shards': (args, signal) =>
+    client.shards(args.name, number(args.count), own(args), { ttl: args.ttl || undefined, signal }),
+  'client.increment': async (args, signal) => ({
+    value: Number(await client.increment(text(args.key), number(args.by), { signal })),
+  }),
+  'client.stm': (args, signal) =>
+    client.stm(body(args), { signal }).catch((thrown) => (thrown === BOOM ? { raised: true } : Promise.reject(thrown))),
+  'view.get': async (args) => show.kv(opened(args, 'view').view.get(text(args.key))) ?? null,
+  'view.snapshot': async (args) => {
+    const { revision, stale, kvs } = opened(args, 'view').view.snapshot()
+    return { revision: Number(revision), stale, kvs: kvs.map(show.kv) }
+  },
+  'view.wait_for': async (args, signal) =>
+    (await opened(args, 'view').view.waitFor(number(args.revision), { signal })) ?? {},
+  'view.close': async (args) => taken(args, 'view').view.close() ?? {},
+  'barrier.hold': async (args, signal) => ({ changed: await client.holdBarrier(args.name, { signal }) }),
+  'barrier.release': async (args, signal) => ({ changed: await client.releaseBarrier(args.name, { signal }) }),
+  'barrier.wait': async (args, signal) =>
+    (await client.waitBarrier(args.name, { timeoutMs: timeoutOf(args), signal })) ?? {},
+  'barrier.double': (args, signal) =>
+    client.doubleBarrier(args.name, number(args.count), work(args, signal), waiting(args, signal)).then(() => ({})),
+  'queue.enqueue': async (args, signal) => (await client.enqueue(args.name, text(args.value), { signal })) ?? {},
+  'queue.ack': async (args) => (await taken(args, 'message').message.ack()) ?? {},
+  'queue.release': (args) => taken(args, 'message').message.release().then(() => ({})),
   'registry.services': async (args, signal) => ({ names: await registry(args).services({ signal }) }),
   'registry.resolve': async (args, signal) =>
     show.instances(await registry(args).resolve(text(args.service), { signal })),
@@ -305,7 +380,7 @@ const operations = {
 }
 
 const release = (one) => ({ ...one, revision: Number(one.revision) })
-const lock = ({ name, holder, waiters }) => ({ name, owner: `${holder.owner}`, waiters: waiters.length })
+const lock = ({ name, holder, waiters, kind }) => ({ name, kind, owner: `${holder.owner}`, waiters: waiters.length })
 
 const running = new Map()
 

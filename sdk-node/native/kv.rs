@@ -6,7 +6,7 @@ use napi_derive::napi;
 
 use super::call::{buffer, bytes, maybe_signed, signed};
 
-fn unknown(what: &str, value: &str) -> Error {
+pub fn unknown(what: &str, value: &str) -> Error {
     Error::new(Status::InvalidArg, format!("unknown {what} value={value:?}"))
 }
 

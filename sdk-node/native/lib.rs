@@ -20,6 +20,7 @@ mod client;
 mod config;
 mod kv;
 mod puts;
+mod recipes;
 mod registry;
 mod session;
 mod status;

@@ -7,7 +7,7 @@ use napi_derive::napi;
 
 use super::call::{buffer, bytes, call, each, fail, in_millis, maybe_millis, millis, text, weak};
 use super::client::Client;
-use super::kv::{Token, TxnIn, TxnOut};
+use super::kv::{Token, TxnIn, TxnOut, unknown};
 use super::stream::stream;
 
 fn state(state: bridge::SessionState) -> &'static str {
@@ -151,7 +151,7 @@ pub struct AcquireIn {
 }
 
 impl AcquireIn {
-    fn convert(self) -> Result<bridge::AcquireOptions> {
+    pub fn convert(self) -> Result<bridge::AcquireOptions> {
         let (ttl, timeout) = (maybe_millis(self.ttl_ms)?, maybe_millis(self.timeout_ms)?);
         Ok(bridge::AcquireOptions { value: bytes(&self.value), ttl, timeout })
     }
@@ -159,17 +159,32 @@ impl AcquireIn {
 
 #[napi]
 impl Client {
+    #[allow(clippy::too_many_arguments, reason = "JavaScript passes the arguments one by one")]
     #[napi]
     pub fn lock<'e>(
         &self,
         env: &'e Env,
         name: String,
+        mode: String,
+        limit: u32,
         options: AcquireIn,
         caller: i64,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let (client, options) = (self.0.clone(), options.convert()?);
-        call(env, cancel, async move { client.lock(name, options, caller).await }, Held::with_own_session)
+        let mode = match mode.as_str() {
+            "lock" => bridge::LockMode::Exclusive,
+            "read" => bridge::LockMode::Read,
+            "write" => bridge::LockMode::Write,
+            "semaphore" => bridge::LockMode::Semaphore { limit },
+            other => return Err(unknown("lock mode", other)),
+        };
+        call(
+            env,
+            cancel,
+            async move { client.lock_as(name, mode, options, caller).await },
+            Held::with_own_session,
+        )
     }
 
     #[napi]
@@ -185,7 +200,15 @@ impl Client {
     }
 }
 
-/// A lock or leadership, and whether it has a session of its own.
+#[napi(object, object_from_js = false)]
+pub struct ClaimInfo {
+    pub time_ms: i64,
+    pub index: u32,
+    pub attempt: u32,
+    pub value: Buffer,
+}
+
+/// A held resource, and whether it has a session of its own.
 #[napi]
 pub struct Held(bridge::Held, bool);
 
@@ -194,7 +217,7 @@ impl Held {
         Self(held, false)
     }
 
-    fn with_own_session(held: bridge::Held) -> Self {
+    pub(crate) fn with_own_session(held: bridge::Held) -> Self {
         Self(held, true)
     }
 }
@@ -244,6 +267,22 @@ impl Held {
     #[napi]
     pub fn leave<'e>(&self, env: &'e Env) -> Result<PromiseRaw<'e, ()>> {
         call(env, None, self.0.leave(), |()| ())
+    }
+
+    #[napi]
+    pub fn finish<'e>(
+        &self,
+        env: &'e Env,
+        error: Option<String>,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, ()>> {
+        call(env, cancel, self.0.finish(error), |()| ())
+    }
+
+    #[napi]
+    pub fn info(&self) -> Result<ClaimInfo> {
+        let bridge::ClaimInfo { time_ms, index, attempt, value } = self.0.info().map_err(fail)?;
+        Ok(ClaimInfo { time_ms, index, attempt, value: buffer(&value) })
     }
 
     #[napi]

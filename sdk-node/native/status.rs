@@ -105,11 +105,18 @@ pub struct LockStatus {
     pub holder: Contender,
     pub since_ms: Option<i64>,
     pub waiters: Vec<Contender>,
+    pub kind: String,
 }
 
 impl From<bridge::LockStatus> for LockStatus {
     fn from(one: bridge::LockStatus) -> Self {
-        Self { name: one.name, holder: one.holder.into(), since_ms: one.since_ms, waiters: each(one.waiters) }
+        Self {
+            name: one.name,
+            holder: one.holder.into(),
+            since_ms: one.since_ms,
+            waiters: each(one.waiters),
+            kind: one.kind,
+        }
     }
 }
 

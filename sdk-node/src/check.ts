@@ -61,6 +61,10 @@ export function whole(name: string, value: unknown, min: number, max: number): n
   return value
 }
 
+export function u32(name: string, value: unknown): number {
+  return whole(name, value, 0, 2 ** 32 - 1)
+}
+
 /** Validates a time in milliseconds. */
 export function millis(name: string, value: unknown): number {
   if (typeof value !== 'number')

@@ -7,10 +7,29 @@ import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { Config } from './config.js'
 import { type Leader, type LeaderEvent, Leadership, type LeadOptions, leaderEvent } from './election.js'
-import { acquireIn, keep, untilDone } from './held.js'
+import {
+  acquireIn,
+  during,
+  finish,
+  forEachClaim,
+  keep,
+  perform,
+  untilDone,
+  type WaitOptions,
+} from './held.js'
 import * as kv from './kv.js'
 import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
 import { put as plainPut } from './puts.js'
+import {
+  type ClaimOptions,
+  type JobOptions,
+  type JobRun,
+  Message,
+  Partition,
+  Stm,
+  Tick,
+  View,
+} from './recipes.js'
 import { Registry } from './registry.js'
 import { Session } from './session.js'
 import type { Activity, KeyVersion, LockStatus } from './status.js'
@@ -283,11 +302,26 @@ export class Client implements AsyncDisposable {
   }
   /** Acquires a lock, without a session. The wait continues through outages of the store. */
   async lock(name: string, options?: LockOptions): Promise<LockGuard> {
+    return this.#lock(name, 'lock', 0, options)
+  }
+  /** Acquires one of `limit` permits, like {@link Client.lock}. If the limits differ, the smallest holds. */
+  async semaphore(name: string, limit: number, options?: LockOptions): Promise<LockGuard> {
+    return this.#lock(name, 'semaphore', check.u32('limit', limit), options)
+  }
+  /** Acquires a lock that readers share, like {@link Client.lock}. A reader never overtakes a waiting writer. */
+  async readLock(name: string, options?: LockOptions): Promise<LockGuard> {
+    return this.#lock(name, 'read', 0, options)
+  }
+  /** Acquires a lock that excludes readers and writers. Release a read lock first, or the call waits for it. */
+  async writeLock(name: string, options?: LockOptions): Promise<LockGuard> {
+    return this.#lock(name, 'write', 0, options)
+  }
+  async #lock(name: string, mode: string, limit: number, options?: LockOptions): Promise<LockGuard> {
     check.known('options of lock', options, ['owner', 'ttl', 'timeoutMs', 'signal'])
     const given = acquireIn(check.bytes('owner', options?.owner ?? ''), options)
     const caller = callerOf(check.text('name', name))
     return new LockGuard(
-      keep(await call(options, (cancel) => this.#native.lock(name, given, caller, cancel))),
+      keep(await call(options, (cancel) => this.#native.lock(name, mode, limit, given, caller, cancel))),
     )
   }
   /** Runs `work` under {@link Client.lock}. A loss rejects at once; pass `lostSignal` to all that `work` awaits. */
@@ -309,11 +343,126 @@ export class Client implements AsyncDisposable {
       call(options, (cancel) => this.#native.campaign(check.text('name', name), given, cancel))
     return untilDone(async () => new Leadership(keep(await won())), work, options?.signal)
   }
+  /**
+   * Runs `work` once for each tick among all replicas. `schedule` is an interval such as `30s` or `1h30m`, or a cron
+   * expression of 5 or 6 fields. An error of `work` is recorded and emitted as a warning, and the job continues.
+   * `signal` aborts the tick's `lostSignal`, and the call rejects when `work` has ended.
+   */
+  async every(
+    name: string,
+    schedule: string,
+    work: (tick: Tick) => unknown,
+    options?: JobOptions,
+  ): Promise<never> {
+    check.known('options of every', options, ['timeZone', 'missed', 'repeat', 'ttl', 'signal'])
+    check.callable('work', work)
+    const job: native.JobIn = {
+      timeZone: check.maybe(options?.timeZone, (zone) => check.text('timeZone', zone)),
+      missed: check.oneOf('missed', options?.missed ?? 'latest', ['latest', 'all', 'skip']),
+      repeat: check.truth('repeat', options?.repeat ?? false),
+      ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
+    }
+    const claims = atOnce(() =>
+      this.#native.job(check.text('name', name), check.text('schedule', schedule), job),
+    )
+    return forEachClaim(claims, Tick, work, { signal: options?.signal, concurrent: false })
+  }
+  /** Returns the latest run of a job; `undefined` if there is none. */
+  async lastRun(name: string, options?: CallOptions): Promise<JobRun | undefined> {
+    const job = check.text('name', name)
+    return (await call(options, (cancel) => this.#native.lastRun(job, cancel))) ?? undefined
+  }
+  /**
+   * Shares partitions evenly among all replicas. `work` runs for each owned partition, and starts again a second
+   * after it returns or throws. A partition moves only after its work has ended, so pass `lostSignal` to all that
+   * `work` awaits. `signal` aborts every `lostSignal`, and the call rejects when all work has ended.
+   */
+  async shards(
+    name: string,
+    partitions: number,
+    work: (partition: Partition) => unknown,
+    options?: ClaimOptions,
+  ): Promise<never> {
+    check.known('options of shards', options, ['ttl', 'signal'])
+    check.callable('work', work)
+    const ttl = check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl))
+    const claims = atOnce(() =>
+      this.#native.shards(check.text('name', name), check.u32('partitions', partitions), ttl),
+    )
+    return forEachClaim(claims, Partition, work, { signal: options?.signal, concurrent: true })
+  }
+  /** Reads a prefix, and keeps a local copy of it up to date. */
+  async view(prefix: Bytes, options?: CallOptions): Promise<View> {
+    return new View(await call(options, (cancel) => this.#native.view(check.bytes('prefix', prefix), cancel)))
+  }
+  /** Adds to a 64-bit counter, and returns its new value. A missing key counts as 0; adding 0 only reads. */
+  async increment(key: Bytes, by: Int64 = 1, options?: CallOptions): Promise<bigint> {
+    const args = [check.bytes('key', key), check.int64('by', by)] as const
+    return call(options, (cancel) => this.#native.increment(...args, cancel))
+  }
+  /**
+   * Runs `body` as one serializable transaction, and returns its result. `body` runs again after a conflict, so it
+   * must have no other effects. If it throws, nothing is written. A lost response rejects with `AMBIGUOUS`.
+   */
+  async stm<T>(body: (tx: Stm) => Promise<T> | T, options?: CallOptions): Promise<T> {
+    check.callable('body', body)
+    const stm = atOnce(() => this.#native.stm())
+    for (;;) {
+      const result = await perform(body, new Stm(stm, options))
+      if (await call(options, (cancel) => stm.commit(cancel))) return result
+    }
+  }
+  /** Holds a barrier until any client releases it. Returns false if it was already held. */
+  holdBarrier(name: string, options?: CallOptions): Promise<boolean> {
+    return call(options, (cancel) => this.#native.holdBarrier(check.text('name', name), cancel))
+  }
+  /** Releases a barrier, and returns whether it was held. */
+  releaseBarrier(name: string, options?: CallOptions): Promise<boolean> {
+    return call(options, (cancel) => this.#native.releaseBarrier(check.text('name', name), cancel))
+  }
+  /** Waits while a barrier is held. */
+  async waitBarrier(name: string, options?: WaitOptions): Promise<void> {
+    check.known('options of waitBarrier', options, ['timeoutMs', 'signal'])
+    const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
+    await call(options, (cancel) => this.#native.waitBarrier(check.text('name', name), timeout, cancel))
+  }
+  /**
+   * Runs `work` when `count` participants have entered, and returns its result when all have left. `timeoutMs` limits
+   * the wait to enter, and `signal` ends both waits. If `work` throws, the call leaves at once.
+   */
+  async doubleBarrier<T>(
+    name: string,
+    count: number,
+    work: (guard: LockGuard) => Promise<T> | T,
+    options?: ClaimOptions & WaitOptions,
+  ): Promise<T> {
+    check.known('options of doubleBarrier', options, ['ttl', 'timeoutMs', 'signal'])
+    check.callable('work', work)
+    const given = acquireIn(Buffer.alloc(0), options)
+    const args = [check.text('name', name), check.u32('count', count), given] as const
+    const held = keep(await call(options, (cancel) => this.#native.enterBarrier(...args, cancel)))
+    return during(new LockGuard(held), async (guard) => {
+      const result = await perform(work, guard)
+      await finish(held, undefined, options)
+      return result
+    })
+  }
+  /** Appends a message to a queue. Rejects with `AMBIGUOUS` if the response is lost. */
+  async enqueue(name: string, value: Bytes, options?: CallOptions): Promise<void> {
+    const args = [check.text('name', name), check.bytes('value', value)] as const
+    await call(options, (cancel) => this.#native.enqueue(...args, cancel))
+  }
+  /** Waits for the next message of a queue. No other client receives it while it is held. */
+  async receive(name: string, options?: ClaimOptions & WaitOptions): Promise<Message> {
+    check.known('options of receive', options, ['ttl', 'timeoutMs', 'signal'])
+    const args = [check.text('name', name), acquireIn(Buffer.alloc(0), options)] as const
+    return new Message(keep(await call(options, (cancel) => this.#native.receive(...args, cancel))))
+  }
   /** Returns the names of the configuration namespaces. */
   async configs(options?: CallOptions): Promise<string[]> {
     return call(options, (cancel) => this.#native.configs(cancel))
   }
-  /** Returns the held locks and the elections whose names begin with `prefix`. */
+  /** Returns each holder of the locks and other resources whose names begin with `prefix`. */
   async locks(options?: CallOptions & { prefix?: string | undefined }): Promise<LockStatus[]> {
     check.known('options of locks', options, ['prefix', 'signal'])
     const checked = check.text('prefix', options?.prefix ?? '')
@@ -325,7 +474,7 @@ export class Client implements AsyncDisposable {
    */
   async history(key: Bytes, options?: CallOptions & { limit?: number | undefined }): Promise<KeyVersion[]> {
     check.known('options of history', options, ['limit', 'signal'])
-    const args = [check.bytes('key', key), check.whole('limit', options?.limit ?? 0, 0, 2 ** 32 - 1)] as const
+    const args = [check.bytes('key', key), check.u32('limit', options?.limit ?? 0)] as const
     return call(options, (cancel) => this.#native.history(...args, cancel))
   }
   /**

@@ -1,6 +1,6 @@
-/** Common parts of locks and leaderships. */
+/** Common parts of locks, leaderships and other held resources. */
 
-import { types } from 'node:util'
+import { inspect, types } from 'node:util'
 import type * as native from '../native.cjs'
 import { atOnce, type CallOptions, call, giveBack, onAbort, warn } from './call.js'
 import * as check from './check.js'
@@ -61,6 +61,14 @@ export function release(held: native.Held, options: CallOptions | undefined): Pr
   return giveBack(options, (cancel) => held.release(cancel))
 }
 
+/** @internal Ends a claim with its result, instead of a release. */
+export function finish(held: native.Held, error?: string, options?: CallOptions): Promise<void> {
+  return call(options, (cancel) => {
+    kept.delete(held)
+    return held.finish(error, cancel)
+  })
+}
+
 /** @internal Validates the options of a resource that has a session of its own. */
 export function acquireIn(
   value: Buffer,
@@ -73,7 +81,7 @@ export function acquireIn(
   }
 }
 
-/** Base class of held locks and leaderships. */
+/** Base class of locks, leaderships, ticks, partitions and messages. */
 export abstract class Held implements AsyncDisposable {
   readonly #held: native.Held
   readonly #token: FencingToken
@@ -96,16 +104,16 @@ export abstract class Held implements AsyncDisposable {
   get fencingToken(): FencingToken {
     return this.#token
   }
-  /** Throws if the lock or leadership was released or the session is lost. Sends no request. */
+  /** Throws if the resource was released or the session is lost. Sends no request. */
   check(): void {
     atOnce(() => this.#held.check())
   }
-  /** Creates a transaction that is applied only while the lock or leadership is held. */
+  /** Creates a transaction that is applied only while the resource is held. */
   txn(): Txn {
     return fencedTxn(this.#held)
   }
   /**
-   * A signal that is aborted when the lock or leadership is lost, with the error as its reason. A normal release does
+   * A signal that is aborted when the resource is lost, with the error as its reason. A normal release does
    * not abort it.
    */
   get lostSignal(): AbortSignal {
@@ -118,7 +126,7 @@ export abstract class Held implements AsyncDisposable {
     return lost.signal
   }
 
-  /** Releases the lock or leadership, unless already released. Rejects if it was lost before. */
+  /** Releases the resource, unless already released. Rejects if it was lost before. */
   async [Symbol.asyncDispose](): Promise<void> {
     kept.delete(this.#held)
     await call(undefined, () => this.#held.leave())
@@ -134,6 +142,14 @@ export abstract class Held implements AsyncDisposable {
   }
 }
 
+/** @internal Runs the caller's work to its end. */
+export async function perform<A, T>(work: (argument: A) => Promise<T> | T, argument: A): Promise<T> {
+  const result = await work(argument)
+  if (types.isGeneratorObject(result))
+    throw new TypeError('work must be no generator, which would run after the release')
+  return result
+}
+
 /** @internal Runs `work` and then releases `held`, even if `work` throws. Rejects at once on a loss. */
 export async function during<H extends Held, T>(held: H, work: (held: H) => Promise<T> | T): Promise<T> {
   // After a stop by the caller, the resource is still held, and stays so until the work has ended.
@@ -143,9 +159,7 @@ export async function during<H extends Held, T>(held: H, work: (held: H) => Prom
     const signal = held.lostSignal
     signal.throwIfAborted()
     const lost = new Promise<never>((_, reject) => onAbort(signal, () => isLost() && reject(signal.reason)))
-    done = await Promise.race([lost, (async () => work(held))()])
-    if (types.isGeneratorObject(done))
-      throw new TypeError('work must be no generator, which would run after the release')
+    done = await Promise.race([lost, perform(work, held)])
   } catch (thrown) {
     const released = held[Symbol.asyncDispose]().catch((trouble: Error) => {
       // Only warn, so that this does not mask the error thrown by `work`.
@@ -183,5 +197,45 @@ export async function untilDone<H extends Held, T>(
     } finally {
       signal?.removeEventListener('abort', stop)
     }
+  }
+}
+
+/** @internal Runs `work` for each tick or partition. A claim is released only after its work has ended. */
+export async function forEachClaim<H extends Held>(
+  claims: native.Claims,
+  Claim: new (held: native.Held) => H,
+  work: (held: H) => unknown,
+  { signal, concurrent }: CallOptions & { concurrent: boolean },
+): Promise<never> {
+  const running = new Map<H, Promise<unknown>>()
+  const serve = async (claim: native.Held, held: H) => {
+    const stop = () => held.stop(signal?.reason)
+    if (signal?.aborted) stop()
+    else if (signal) onAbort(signal, stop)
+    let error: string | undefined
+    try {
+      held.lostSignal.throwIfAborted()
+      await perform(work, held)
+    } catch (thrown) {
+      error = thrown instanceof Error ? String(thrown) : inspect(thrown)
+    }
+    signal?.removeEventListener('abort', stop)
+    await (held.isStopped ? release(claim, undefined) : finish(claim, error))
+  }
+  try {
+    for (;;) {
+      const claim = keep(await call({ signal }, (cancel) => claims.claim(cancel)))
+      const held = new Claim(claim)
+      // A release fails only when the session has ended, which the next claim handles.
+      const ended = Promise.allSettled([serve(claim, held)]).then(() => running.delete(held))
+      running.set(held, ended)
+      if (!concurrent) await ended
+    }
+  } catch (thrown) {
+    for (const held of running.keys()) if (!held.isStopped) held.stop(thrown)
+    await Promise.all(running.values())
+    // After an error, the keys expire with their lease.
+    await claims.leave().catch(() => {})
+    throw thrown
   }
 }

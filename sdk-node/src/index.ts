@@ -75,6 +75,19 @@ export {
 } from './kv.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
+  ClaimOptions,
+  JobOptions,
+  JobRun,
+  Message,
+  MissedTicks,
+  Partition,
+  RunState,
+  Stm,
+  Tick,
+  View,
+  ViewSnapshot,
+} from './recipes.js'
+export type {
   Balancer,
   FilterOptions,
   Health,

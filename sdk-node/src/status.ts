@@ -65,9 +65,9 @@ export interface KeyVersion {
   address: string
 }
 
-/** A held lock, or an election with a leader. The store does not distinguish them. */
+/** One holder of a lock or of another held resource. */
 export interface LockStatus {
-  /** Name of the lock or election. */
+  /** Name of the resource. */
   name: string
   holder: Contender
   /**
@@ -77,6 +77,8 @@ export interface LockStatus {
   sinceMs?: number | undefined
   /** The other contenders, in the order of the queue. */
   waiters: Contender[]
+  /** `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`. */
+  kind: string
 }
 
 /** The connections from one address with one user. */

@@ -11,6 +11,7 @@ import json
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import Any
 
 from show import (
@@ -38,6 +39,10 @@ from folkmoot import Compare, FolkmootError, Keys, Op
 
 class Fault(Exception):
     """An invalid request. No scenario expects this."""
+
+
+class Boom(Exception):
+    """The failure of work that a scenario has requested."""
 
 
 @dataclass
@@ -84,6 +89,10 @@ def keys(a: Args) -> Keys:
     return Keys.prefix(a["prefix"]) if a["prefix"] else Keys.all()
 
 
+def times(a: Args) -> Args:
+    return {name: a[name] for name in ("ttl", "timeout") if a.get(name)}
+
+
 def compare(one: Args) -> Compare:
     target, to = one["target"], one.get("to", 0)
     make = {
@@ -124,8 +133,19 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
         guard = await (mutex.lock() if op == "mutex.lock" else mutex.try_lock())
         return Open("lock", guard), token(guard)
     if op == "client.lock":
-        guard = await client.lock(a["name"], timeout=a.get("timeout"))
+        lock = {
+            "": client.lock,
+            "read": client.read_lock,
+            "write": client.write_lock,
+            "semaphore": partial(client.semaphore, limit=a.get("limit", 0)),
+        }[a.get("mode", "")]
+        guard = await lock(a["name"], **times(a))
         return Open("lock", guard), token(guard)
+    if op == "view.open":
+        return Open("view", await client.view(a.get("prefix", ""))), {}
+    if op == "queue.receive":
+        message = await client.receive(a["name"], **times(a))
+        return Open("message", message), {"value": text(message.value), "attempt": message.attempt}
     if op == "election.campaign":
         lead = await actor.session().election(a.get("name", "")).campaign(a.get("value", ""))
         return Open("lead", lead), token(lead)
@@ -198,11 +218,15 @@ async def bye(actor: Actor, _a: Args) -> Args:
     return {}
 
 
-async def work(client: folkmoot.Client, a: Args, held: folkmoot.LockGuard | folkmoot.Leadership) -> Args:
+async def changed(client: folkmoot.Client, key: str, revision: int) -> None:
+    async with client.watch(key, from_revision=revision + 1) as watch:
+        await anext(watch)
+
+
+async def work(client: folkmoot.Client, a: Args, held: Any) -> Args:
     """Put a key, which other actors can observe, and return when one of them deletes it."""
     begun = await client.put(a["key"], "")
-    async with client.watch(a["key"], from_revision=begun.header.revision + 1) as watch:
-        await anext(watch)
+    await changed(client, a["key"], begun.header.revision)
     return token(held)
 
 
@@ -288,6 +312,73 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     raise Fault(f"there is no operation {op}")
 
 
+async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
+    """Execute an operation on jobs, shards, views, counters, barriers or queues."""
+    name, key, value, count = a.get("name", ""), a.get("key", ""), a.get("value", ""), a.get("count", 0)
+
+    async def job(tick: folkmoot.Tick) -> None:
+        mark = f"{key}{tick.time_ms}/{tick.attempt}"
+        begun = await tick.txn().put(mark, value).commit()
+        if a.get("hold"):
+            await changed(client, mark, begun.header.revision)
+        if a.get("fail"):
+            raise Boom("boom")
+
+    async def own(partition: folkmoot.Partition) -> None:
+        await partition.txn().put(f"{key}{partition.index}", value).commit()
+        await asyncio.Event().wait()
+
+    async def body(tx: folkmoot.Stm) -> Args:
+        prefix = a.get("prefix", "")
+        for index in range(count):
+            tx.put(f"{prefix}{index}", str(int(await tx.get(f"{prefix}{index}") or 0) + 1))
+        if a.get("fail"):
+            raise Boom("boom")
+        return {"value": int(await tx.get(f"{prefix}0") or 0)}
+
+    if op == "client.every":
+        options = {one: a[one] for one in ("time_zone", "missed", "repeat", "ttl") if a.get(one)}
+        await client.every(name, a.get("schedule", ""), job, **options)
+    if op == "client.last_run":
+        run = await client.last_run(name)
+        return run and {"tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error}
+    if op == "client.shards":
+        await client.shards(name, count, own, **times(a))
+    if op == "client.increment":
+        return {"value": await client.increment(key, a.get("by", 0))}
+    if op == "client.stm":
+        try:
+            return await client.stm(body)
+        except Boom:
+            return {"raised": True}
+    if op == "view.get":
+        return kv(actor.opened(a, "view").it.get(key))
+    if op == "view.snapshot":
+        now = actor.opened(a, "view").it.snapshot()
+        return {"revision": now.revision, "stale": now.stale, "kvs": [kv(one) for one in now.kvs]}
+    if op == "barrier.hold":
+        return {"changed": await client.hold_barrier(name)}
+    if op == "barrier.release":
+        return {"changed": await client.release_barrier(name)}
+    if op == "view.wait_for":
+        await actor.opened(a, "view").it.wait_for(a.get("revision", 0))
+    elif op == "view.close":
+        actor.taken(a, "view").it.close()
+    elif op == "barrier.wait":
+        await client.wait_barrier(name, **times(a))
+    elif op == "barrier.double":
+        await client.double_barrier(name, count, partial(work, client, a), **times(a))
+    elif op == "queue.enqueue":
+        await client.enqueue(name, value)
+    elif op == "queue.ack":
+        await actor.taken(a, "message").it.ack()
+    elif op == "queue.release":
+        await actor.taken(a, "message").it.release()
+    else:
+        raise Fault(f"there is no operation {op}")
+    return {}
+
+
 async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     """Execute an operation on the registry, the configuration or streams."""
     if op in ("registry.resolve", "registry.services"):
@@ -353,7 +444,7 @@ async def released(client: folkmoot.Client, op: str, a: Args) -> Any:
         return await config.schema()
     if op == "client.locks":
         return [
-            {"name": one.name, "owner": text(one.holder.owner), "waiters": len(one.waiters)}
+            {"name": one.name, "owner": text(one.holder.owner), "waiters": len(one.waiters), "kind": one.kind}
             for one in await client.locks()
         ]
     return json.loads(json.dumps(await calls[op](), default=asdict)) if op in calls else None
@@ -374,8 +465,10 @@ async def perform(actor: Actor, op: str, a: Args, save: str | None) -> Any:
     table: Callable[..., Awaitable[Any]] = found
     if op.startswith(("kv.", "lease.")):
         table = keyed
-    elif op.startswith(("client.", "session.", "mutex.", "election.", "guard.")):
+    elif op.startswith(("client.with_lock", "client.lead", "session.", "mutex.", "election.", "guard.")):
         table = held
+    elif op.startswith(("client.", "view.", "barrier.", "queue.")):
+        table = shared
     return await table(actor, actor.client, op, a)
 
 
@@ -409,6 +502,8 @@ async def main() -> None:
         task = asyncio.create_task(answer(actor, asked))
         running[asked["id"]] = task
         task.add_done_callback(lambda _, number=asked["id"]: running.pop(number))
+        # A task that is cancelled before it starts would send no response.
+        await asyncio.sleep(0)
     # The driver has closed the input. Open resources end with the process, as in a crash.
     for task in list(running.values()):
         task.cancel()

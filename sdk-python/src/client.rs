@@ -4,9 +4,10 @@ use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
 use crate::config::Config;
-use crate::convert::{Get, Keys, PutResult, Txn, bytes, delete, duration, durations};
+use crate::convert::{Get, Keys, PutResult, Txn, bytes, delete, duration, durations, named};
 use crate::error::Raise as _;
 use crate::pending::{Pending, start, start_short};
+use crate::recipes::{Claims, Stm};
 use crate::registry::Registry;
 
 /// CA, certificate and key, each as a file or as PEM text; the server name; whether to skip the verification.
@@ -26,6 +27,12 @@ type AcquireTuple = (Vec<u8>, Option<f64>, Option<f64>);
 
 fn acquire_options((value, ttl, timeout): AcquireTuple) -> PyResult<bridge::AcquireOptions> {
     Ok(bridge::AcquireOptions { value: value.into(), ttl: durations(ttl)?, timeout: durations(timeout)? })
+}
+
+fn lock_mode((mode, limit): (String, u32)) -> PyResult<bridge::LockMode> {
+    use bridge::LockMode::{Exclusive, Read, Semaphore, Write};
+    let modes = [("lock", Exclusive), ("read", Read), ("write", Write), ("semaphore", Semaphore { limit })];
+    named("mode", &mode, &modes)
 }
 
 #[pyclass(frozen, module = "folkmoot._native")]
@@ -55,8 +62,22 @@ pub(crate) use calls;
 calls! { Client {
     verify();
     compact(revision: i64, physical: bool);
-    lock(name: String, options: AcquireTuple => acquire_options(options)?, caller: i64);
+    lock_as(
+        name: String,
+        mode: (String, u32) => lock_mode(mode)?,
+        options: AcquireTuple => acquire_options(options)?,
+        caller: i64
+    );
     campaign(name: String, options: AcquireTuple => acquire_options(options)?);
+    last_run(name: String);
+    view(prefix: &[u8] => bytes(prefix));
+    increment(key: &[u8] => bytes(key), by: i64);
+    hold_barrier(name: String);
+    release_barrier(name: String);
+    wait_barrier(name: String, timeout: Option<f64> => durations(timeout)?);
+    enter_barrier(name: String, count: u32, options: AcquireTuple => acquire_options(options)?);
+    enqueue(name: String, value: &[u8] => bytes(value));
+    receive(name: String, options: AcquireTuple => acquire_options(options)?);
     configs();
     locks(prefix: String);
     history(key: Vec<u8> => key.into(), limit: u32);
@@ -202,6 +223,30 @@ calls! { Client {
         let options = bridge::SessionOptions { ttl: durations(ttl)?, allow_short_ttl };
         let client = self.0.clone();
         start(py, async move { client.session(options).await })
+    }
+
+    fn job(
+        &self,
+        py: Python<'_>,
+        name: String,
+        schedule: String,
+        time_zone: Option<String>,
+        missed: &str,
+        repeat: bool,
+        ttl: Option<f64>,
+    ) -> PyResult<Claims> {
+        use bridge::MissedTicks::{All, Latest, Skip};
+        let missed = named("missed", missed, &[("latest", Latest), ("all", All), ("skip", Skip)])?;
+        let options = bridge::JobOptions { time_zone, missed, repeat, ttl: durations(ttl)? };
+        Ok(self.0.job(name, schedule, options).raise(py)?.into())
+    }
+
+    fn shards(&self, py: Python<'_>, name: String, partitions: u32, ttl: Option<f64>) -> PyResult<Claims> {
+        Ok(self.0.shards(name, partitions, durations(ttl)?).raise(py)?.into())
+    }
+
+    fn stm(&self, py: Python<'_>) -> PyResult<Stm> {
+        Ok(self.0.stm().raise(py)?.into())
     }
 
     fn alarm_disarm(&self, py: Python<'_>, member_id: u64, is_corrupt: bool) -> PyResult<Pending> {

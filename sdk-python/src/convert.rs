@@ -107,6 +107,8 @@ record! {
     }
     HashKv { header, hash, compact_revision }
     Leader { key, value, token, revision }
+    ClaimInfo { time_ms, index, attempt, value }
+    ViewSnapshot { revision, stale, kvs }
 }
 
 impl ToPy for bridge::Event {
@@ -174,13 +176,14 @@ macro_rules! dataclasses {
 }
 
 dataclasses! {
-    ReleaseKind, ReaderState;
+    ReleaseKind, ReaderState, RunState;
     Contender { key, owner, lease, revision }
     Release { number, kind, target, time_ms, author, message, paths, revision }
     ItemChange { path, before, after }
     ReaderStatus { id, process, labels, release, state, reason }
     KeyVersion { revision, value, lease, time_ms, user, address }
-    LockStatus { name, holder, since_ms, waiters }
+    LockStatus { name, holder, since_ms, waiters, kind }
+    JobRun { tick_ms, attempt, runner, state, error, started_ms, ended_ms }
     ClientActivity { address, user, calls, received_bytes, sent_bytes, connections, watches }
     PrefixActivity { prefix, reads, writes, written_bytes }
     Activity { clients, prefixes }
@@ -407,6 +410,7 @@ handles! {
     bridge::SnapshotStream => Stream,
     bridge::Session => crate::recipes::Session,
     bridge::Held => crate::recipes::Held,
+    bridge::View => crate::recipes::View,
     bridge::Registration => crate::registry::Registration,
     bridge::Balancer => crate::registry::Balancer,
     bridge::ConfigReader => crate::config::ConfigReader,

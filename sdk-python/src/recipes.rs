@@ -1,4 +1,4 @@
-//! Sessions, locks and elections.
+//! Sessions, held resources, views and transactional memory.
 
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
@@ -24,7 +24,7 @@ macro_rules! class {
 }
 pub(crate) use class;
 
-class! { Session Mutex Election Held }
+class! { Session Mutex Election Held Claims View Stm }
 
 calls! { Session {
     lost();
@@ -86,6 +86,14 @@ calls! { Held {
         start(py, self.0.leave())
     }
 
+    fn finish(&self, py: Python<'_>, error: Option<String>) -> PyResult<Pending> {
+        start(py, self.0.finish(error))
+    }
+
+    fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.0.info().raise(py)?.to_py(py)
+    }
+
     fn proclaim(&self, py: Python<'_>, value: &[u8]) -> PyResult<Pending> {
         let (held, value) = (self.0.clone(), bytes(value));
         start(py, async move { held.proclaim(value).await })
@@ -119,5 +127,42 @@ calls! { Election {
     fn campaign(&self, py: Python<'_>, value: &[u8], timeout: Option<f64>) -> PyResult<Pending> {
         let (election, value, timeout) = (self.0.clone(), bytes(value), durations(timeout)?);
         start(py, async move { election.campaign(value, timeout).await })
+    }
+} }
+
+calls! { Claims {
+    claim();
+} and {
+    fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
+        start(py, self.0.leave())
+    }
+} }
+
+calls! { View {
+    wait_for(revision: i64);
+} and {
+    fn get(&self, py: Python<'_>, key: &[u8]) -> PyResult<Py<PyAny>> {
+        self.0.get(bytes(key)).raise(py)?.to_py(py)
+    }
+
+    fn snapshot(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.0.snapshot().raise(py)?.to_py(py)
+    }
+
+    fn stop(&self) {
+        self.0.stop();
+    }
+} }
+
+calls! { Stm {
+    get(key: &[u8] => bytes(key));
+    commit();
+} and {
+    fn put(&self, py: Python<'_>, key: &[u8], value: &[u8]) -> PyResult<()> {
+        self.0.put(bytes(key), bytes(value)).raise(py)
+    }
+
+    fn delete(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
+        self.0.delete(bytes(key)).raise(py)
     }
 } }

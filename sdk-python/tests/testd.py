@@ -37,16 +37,20 @@ def _request(method: str, path: str, **arguments: object) -> Any:
 
 
 class Store:
-    """A store with one member, in a separate process with its own data."""
+    """A store whose members are separate processes with their own data."""
 
-    def __init__(self, kind: str, flags: tuple[str, ...] = (), tls: bool = False) -> None:
+    def __init__(self, kind: str, flags: tuple[str, ...] = (), tls: bool = False, members: int = 1) -> None:
         """Start a store of this kind, ``folkmoot`` or ``etcd``, and wait until it has a leader."""
         program = f"folkmoot={BINARY}" if kind == "folkmoot" else kind
-        created = _request("POST", "worlds", store=program, flags=flags, tls=tls)
+        created = _request("POST", "worlds", store=program, flags=flags, tls=tls, members=members)
         self._path = f"worlds/{created['world']}"
-        self.endpoint: str = created["addresses"][0]
+        self.endpoint: str = ",".join(created["addresses"])
         self.tls: dict[str, str] = created["tls"] or {}
         """Files for clients that must use TLS: ``ca``, ``cert`` and ``key``."""
+
+    def control(self, operation: str, **arguments: object) -> Any:
+        """Run any operation of ``folkmoot-testd``, and return its result."""
+        return _request("POST", f"{self._path}/{operation}", **arguments)
 
     def kill(self) -> None:
         """Kill the process, like ``kill -9``."""

@@ -46,6 +46,7 @@ from ._errors import (
 )
 from ._native import __version__
 from ._ops import Compare, Keys, Op
+from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import HealthCheck, Registration, RegistrationWatch, Registry, ServiceWatch
 from ._scope import Acquire, CancelOnLost
 from ._session import (
@@ -77,6 +78,7 @@ from ._types import (
     Health,
     Instance,
     ItemChange,
+    JobRun,
     KeyValue,
     KeyVersion,
     Leader,
@@ -86,6 +88,7 @@ from ._types import (
     LockStatus,
     Member,
     MemberStatus,
+    MissedTicks,
     OnConflict,
     Permission,
     Policy,
@@ -97,11 +100,13 @@ from ._types import (
     RegistrationEvent,
     Release,
     ReleaseKind,
+    RunState,
     ServiceEvent,
     SessionState,
     SortBy,
     Tls,
     TxnResult,
+    ViewSnapshot,
     WatchBatch,
 )
 
@@ -152,6 +157,7 @@ __all__ = [
     "InvalidArgument",
     "InvalidConfig",
     "ItemChange",
+    "JobRun",
     "KeyValue",
     "KeyVersion",
     "Keys",
@@ -167,6 +173,8 @@ __all__ = [
     "LockStatus",
     "Member",
     "MemberStatus",
+    "Message",
+    "MissedTicks",
     "Mutex",
     "NoInstances",
     "NotFound",
@@ -175,6 +183,7 @@ __all__ = [
     "OnConflict",
     "Op",
     "Overflow",
+    "Partition",
     "Permission",
     "PermissionDenied",
     "Pick",
@@ -192,6 +201,7 @@ __all__ = [
     "Release",
     "ReleaseKind",
     "ResourceExhausted",
+    "RunState",
     "ServiceEvent",
     "ServiceWatch",
     "Session",
@@ -202,7 +212,9 @@ __all__ = [
     "SortBy",
     "StaleRead",
     "StateWatch",
+    "Stm",
     "Stream",
+    "Tick",
     "Tls",
     "TooManyOps",
     "Txn",
@@ -210,6 +222,8 @@ __all__ = [
     "TxnResult",
     "TypedConfig",
     "Unavailable",
+    "View",
+    "ViewSnapshot",
     "Watch",
     "WatchBatch",
     "WatchError",

@@ -84,6 +84,17 @@ def count(value: object, argument: str) -> int:
     return integer(value, argument, 0)
 
 
+def u32(value: object, argument: str) -> int:
+    """Validate an unsigned 32-bit integer."""
+    return integer(value, argument, 0, 2**32 - 1)
+
+
+def function(value: object, argument: str) -> None:
+    """Validate a callback."""
+    if not callable(value):
+        raise fail(argument, "a callable", value)
+
+
 def optional_count(value: object, argument: str) -> int | None:
     """Check an integer that is not negative, or ``None``."""
     return None if value is None else count(value, argument)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import logging
+from traceback import format_exception_only
 from weakref import WeakKeyDictionary
 
 from . import _convert as conv
@@ -21,8 +23,15 @@ def caller_id(caller: object) -> int:
     return 0 if caller is None else _CALLERS.setdefault(caller, next(_CALLER_IDS))
 
 
+def failure(error: Exception) -> str:
+    """Return the text that is recorded for an exception of the work, and log its traceback for debugging."""
+    logging.getLogger("folkmoot").debug("work raised an exception", exc_info=error)
+    # The name of a file may contain surrogates, which the native part rejects.
+    return "".join(format_exception_only(error)).strip().encode(errors="backslashreplace").decode()
+
+
 class Fenced:
-    """A held lock or leadership, with its fencing token."""
+    """A held resource, with its fencing token."""
 
     def __init__(self, held: native.Held) -> None:
         self._native = held
@@ -43,7 +52,7 @@ class Fenced:
         return self._token.key
 
     def check(self) -> None:
-        """Raise an error if the lock or leadership was released or is known to be lost. Sends no request."""
+        """Raise an error if the resource was released or is known to be lost. Sends no request."""
         self._native.check()
 
 

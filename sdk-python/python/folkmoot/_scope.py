@@ -6,17 +6,19 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
 from types import TracebackType
-from typing import Any, Generic, TypeVar, Union
+from typing import Any, Generic, NoReturn, TypeVar, Union
 
 from . import _native as native
-from ._call import Call, run, same
-from ._errors import FolkmootError
-from ._held import Fenced, SessionBase, caller_id
+from ._call import Call, run, same, settle
+from ._errors import CallCancelled, FolkmootError
+from ._held import Fenced, SessionBase, caller_id, failure
 from ._txn import Txn
 
 log = logging.getLogger("folkmoot")
 
+A = TypeVar("A")
 T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 E = TypeVar("E", bound="Exclusive")
@@ -39,6 +41,11 @@ def callback_loop() -> asyncio.AbstractEventLoop | None:
 async def blocking(work: Callable[[], T]) -> T:
     """Run a function that may block."""
     return await asyncio.to_thread(work)
+
+
+async def perform(work: Callable[[A], Awaitable[T]], argument: A) -> T:
+    """Run the caller's work to its end."""
+    return await work(argument)
 
 
 class Held(ABC):
@@ -155,7 +162,7 @@ class CancelOnLost:
 
 
 class Exclusive(Fenced, Held):
-    """A held lock or leadership. A loss cancels its ``async with`` block, which then raises the reason."""
+    """A held resource. A loss cancels its ``async with`` block, which then raises the reason."""
 
     _scope: CancelOnLost | None = None
 
@@ -208,6 +215,62 @@ async def until_done(acquire: Callable[[], Awaitable[E]], work: Callable[[E], Aw
             # An error in the cleanup of the work can hide a cancellation.
             if cancelling() > cancels or not held._native.should_retry():
                 raise
+
+
+async def for_each_claim(
+    claims: native.Claims,
+    kind: type[E],
+    work: Callable[[E], Awaitable[object]],
+    *,
+    concurrent: bool,
+) -> NoReturn:
+    """Run ``work`` for each tick or partition. A claim is released only after its work has ended."""
+    stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    tasks: set[asyncio.Task[None]] = set()
+
+    async def lost_or_stopped(held: E) -> FolkmootError | None:
+        # Both cancel the work through one scope, because a second cancellation would interrupt its cleanup.
+        lost = asyncio.create_task(held.lost())
+        try:
+            await asyncio.wait((lost, stopping), return_when=asyncio.FIRST_COMPLETED)
+            return lost.result() if lost.done() else CallCancelled("work was stopped by its caller")
+        finally:
+            lost.cancel()
+
+    async def serve(claim: native.Held) -> None:
+        held, error = kind(claim), None
+        try:
+            try:
+                async with CancelOnLost(lambda: lost_or_stopped(held)):
+                    await work(held)
+            except Exception as raised:  # noqa: BLE001
+                error = failure(raised)
+            except asyncio.CancelledError:
+                # Unless the loop is stopping, the work has awaited a cancelled task.
+                error = "CancelledError"
+            if not stopping.done():
+                await settle(claim.finish(error))
+        finally:
+            with suppress(FolkmootError):
+                await settle(claim.release())
+
+    try:
+        while True:
+            # In a task of its own, the work cannot swallow the cancellation of this loop.
+            task = asyncio.create_task(serve(await settle(claims.claim())))
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+            if not concurrent:
+                await asyncio.wait((task,))
+    finally:
+        stopping.set_result(None)
+        try:
+            # This passes a further cancellation on to the tasks, and still waits for them.
+            await asyncio.gather(*tasks, return_exceptions=True)
+        finally:
+            # After an error, the keys expire with their lease.
+            with suppress(FolkmootError):
+                await settle(claims.leave())
 
 
 class SessionScope(SessionBase):

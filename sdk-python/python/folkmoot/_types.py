@@ -487,16 +487,19 @@ class KeyVersion:
 
 @dataclass(frozen=True, slots=True)
 class LockStatus:
-    """A held lock, or an election with a leader. The store does not distinguish them."""
+    """One holder of a lock or of another held resource."""
 
     name: str
-    """Name of the lock or election."""
+    """Name of the resource."""
     holder: Contender
     since_ms: int | None
     """Time at which it became first in the queue, in milliseconds since 1970; ``None`` on etcd. If that part
     of the history is compacted, this is the time at which it joined the queue."""
     waiters: tuple[Contender, ...]
     """The other contenders, in the order of the queue."""
+    kind: str
+    """``lock`` (also for an election), ``read``, ``write``, ``semaphore``, ``job``, ``partition``,
+    ``message`` or ``barrier``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -534,3 +537,38 @@ class Activity:
 
     clients: tuple[ClientActivity, ...]
     prefixes: tuple[PrefixActivity, ...]
+
+
+MissedTicks = Literal["latest", "all", "skip"]
+"""Policy for ticks that could not run in time: run the latest one, run all in order, or run none."""
+
+RunState = Literal["running", "succeeded", "failed", "interrupted"]
+"""The state of a run. ``interrupted``: the runner died, lost its claim or was cancelled."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobRun:
+    """One run of a job. Times are in milliseconds since 1970."""
+
+    tick_ms: int
+    """The scheduled time."""
+    attempt: int
+    """Number of the attempt at this tick, from 1."""
+    runner: str
+    """The process that claimed the tick."""
+    state: RunState
+    error: str | None
+    """Text of the exception, if the run failed."""
+    started_ms: int
+    ended_ms: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class ViewSnapshot:
+    """All keys of a view at one revision."""
+
+    revision: int
+    stale: bool
+    """Whether the store is unreachable, so that the keys may be outdated."""
+    kvs: tuple[KeyValue, ...]
+    """The keys and values, in the order of the keys."""

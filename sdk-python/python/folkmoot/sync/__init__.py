@@ -6,6 +6,7 @@ A blocking call lets other threads run, and Ctrl-C ends it.
 from .._balancer import Balancer, Pick
 from ._client import Auth, Client, Snapshot, Watch
 from ._config import Config, ConfigEvents, ConfigWatch, TypedConfig
+from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import HealthCheck, Registration, RegistrationWatch, Registry, ServiceWatch
 from ._session import Election, Leadership, LeaderWatch, LockGuard, Mutex, Session, StateWatch
 from ._stream import Stream
@@ -23,7 +24,9 @@ __all__ = [
     "LeaderWatch",
     "Leadership",
     "LockGuard",
+    "Message",
     "Mutex",
+    "Partition",
     "Pick",
     "Registration",
     "RegistrationWatch",
@@ -32,8 +35,11 @@ __all__ = [
     "Session",
     "Snapshot",
     "StateWatch",
+    "Stm",
     "Stream",
+    "Tick",
     "Txn",
     "TypedConfig",
+    "View",
     "Watch",
 ]

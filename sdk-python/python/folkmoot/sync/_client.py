@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from .. import _convert as conv
 from .. import _encode as enc
@@ -18,6 +18,7 @@ from .._types import (
     DeleteResult,
     HashKv,
     Header,
+    JobRun,
     KeyValue,
     KeyVersion,
     Leader,
@@ -26,6 +27,7 @@ from .._types import (
     LockStatus,
     Member,
     MemberStatus,
+    MissedTicks,
     Permission,
     PutResult,
     RangeResult,
@@ -35,8 +37,9 @@ from .._types import (
 )
 from ._call import Call, run, same, settle
 from ._config import Config
+from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import Registry
-from ._scope import current_caller, until_done
+from ._scope import current_caller, for_each_claim, perform, until_done
 from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
 from ._txn import Txn
@@ -250,10 +253,39 @@ class Client(ClientBase):
         The wait continues through outages of the store, and raises ``DeadlineExceeded`` after ``timeout``
         seconds. The lock survives ``ttl`` seconds without contact with the store, 15 by default.
         """
+        return self._lock(name, ("lock", 0), timeout, ttl, owner)
+
+    def semaphore(
+        self,
+        name: str,
+        limit: int,
+        *,
+        timeout: float | None = None,
+        ttl: float | None = None,
+        owner: Text = b"",
+    ) -> LockGuard:
+        """Acquire one of ``limit`` permits, like ``lock``. If the limits differ, the smallest holds."""
+        return self._lock(name, ("semaphore", enc.u32(limit, "limit")), timeout, ttl, owner)
+
+    def read_lock(
+        self, name: str, *, timeout: float | None = None, ttl: float | None = None, owner: Text = b""
+    ) -> LockGuard:
+        """Acquire a lock that readers share, like ``lock``. A reader never overtakes a waiting writer."""
+        return self._lock(name, ("read", 0), timeout, ttl, owner)
+
+    def write_lock(
+        self, name: str, *, timeout: float | None = None, ttl: float | None = None, owner: Text = b""
+    ) -> LockGuard:
+        """Acquire a lock that excludes readers and writers, like ``lock``. Release a read lock first."""
+        return self._lock(name, ("write", 0), timeout, ttl, owner)
+
+    def _lock(
+        self, name: str, mode: tuple[str, int], timeout: float | None, ttl: float | None, owner: Text
+    ) -> LockGuard:
         name, options = enc.text(name, "name"), acquire_options(enc.data(owner, "owner"), ttl, timeout)
 
         def acquire() -> LockGuard:
-            return LockGuard(settle(self._native.lock(name, options, current_caller())))
+            return LockGuard(settle(self._native.lock_as(name, mode, options, current_caller())))
 
         return acquire()
 
@@ -271,8 +303,7 @@ class Client(ClientBase):
         a coroutine; a thread must call ``leadership.check()``. ``value`` is published during the leadership.
         """
         name, options = enc.text(name, "name"), acquire_options(enc.data(value, "value"), ttl, None)
-        if not callable(work):
-            raise enc.fail("work", "a callable", work)
+        enc.function(work, "work")
 
         def campaign() -> Leadership:
             return Leadership(settle(self._native.campaign(name, options)))
@@ -288,6 +319,137 @@ class Client(ClientBase):
         election = enc.text(name, "name")
         return LeaderWatch(lambda: self._native.observe(election), conv.leader_event)
 
+    def every(
+        self,
+        name: str,
+        schedule: str,
+        work: Callable[[Tick], object],
+        *,
+        time_zone: str | None = None,
+        missed: MissedTicks = "latest",
+        repeat: bool = False,
+        ttl: float | None = None,
+    ) -> NoReturn:
+        """Run ``work`` once for each tick among all replicas, until cancelled or the client is closed.
+
+        An exception of ``work`` is recorded and logged, and the job continues. A loss of the claim cancels a
+        coroutine; a thread must call ``tick.check()``.
+
+        :param schedule: an interval such as ``30s`` or ``1h30m``, or a cron expression of 5 or 6 fields.
+        :param time_zone: time zone of a cron expression, such as ``Europe/Berlin``; UTC by default.
+        :param missed: policy for ticks that could not run in time.
+        :param repeat: run a tick again if its runner died.
+        :param ttl: seconds that a claim survives without contact with the store, 15 by default.
+        """
+        enc.function(work, "work")
+        claims = self._native.job(
+            enc.text(name, "name"),
+            enc.text(schedule, "schedule"),
+            enc.optional_text(time_zone, "time_zone"),
+            enc.choice(missed, "missed", MissedTicks),
+            enc.flag(repeat, "repeat"),
+            enc.optional_seconds(ttl, "ttl", zero=False),
+        )
+        for_each_claim(claims, Tick, work, concurrent=False)
+
+    def last_run(self, name: str) -> JobRun | None:
+        """Return the latest run of a job, or ``None``."""
+        return settle(self._native.last_run(enc.text(name, "name")))
+
+    def shards(
+        self,
+        name: str,
+        partitions: int,
+        work: Callable[[Partition], object],
+        *,
+        ttl: float | None = None,
+    ) -> NoReturn:
+        """Share partitions evenly among all replicas, until cancelled or the client is closed.
+
+        ``work`` runs in a task or thread for each owned partition, and starts again a second after it returns
+        or fails. A partition moves only after its work has ended. For that, a coroutine is cancelled; a
+        thread must call ``partition.check()`` or ``partition.lost()``.
+        """
+        enc.function(work, "work")
+        seconds = enc.optional_seconds(ttl, "ttl", zero=False)
+        claims = self._native.shards(enc.text(name, "name"), enc.u32(partitions, "partitions"), seconds)
+        for_each_claim(claims, Partition, work, concurrent=True)
+
+    def view(self, prefix: Text) -> View:
+        """Keep a local copy of a prefix: ``with client.view("routes/") as view:``."""
+        encoded = enc.data(prefix, "prefix")
+
+        def load() -> View:
+            return View(settle(self._native.view(encoded)))
+
+        return load()
+
+    def increment(self, key: Text, by: int = 1) -> int:
+        """Add to a 64-bit counter, and return its new value. A missing key counts as 0; ``by=0`` reads."""
+        return settle(self._native.increment(enc.key(key), enc.integer(by, "by")))
+
+    def stm(self, body: Callable[[Stm], T]) -> T:
+        """Run ``body`` as one serializable transaction, and return its result.
+
+        ``body`` runs again after a conflict, so it must have no other effects. If it raises an exception,
+        nothing is written. A commit whose response is lost raises ``Ambiguous``.
+        """
+        enc.function(body, "body")
+        stm = self._native.stm()
+        while True:
+            result = perform(body, Stm(stm))
+            if settle(stm.commit()):
+                return result
+
+    def hold_barrier(self, name: str) -> bool:
+        """Hold a barrier until any client releases it; return ``False`` if it was already held."""
+        return settle(self._native.hold_barrier(enc.text(name, "name")))
+
+    def release_barrier(self, name: str) -> bool:
+        """Release a barrier; return whether it was held."""
+        return settle(self._native.release_barrier(enc.text(name, "name")))
+
+    def wait_barrier(self, name: str, *, timeout: float | None = None) -> None:
+        """Wait while a barrier is held. Raises ``DeadlineExceeded`` after ``timeout`` seconds."""
+        settle(self._native.wait_barrier(enc.text(name, "name"), enc.optional_seconds(timeout, "timeout")))
+
+    def double_barrier(
+        self,
+        name: str,
+        count: int,
+        work: Callable[[LockGuard], T],
+        *,
+        timeout: float | None = None,
+        ttl: float | None = None,
+    ) -> T:
+        """Run ``work`` when ``count`` participants have entered, and return its result when all have left.
+
+        ``timeout`` limits the wait to enter. If ``work`` raises an exception, the call leaves at once.
+        """
+        name, options = enc.text(name, "name"), acquire_options(b"", ttl, timeout)
+        enc.function(work, "work")
+        held = settle(self._native.enter_barrier(name, enc.u32(count, "count"), options))
+        with LockGuard(held) as guard:
+            result = perform(work, guard)
+            settle(held.finish(None))
+            return result
+
+    def enqueue(self, name: str, value: Text) -> None:
+        """Append a message to a queue. Raises ``Ambiguous`` if the response is lost."""
+        settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
+
+    def receive(self, name: str, *, timeout: float | None = None, ttl: float | None = None) -> Message:
+        """Wait for the next message of a queue: ``with client.receive("mail") as message:``.
+
+        ``timeout`` and ``ttl`` are those of ``lock``.
+        """
+        name, options = enc.text(name, "name"), acquire_options(b"", ttl, timeout)
+
+        def acquire() -> Message:
+            return Message(settle(self._native.receive(name, options)))
+
+        return acquire()
+
     def registry(self, namespace: str, *, zone: str = "") -> Registry:
         """Return the registry of a namespace. ``zone`` is this process's zone, which balancers prefer."""
         registry = self._native.registry(enc.text(namespace, "namespace"), enc.text(zone, "zone", empty=True))
@@ -302,7 +464,7 @@ class Client(ClientBase):
         return settle(self._native.configs())
 
     def locks(self, prefix: str = "") -> tuple[LockStatus, ...]:
-        """Return the held locks and the elections whose names begin with ``prefix``."""
+        """Return each holder of the locks and other resources whose names begin with ``prefix``."""
         return settle(self._native.locks(enc.text(prefix, "prefix", empty=True)))
 
     def history(self, key: Text, *, limit: int = 0) -> tuple[KeyVersion, ...]:
@@ -310,7 +472,7 @@ class Client(ClientBase):
 
         A ``limit`` of 0 means all. Not available on etcd.
         """
-        return settle(self._native.history(enc.key(key), enc.integer(limit, "limit", 0, 2**32 - 1)))
+        return settle(self._native.history(enc.key(key), enc.u32(limit, "limit")))
 
     def top(self, endpoint: str, duration: float) -> Activity:
         """Measure the busiest clients and prefixes of one endpoint, for up to a minute.

@@ -8,18 +8,20 @@ import logging
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from types import TracebackType
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from .. import _encode as enc
 from .. import _native as native
-from .._errors import FolkmootError
-from .._held import Fenced, SessionBase, caller_id
-from ._call import Call, run, same, wait_for
+from .._errors import CallCancelled, FolkmootError
+from .._held import Fenced, SessionBase, caller_id, failure
+from ._call import Call, run, same, settle, wait_for
 from ._txn import Txn
 
 log = logging.getLogger("folkmoot")
 
+A = TypeVar("A")
 T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 E = TypeVar("E", bound="Exclusive")
@@ -39,6 +41,14 @@ def callback_loop() -> asyncio.AbstractEventLoop | None:
 def blocking(work: Callable[[], T]) -> T:
     """Run a function that may block."""
     return work()
+
+
+def perform(work: Callable[[A], T], argument: A) -> T:
+    """Run the caller's work to its end."""
+    result = work(argument)
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("work must be no coroutine or generator, which would run after the release")
+    return result
 
 
 class Held(ABC):
@@ -70,7 +80,24 @@ def wait_lost(pending: native.Pending[FolkmootError | None], timeout: object) ->
 
 
 class Exclusive(Fenced, Held):
-    """A held lock or leadership. Python cannot stop a thread, so call ``check()`` during the work."""
+    """A held resource. Python cannot stop a thread, so call ``check()`` during the work."""
+
+    def __init__(self, held: native.Held) -> None:
+        super().__init__(held)
+        self._stopped: FolkmootError | None = None
+        self._waits: set[native.Pending[FolkmootError | None]] = set()
+
+    def _stop(self) -> None:
+        """Report a loss to the work, but keep the resource."""
+        self._stopped = CallCancelled("work was stopped by its caller")
+        for pending in self._waits.copy():
+            pending.cancel()
+
+    def check(self) -> None:
+        """Raise an error if the resource was released or is known to be lost. Sends no request."""
+        super().check()
+        if self._stopped is not None:
+            raise self._stopped
 
     def txn(self) -> Txn:
         """Create a transaction whose commit raises ``NotHeld`` or ``NotLeader`` after a loss."""
@@ -78,7 +105,17 @@ class Exclusive(Fenced, Held):
 
     def lost(self, timeout: float | None = None) -> FolkmootError | None:
         """Wait for the loss, and return the reason; ``None`` after ``timeout`` seconds or a release."""
-        return wait_lost(self._native.lost(), timeout)
+        pending = self._native.lost()
+        self._waits.add(pending)
+        try:
+            return self._stopped or wait_lost(pending, timeout)
+        except RuntimeError:
+            # A call that `_stop` has cancelled has no result.
+            if self._stopped is None:
+                raise
+            return self._stopped
+        finally:
+            self._waits.discard(pending)
 
     def __enter__(self: E) -> E:
         # While this call runs, `check` also detects that another client has deleted the key.
@@ -89,24 +126,69 @@ class Exclusive(Fenced, Held):
         run(Call(self._native.leave(), same))
 
 
+def hides_exit(error: Exception) -> bool:
+    """Return whether the cleanup after Ctrl-C or ``sys.exit`` has raised this error."""
+    return isinstance(error.__context__, (KeyboardInterrupt, SystemExit))
+
+
 def until_done(acquire: Callable[[], E], work: Callable[[E], T]) -> T:
     """Run ``work`` under a resource, and again under a new one after each loss."""
     while True:
         held = acquire()
         try:
             with held:
-                result = work(held)
-                if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
-                    raise TypeError(
-                        "work must be no coroutine or generator, which would run after the release"
-                    )
-                return result
+                return perform(work, held)
         except Exception as error:
-            if (
-                isinstance(error.__context__, (KeyboardInterrupt, SystemExit))
-                or not held._native.should_retry()
-            ):
+            if hides_exit(error) or not held._native.should_retry():
                 raise
+
+
+def for_each_claim(
+    claims: native.Claims, kind: type[E], work: Callable[[E], object], *, concurrent: bool
+) -> NoReturn:
+    """Run ``work`` for each tick or partition. A claim is released only after its work has ended."""
+    threads: dict[threading.Thread, E] = {}
+
+    def serve(held: E) -> None:
+        error = None
+        try:
+            try:
+                perform(work, held.__enter__())
+            except Exception as raised:
+                if hides_exit(raised) and not concurrent:
+                    raise
+                error = failure(raised)
+            except BaseException as raised:
+                # In a thread of its own, an exit would only start the work again, silently and at once.
+                if not concurrent:
+                    raise
+                error = repr(raised)
+            if held._stopped is None:
+                settle(held._native.finish(error))
+        finally:
+            with suppress(FolkmootError):
+                settle(held._native.release())
+
+    try:
+        while True:
+            held = kind(settle(claims.claim()))
+            if concurrent:
+                threads = {thread: its for thread, its in threads.items() if thread.is_alive()}
+                # As a daemon, it lets a second Ctrl-C end a process whose work ignores the stop.
+                thread = threading.Thread(target=serve, args=(held,), name=repr(held), daemon=True)
+                threads[thread] = held
+                thread.start()
+            else:
+                serve(held)
+    finally:
+        for held in threads.values():
+            held._stop()
+        for thread in threads:
+            if thread.is_alive():
+                thread.join()
+        # After an error, the keys expire with their lease.
+        with suppress(FolkmootError):
+            settle(claims.leave())
 
 
 class SessionScope(SessionBase):

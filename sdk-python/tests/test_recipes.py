@@ -1,0 +1,180 @@
+"""Tasks, threads and exceptions in jobs, shards and the other recipes. The scenarios test the protocols."""
+
+from __future__ import annotations
+
+import asyncio
+import textwrap
+from typing import Any
+
+import pytest
+
+from folkmoot import Client, Closed, FailedPrecondition, Partition, Stm, Tick, sync
+
+from .conftest import PATIENCE, run_script
+from .testd import Store
+
+
+@pytest.fixture
+def store(folkmoot_server: Store) -> Store:
+    return folkmoot_server
+
+
+class SlowToStop:
+    """Work whose cleanup waits for the test, and then writes under the fence."""
+
+    def __init__(self) -> None:
+        self.started, self.stopped, self.may_end = asyncio.Semaphore(0), asyncio.Event(), asyncio.Event()
+
+    async def __call__(self, held: Tick | Partition) -> None:
+        self.started.release()
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            self.stopped.set()
+            await self.may_end.wait()
+            await held.txn().put("checkpoint", "").commit()
+
+
+@pytest.mark.parametrize(("method", "argument"), [("every", "10ms"), ("shards", 1)])
+async def test_cancelled_work_ends_before_its_release(client: Client, method: str, argument: object) -> None:
+    work = SlowToStop()
+    loop = asyncio.create_task(getattr(client, method)("w", argument, work))
+    await asyncio.wait_for(work.started.acquire(), PATIENCE)
+    loop.cancel()
+    await asyncio.wait_for(work.stopped.wait(), PATIENCE)
+    assert len(await client.locks()) == 1
+    assert not loop.done()
+    work.may_end.set()
+    await asyncio.wait([loop], timeout=PATIENCE)
+    assert loop.cancelled()
+    assert await client.get("checkpoint")
+    assert not [kv for kv in await client.get_prefix("w/") if kv.lease]
+
+
+async def test_a_partition_moves_after_its_work_has_ended(client: Client) -> None:
+    work, found = SlowToStop(), asyncio.Queue[object]()
+
+    async def successor(_: Partition) -> None:
+        found.put_nowait(await client.get("checkpoint"))
+
+    first = asyncio.create_task(client.shards("g", 2, work))
+    for _ in range(2):
+        await asyncio.wait_for(work.started.acquire(), PATIENCE)
+    second = asyncio.create_task(client.shards("g", 2, successor))
+    await asyncio.wait_for(work.stopped.wait(), PATIENCE)
+    work.may_end.set()
+    assert await asyncio.wait_for(found.get(), PATIENCE)
+    client.close()
+    ends = await asyncio.wait_for(asyncio.gather(first, second, return_exceptions=True), PATIENCE)
+    assert all(isinstance(end, Closed) for end in ends), ends
+
+
+def test_a_job_in_a_thread_survives_exceptions_but_not_ctrl_c(sync_client: sync.Client) -> None:
+    errors = [OSError("\udcff"), ValueError(), KeyboardInterrupt()]
+
+    def work(_: sync.Tick) -> None:
+        raise errors.pop(0)
+
+    with pytest.raises(KeyboardInterrupt):
+        sync_client.every("job", "10ms", work)
+    run = sync_client.last_run("job")
+    assert run
+    assert run.state == "interrupted"
+
+
+def test_ctrl_c_stops_the_threads_of_shards_before_the_release(store: Store, name: str) -> None:
+    script = """
+        import os, signal, sys, threading
+        from folkmoot.sync import Client
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        client = Client(sys.argv[1], namespace=sys.argv[2])
+        started = threading.Barrier(3, lambda: os.kill(os.getpid(), signal.SIGINT))
+        def work(partition):
+            started.wait()
+            partition.txn().put(f"end/{partition.index}", partition.lost().code).commit()
+        try:
+            client.shards("g", 3, work)
+        except KeyboardInterrupt:
+            print(*(kv.value.decode() for kv in client.get_prefix("end/")), client.get_prefix("g/").count)
+    """
+    assert run_script(textwrap.dedent(script), store.endpoint, name).split() == [*["CANCELLED"] * 3, "0"]
+
+
+def test_running_shards_do_not_prevent_the_exit(store: Store, name: str) -> None:
+    script = """
+        import asyncio, sys, threading, folkmoot.sync
+        started = threading.Semaphore(0)
+        args = sys.argv[2] + "-sync", 1, lambda partition: started.release() or partition.lost()
+        threading.Thread(target=folkmoot.sync.Client(sys.argv[1]).shards, args=args, daemon=True).start()
+        started.acquire()
+        async def main():
+            task = asyncio.create_task(folkmoot.Client(sys.argv[1]).shards(sys.argv[2], *args[1:]))
+            await asyncio.to_thread(started.acquire)
+        asyncio.run(main())
+    """
+    run_script(textwrap.dedent(script), store.endpoint, name)
+    with sync.Client(store.endpoint) as client:
+        assert client.get_prefix(f"{name}/").count == 0
+
+
+async def test_stm_returns_the_result_of_the_run_that_committed(client: Client) -> None:
+    async def body(tx: Stm) -> bytes | None:
+        value = await tx.get("n")
+        if value is None:
+            await client.increment("n")
+        tx.delete("n")
+        return value
+
+    assert await client.stm(body) == b"1"
+    assert await client.get("n") is None
+
+
+async def test_a_message_is_delivered_again_until_its_block_acknowledges_it(client: Client) -> None:
+    await client.enqueue("q", "a")
+    with pytest.raises(KeyError):
+        async with client.receive("q"):
+            raise KeyError
+    async with client.receive("q", timeout=PATIENCE) as message:
+        await message.ack()
+        # The acknowledgement is no loss, so it must not cancel the block.
+        assert await message.lost() is None
+    assert (message.value, message.attempt) == (b"a", 2)
+
+
+def test_the_scopes_work_in_a_thread(sync_client: sync.Client) -> None:
+    with sync_client.read_lock("rw"), pytest.raises(FailedPrecondition):
+        sync_client.write_lock("rw", timeout=PATIENCE)
+    with sync_client.view("v/") as view:
+        view.wait_for(
+            sync_client.double_barrier("b", 1, lambda _: sync_client.put("v/a", "").header.revision)
+        )
+        assert view.snapshot().kvs == (view.get("v/a"),)
+    with pytest.raises(Closed):
+        view.get("v/a")
+
+
+def test_an_invalid_argument_is_named(sync_client: Any) -> None:
+    for error, argument, call in (
+        (TypeError, "schedule", lambda: sync_client.every("j", 30, print)),
+        (TypeError, "work", lambda: sync_client.every("j", "1s", None)),
+        (ValueError, "missed", lambda: sync_client.every("j", "1s", print, missed="some")),
+        (ValueError, "partitions", lambda: sync_client.shards("g", -1, print)),
+        (TypeError, "limit", lambda: sync_client.semaphore("s", 1.5)),
+        (ValueError, "by", lambda: sync_client.increment("n", 2**63)),
+        (TypeError, "generator", lambda: sync_client.stm(lambda tx: (yield tx))),
+    ):
+        with pytest.raises(error, match=argument):
+            call()  # type: ignore[no-untyped-call]
+
+
+async def test_work_that_awaits_a_cancelled_task_has_failed(client: Client) -> None:
+    attempts: asyncio.Queue[int] = asyncio.Queue()
+
+    async def work(tick: Tick) -> None:
+        attempts.put_nowait(tick.attempt)
+        raise asyncio.CancelledError
+
+    loop = asyncio.create_task(client.every("w", "10ms", work, repeat=True))
+    assert [await asyncio.wait_for(attempts.get(), PATIENCE) for _ in range(2)] == [1, 1]
+    loop.cancel()
+    await asyncio.wait([loop], timeout=PATIENCE)
