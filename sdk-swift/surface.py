@@ -24,7 +24,8 @@ ours = read("Folkmoot")
 aliases = {theirs: name for name, theirs in re.findall(r"public typealias (\w+) = FolkmootBindings\.(\w+)", ours)}
 public = {name: name for name in [*aliases.values(), *re.findall(r"^public [a-z ]+ ([A-Z]\w*)", ours, re.M)]}
 names = {name: [] for name in public}
-for text, types in (read("FolkmootBindings"), aliases), (ours, public):
+# The second pass over our types finds the members of a base class in a later file.
+for text, types in (read("FolkmootBindings"), aliases), (ours, public), (ours, public):
     for found in filter(lambda found: found[1] in types, TYPE.finditer(text)):
         name, base = types[found[1]], f"{found[2]}."
         names |= {key.replace(base, f"{name}.", 1): given for key, given in names.items() if key.startswith(base)}

@@ -27,6 +27,8 @@ module Show
     when Event then { event: one.kind, key: one.kv.key, value: one.kv.value, prev: one.prev }
     when FencingToken, Contender then { **one.to_h, token: one.revision }
     when Instance then { **one.to_h.slice(:id, :weight, :zone), addr: one.addr, health: one.health.upcase }
+    when JobRun then { **one.to_h, tick: one.tick_ms }
+    when LockStatus then { name: one.name, owner: one.holder.owner, waiters: one.waiters.size, kind: one.kind }
     when Release then one.to_h
     when ConfigEvent then { **one.to_h, event: one.kind, code: one.error&.code }
     else one.to_h.transform_keys(kind: :event)
@@ -44,7 +46,8 @@ end
 
 # The client of this process, its session and its open objects.
 class Actor
-  TEXTS = %i[key value name namespace service zone owner id path lease].to_h { [_1, ""] }.freeze
+  TEXTS = %i[key value name namespace service zone owner id path lease schedule].to_h { [_1, ""] }.freeze
+  Boom = Class.new(StandardError)
   SETTINGS = lambda do |items|
     { name: "", limits: {}, tags: [], **items } => { name: String => name, limits: Hash => limits, tags: Array => tags }
     { min: 0, max: 0, **limits } => { min: Integer => min, max: Integer => max }
@@ -71,9 +74,21 @@ class Actor
     when "session.lost" then @session.lost
     when "session.lease" then { id: @session.lease.to_s(16) }
     when "mutex.lock" then (@objects[save] = mutex(a).lock).token
-    when "client.lock" then (@objects[save] = @client.lock(a[:name], **a.slice(:timeout))).token
+    when "client.lock" then (@objects[save] = lock(a)).token
     when "client.with_lock" then @client.lock(a[:name]) { a[:nested] == true ? @client.lock(a[:name]) : work(a, _1) }
     when "client.lead" then @client.lead(a[:name], value: a[:value]) { work(a, _1) }
+    when "client.every" then every(a)
+    when "client.last_run" then @client.last_run(a[:name])
+    when "client.shards" then @client.shards(a[:name], a[:count].to_i, **given(a, :ttl)) { put(a, _1, _1.index) && sleep }
+    when "client.increment" then { value: @client.increment(a[:key], by: a[:by].to_i) }
+    when "client.stm" then stm(a)
+    when "view.get" then handle.get(a[:key])
+    when "view.snapshot" then handle.snapshot
+    when "barrier.hold" then { changed: @client.hold_barrier(a[:name]) }
+    when "barrier.release" then { changed: @client.release_barrier(a[:name]) }
+    when "queue.receive"
+      message = @objects[save] = @client.receive(a[:name], **given(a, :ttl, :timeout))
+      { value: message.value, attempt: message.attempt }
     when "mutex.try_lock" then (@objects[save] = mutex(a).try_lock).token
     when "mutex.unlock" then { held: handle.unlock }
     when "mutex.contenders" then mutex(a).contenders
@@ -96,7 +111,7 @@ class Actor
     when "config.set_schema" then config(a).tap { _1.set_schema(a[:value]) }.schema
     when "config.wait" then config(a).wait_for_readers(a[:revision], 60, rollback_on_reject: true)
     when "client.configs" then @client.configs
-    when "client.locks" then @client.locks.map { { name: _1.name, owner: _1.holder.owner, waiters: _1.waiters.size } }
+    when "client.locks" then @client.locks
     when "config.current" then handle.current
     when "stream.next" then @streams.fetch(a[:handle]).pop.then { _1.is_a?(Symbol) ? { state: _1 } : _1 }
     else {}.tap { perform_without_result(op, a, save, handle) }
@@ -111,6 +126,14 @@ class Actor
       @objects.values.grep(Folkmoot::Registration).each(&:deregister)
       [@session, @client].compact.each(&:close)
     when "watch.open" then @streams[save] = @client.watch(key(a), from_revision: a[:from], **a.slice(:prefix, :prev))
+    when "view.open" then @objects[save] = @client.view(a[:prefix].to_s)
+    when "view.wait_for" then handle.wait_for(a[:revision].to_i)
+    when "view.close" then handle.close
+    when "barrier.wait" then @client.wait_barrier(a[:name], **given(a, :timeout))
+    when "barrier.double" then @client.double_barrier(a[:name], a[:count].to_i, **given(a, :timeout)) { work(a, _1) }
+    when "queue.enqueue" then @client.enqueue(a[:name], a[:value])
+    when "queue.ack" then handle.ack
+    when "queue.release" then handle.release
     when "session.check" then @session.check
     when "session.close" then @session.close
     when "session.states" then @streams[save] = @session.states
@@ -132,6 +155,10 @@ class Actor
 
   def key(a) = (a.fetch(:key, "") unless a[:prefix])
 
+  def given(a, *names) = a.slice(*names).reject { |_, value| [0, ""].include?(value) }
+
+  def put(a, held, suffix) = held.txn.put("#{a[:key]}#{suffix}", a[:value]).commit
+
   def mutex(a) = @session.mutex(a[:name], **a.slice(:owner, :lock_delay))
 
   def registry(a) = @client.registry(a[:namespace], zone: a[:zone]).matching(**a.fetch(:filter, {}))
@@ -143,6 +170,34 @@ class Actor
     @folder = a[:folder]
     @session = @client.session(ttl: a[:ttl], allow_short_ttl: true) if a[:ttl]
     { language: "ruby", version: Folkmoot::VERSION }
+  end
+
+  def lock(a)
+    options = given(a, :timeout, :ttl)
+    case a[:mode]
+    when "read" then @client.read_lock(a[:name], **options)
+    when "write" then @client.write_lock(a[:name], **options)
+    when "semaphore" then @client.semaphore(a[:name], a[:limit].to_i, **options)
+    else @client.lock(a[:name], **options)
+    end
+  end
+
+  def every(a)
+    @client.every(a[:name], a[:schedule], **given(a, :time_zone, :missed, :repeat, :ttl)) do |tick|
+      suffix = "#{tick.time_ms}/#{tick.attempt}"
+      revision = put(a, tick, suffix).header.revision
+      @client.watch(a[:key] + suffix, from_revision: revision + 1) { break } if a[:hold]
+      raise Boom, "boom" if a[:fail]
+    end
+  end
+
+  def stm(a)
+    @client.stm do |tx|
+      Array.new(a[:count].to_i) { "#{a[:prefix]}#{_1}" }.each { tx.put(_1, (tx.get(_1).to_i + 1).to_s) }
+      a[:fail] ? raise(Boom) : { value: tx.get("#{a[:prefix]}0").to_i }
+    end
+  rescue Boom
+    { raised: true }
   end
 
   def compares(list)
@@ -178,8 +233,9 @@ class Actor
   end
 end
 
-def outcome(&)
-  { result: Show.call(Thread.handle_interrupt(Interrupt => :immediate, &)) }
+# The interrupt arrives only while the client waits. Anywhere else, it could discard a guard that was just returned.
+def outcome
+  { result: Show.call(yield) }
 rescue Interrupt
   { cancelled: true }
 rescue Folkmoot::Error, ArgumentError => e

@@ -16,4 +16,5 @@ end
 
 %w[version library errors].each { require_relative "folkmoot/#{_1}" }
 require_relative "folkmoot/generated/folkmoot_calls"
-%w[arguments records calls stream txn session registry config admin client].each { require_relative "folkmoot/#{_1}" }
+%w[arguments records calls stream txn session recipes registry config admin client]
+  .each { require_relative "folkmoot/#{_1}" }

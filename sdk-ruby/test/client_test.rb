@@ -110,6 +110,61 @@ class ClientTest < Minitest::Test
     assert_equal(1, mutex.synchronize { key_count })
   end
 
+  def test_an_interrupt_ends_a_job_but_an_exception_of_its_work_does_not
+    ticks = Queue.new
+    runs = 0
+    work = ->(tick) { (runs += 1) == 1 ? raise(NotImplementedError, "\xff") : ticks.push(tick) && sleep }
+    capture_io do
+      job = Thread.new { assert_raises(IOError) { @client.every("j", "10ms", &work) } }
+      tick = ticks.pop
+      job.raise(IOError)
+      job.join
+      assert_equal [tick.time_ms, :interrupted], @client.last_run("j").to_h.values_at(:tick_ms, :state)
+    end
+    assert_empty @client.leases
+  end
+
+  def test_a_killed_member_owns_its_partitions_until_their_ensure_clauses_have_run
+    started = Queue.new
+    member = Thread.new do
+      @client.shards("g", 3) do |partition|
+        started.push(partition) && sleep
+      ensure
+        partition.txn.put("saved/#{partition.index}", "").commit
+      end
+    end
+    3.times { started.pop }
+    member.kill.join
+    assert_equal %w[saved/0 saved/1 saved/2], @client.range(prefix: "").map(&:key)
+  end
+
+  def test_closing_the_client_ends_the_threads_of_shards
+    workers = Queue.new
+    member = Thread.new do
+      assert_raises(Folkmoot::Closed) { @client.shards("g", 1) { workers.push(Thread.current) && sleep } }
+    end
+    worker = workers.pop
+    @client.close
+    member.join
+    refute_predicate worker, :alive?
+  end
+
+  def test_a_block_that_ends_early_neither_commits_nor_acknowledges
+    @client.stm { break _1.put("k", "v") }
+    assert_raises(StopIteration) { @client.stm { _1.put("k", [].each.next) } }
+    @client.enqueue("q", "é")
+    assert_equal("é", @client.receive("q") { break _1.value })
+    assert_equal(2, @client.receive("q") { _1.tap(&:ack).attempt })
+    assert_equal 0, key_count
+  end
+
+  def test_rw_2_a_thread_cannot_upgrade_its_read_lock
+    @client.read_lock("m") do
+      Thread.new { @client.read_lock("m") { nil } }.join
+      assert_raises(Folkmoot::FailedPrecondition) { @client.write_lock("m", timeout: 30) }
+    end
+  end
+
   def test_forked_child_uses_the_client_but_not_the_locks_of_its_parent
     @client.session.mutex("m").synchronize do |guard|
       child = fork do

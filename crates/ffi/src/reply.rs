@@ -6,6 +6,7 @@ use folkmoot_bridge::{self as bridge, BridgeError, Bytes};
 
 use crate::config::{Candidate, ConfigEventRecord, ConfigItems, NativeConfigReader};
 use crate::error::Failure;
+use crate::recipes::NativeView;
 use crate::registry::{NativeBalancer, NativeRegistration, Probe};
 use crate::session::{NativeHeld, NativeSession};
 use crate::stream::NativeStream;
@@ -80,6 +81,7 @@ replies! {
         Versions: Vec<bridge::KeyVersion>,
         Locks: Vec<bridge::LockStatus>,
         Measured: bridge::Activity,
+        LastRun: bridge::JobRun,
     }
     objects {
         Session: NativeSession = Session,
@@ -88,6 +90,7 @@ replies! {
         Registration: NativeRegistration = Registration,
         Balancer: NativeBalancer = Balancer,
         ConfigReader: NativeConfigReader = ConfigReader,
+        View: NativeView = View,
     }
 }
 
@@ -137,6 +140,7 @@ pub fn discard_reply(reply: Reply) {
         Reply::Stream { value } => value.stop(),
         Reply::Balancer { value } => value.stop(),
         Reply::ConfigReader { value } => value.stop(),
+        Reply::View { value } => value.stop(),
         Reply::CheckHealth { value } => value.answer(bridge::Health::Down),
         _ => {}
     }

@@ -100,7 +100,7 @@ impl NativeElection {
     }
 }
 
-/// A held lock or leadership.
+/// A held lock, leadership, tick, partition or message.
 #[derive(uniffi::Object)]
 pub struct NativeHeld(pub(crate) bridge::Held);
 
@@ -132,6 +132,16 @@ impl NativeHeld {
     pub fn release(&self, call: i64) {
         let done = self.0.release();
         start(call, Task::Detached, Box::pin(async { Ok(done.await?.into()) }));
+    }
+
+    pub fn info(&self) -> Result<bridge::ClaimInfo> {
+        Ok(self.0.info()?)
+    }
+
+    /// Ends a claim. Unlike a release it can be cancelled, because a double barrier waits for other clients.
+    pub fn finish(&self, call: i64, error: Option<String>) {
+        let done = self.0.finish(error);
+        start(call, Task::Own, Box::pin(async { Ok(done.await?.into()) }));
     }
 
     /// Ends a scope.

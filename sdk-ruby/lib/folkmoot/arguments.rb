@@ -34,6 +34,8 @@ module Folkmoot
       raise ArgumentError, "#{name} must be in #{range}, not #{value}"
     end
 
+    def count(value, name) = integer(value, name, 0...2**32)
+
     def member(id) = integer(id, :id, 0...2**64)
 
     def flag(value, name)
@@ -60,6 +62,8 @@ module Folkmoot
     def callable(value, name)
       value.respond_to?(:call) ? value : raise(TypeError, "#{name} must respond to call, not be a #{value.class}")
     end
+
+    def block(block) = block || raise(ArgumentError, "a block is required")
 
     def optional(kind, value, name) = value.nil? ? nil : send(kind, value, name)
 

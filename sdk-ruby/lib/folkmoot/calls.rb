@@ -153,7 +153,7 @@ module Folkmoot
     # Like {holding}, but starts again after each loss. Yields for the native handle of a +type+.
     def until_done(body, type)
       handle = nil
-      holding(body || raise(ArgumentError, "a block is required")) { type.new(handle = yield) }
+      holding(Arg.block(body)) { type.new(handle = yield) }
     rescue StandardError => e
       is_exiting = (e.cause in SignalException | SystemExit)
       !is_exiting && handle&.should_retry ? retry : raise

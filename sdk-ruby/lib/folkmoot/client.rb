@@ -7,6 +7,7 @@ module Folkmoot
   # response is lost.
   class Client
     include Administration
+    include Recipes
 
     # Like +new+, but waits for a member to respond. With a block, closes the client when the block ends.
     def self.open(endpoints = nil, **options, &block)
@@ -108,9 +109,7 @@ module Folkmoot
     #
     # @param ttl how long the lock survives without contact with the store; 15 s by default
     def lock(name, timeout: nil, ttl: nil, owner: "", &block)
-      options = Raw::AcquireOptions.new(value: Arg.bytes(owner, :owner), **Arg.times(ttl:, timeout:))
-      arguments = [Arg.text(name, :name), options, Fiber.current.object_id]
-      Calls.holding(block) { Guard.new(Calls.await { @handle.lock(_1, *arguments) }) }
+      lock_as(name, Raw::LockMode::EXCLUSIVE.new, acquire_options(timeout, ttl, owner), block)
     end
 
     # Runs the block as the leader of an election, resigns, and returns its value. A loss of the leadership ends the
@@ -123,12 +122,12 @@ module Folkmoot
     # Returns the names of the configuration namespaces.
     def configs = Calls.await { @handle.configs(_1) }
 
-    # Returns the held locks and the elections whose names begin with +prefix+.
+    # Returns each holder of a lock, election or other recipe whose name begins with +prefix+.
     def locks(prefix: "") = Calls.await { @handle.locks(_1, Arg.text(prefix, :prefix)) }
 
     # Returns the versions of a key with time and author, newest first. A +limit+ of 0 means all. Not available on etcd.
     def history(key, limit: 0)
-      Calls.await { @handle.history(_1, Arg.bytes(key, :key), Arg.integer(limit, :limit, 0...2**32)) }
+      Calls.await { @handle.history(_1, Arg.bytes(key, :key), Arg.count(limit, :limit)) }
     end
 
     # Measures the busiest clients and prefixes of one endpoint, for up to a minute. Needs the role +root+. Not

@@ -68,8 +68,13 @@ module Folkmoot
   ReaderStatus = record(%i[id process labels release state reason])
   # One change of a key.
   KeyVersion = record(%i[revision value lease time_ms user address])
-  # A held lock, or an election with a leader. The store does not distinguish them.
-  LockStatus = record(%i[name holder since_ms waiters])
+  # One holder. +kind+ is "lock" (also for a leader), "read", "write", "semaphore", "job", "partition", "message" or
+  # "barrier".
+  LockStatus = record(%i[name holder since_ms waiters kind])
+  # One run of a job. +state+ is +:running+, +:succeeded+, +:failed+ with an +error+, or +:interrupted+.
+  JobRun = record(%i[tick_ms attempt runner state error started_ms ended_ms])
+  # All keys of a view at one revision. +stale+ is true while the store is unreachable.
+  ViewSnapshot = record(%i[revision stale kvs])
   # The connections from one address with one user.
   ClientActivity = record(%i[address user calls received_bytes sent_bytes connections watches])
   # The requests to one prefix. A transaction counts for its first key.
@@ -91,7 +96,8 @@ module Folkmoot
     ENUMS = {
       Event => { kind: Raw::EventKind }, Instance => { health: Raw::Health }, ConfigEvent => { source: Raw::Source },
       Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access },
-      Release => { kind: Raw::ReleaseKind }, ReaderStatus => { state: Raw::ReaderState }
+      Release => { kind: Raw::ReleaseKind }, ReaderStatus => { state: Raw::ReaderState },
+      JobRun => { state: Raw::RunState }
     }.freeze
     # Maps each generated class to the public record of the same name.
     TYPES = Folkmoot.constants.filter_map do |name|

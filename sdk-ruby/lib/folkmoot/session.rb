@@ -43,7 +43,7 @@ module Folkmoot
     def close = Calls.await { @handle.revoke(_1) }
   end
 
-  # A held lock or leadership. It stays held until it is released or its session ends.
+  # A held lock, leadership, tick, partition or message. It stays held until it is released or its session ends.
   #
   # A loss interrupts the block that received it, except under a fiber scheduler. A paused process notices the loss
   # late, so write to the store with {#txn}, and send {#token} to other resources.

@@ -147,6 +147,7 @@ extension Reply {
         case .versions(let value): value
         case .locks(let value): value
         case .measured(let value): value
+        case .lastRun(let value): value
         case .configChanged(let value): value
         case .flag(let value): value
         case .revision(let value): value
@@ -180,6 +181,7 @@ extension Reply {
         case .registration(let value): value
         case .balancer(let value): value
         case .configReader(let value): value
+        case .view(let value): value
         }
     }
 }

@@ -131,10 +131,7 @@ public struct Client: Sendable {
     public func lock(
         _ name: String, timeout: Duration? = nil, ttl: Duration? = nil, owner: String = ""
     ) async throws -> Guard {
-        let options = try AcquireOptions(
-            value: owner.folkmootData, ttl: ttl?.interval("ttl"), timeout: timeout?.interval("timeout"))
-        let caller = Callers.ids[name] ?? 0
-        return try Guard(await call { handle.lock(call: $0, name: name, options: options, caller: caller) })
+        try await lock(name, as: .exclusive, AcquireOptions(timeout, ttl, owner))
     }
 
     /// Runs `body` under a lock. If the lock is lost, cancels `body` and throws the reason.
@@ -164,7 +161,7 @@ public struct Client: Sendable {
         try await call { handle.configs(call: $0) }
     }
 
-    /// Returns the held locks and the elections whose names begin with `prefix`.
+    /// Returns each holder of a lock, election or other recipe whose name begins with `prefix`.
     public func locks(prefix: String = "") async throws -> [LockStatus] {
         try await call { handle.locks(call: $0, prefix: prefix) }
     }

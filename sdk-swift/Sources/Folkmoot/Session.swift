@@ -46,7 +46,7 @@ public struct Session: Sendable {
     public func close() async throws { try await perform(isCancellable: false, handle.revoke) }
 }
 
-/// A held lock or leadership. It stays held until it is released or its session ends.
+/// A held lock, leadership, tick, partition or message. It stays held until it is released or its session ends.
 ///
 /// A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
 /// to the store with ``txn()``, and send ``token`` to other resources.
@@ -82,16 +82,21 @@ public class Held: @unchecked Sendable {
         try await call(isCancellable: false, handle.release)
     }
 
+    /// Runs `body`. After a loss, cancels it, waits until it has ended, and throws the reason.
+    func untilLost<T: Sendable>(_ body: @escaping @Sendable () async throws -> T) async throws -> T {
+        try await withThrowingTaskGroup(of: T?.self) { group in
+            group.addTask { .some(try await body()) }
+            group.addTask { try await self.lost().map { throw $0 } }
+            defer { group.cancelAll() }
+            for try await case .some(let result) in group { return result }
+            throw CancellationError()
+        }
+    }
+
     /// Runs `body`, then releases the lock or leadership. If it is lost first, cancels `body` and throws the reason.
     func run<T: Sendable>(_ body: @escaping @Sendable () async throws -> T) async throws -> T {
         try await scoped {
-            try await withThrowingTaskGroup(of: T?.self) { group in
-                group.addTask { .some(try await body()) }
-                group.addTask { try await self.lost().map { throw $0 } }
-                defer { group.cancelAll() }
-                for try await case .some(let result) in group { return result }
-                throw CancellationError()
-            }
+            try await self.untilLost(body)
         } release: {
             try await self.close()
         }

@@ -81,6 +81,67 @@ try await test("locks and leaders without a session") { client in
     expect(try first < last && JSONEncoder().encode(last) == Data("\(last.revision)".utf8))
 }
 
+try await test("a job continues after an error, and ends with its task") { client in
+    expect(try await client.lastRun("j") == nil)
+    let job = Task {
+        try await client.every("j", schedule: "10ms") { _ in
+            if try await client.increment("runs") < 3 { throw Broken() }
+            try await Task.sleep(for: .seconds(1000))
+        }
+    }
+    try await eventually { try await client.increment("runs", by: 0) == 3 }
+    job.cancel()
+    _ = await job.result
+    expect(try await client.lastRun("j")?.state == .interrupted)
+}
+
+try await test("a partition moves after its work has ended") { client in
+    let work: @Sendable (Partition) async throws -> Void = { partition in
+        _ = try? await client.increment("started")
+        try? await Task.sleep(for: .seconds(1000))
+        let key = "saved/\(partition.index)/\(partition.token.revision)"
+        // A cancelled task cannot start a call.
+        _ = try await Task { try await partition.txn().put(key, "").commit() }.value
+    }
+    var members: [Task<Void, any Error>] = []
+    for started: Int64 in [4, 6] {
+        members.append(Task { try await client.shards("g", partitions: 4, work) })
+        try await eventually { try await client.increment("started", by: 0) == started }
+    }
+    expect(try await client.get(.prefix("saved/")).count == 2)
+    for member in members { member.cancel() }
+    for member in members { _ = await member.result }
+    expect(try await client.get(.prefix("saved/")).count >= 6)
+    expect(try await client.get(.prefix("g/")).count == 0)
+}
+
+try await test("shared locks, stm, views, barriers and queues") { client in
+    let guards = try await [client.readLock("rw"), client.readLock("rw"), client.semaphore("s", limit: 2)]
+    expect(try await client.locks().map(\.kind) == ["read", "read", "semaphore"])
+    await expect(.deadlineExceeded) { try await client.writeLock("rw", timeout: .milliseconds(50)) }
+    for held in guards { try await held.close() }
+
+    let view = try await client.view(prefix: "v/")
+    for _ in 1...2 { try await client.stm { try $0.put("v/a", await ($0.get("v/a") ?? Data()) + [7]) } }
+    try await view.waitFor(revision: client.put("v/b", "").header.revision)
+    expect(try view.get("v/a")?.value == Data([7, 7]) && view.snapshot().kvs.count == 2)
+    view.close()
+
+    expect(try await client.holdBarrier("b"))
+    await expect(.deadlineExceeded) { try await client.waitBarrier("b", timeout: .milliseconds(50)) }
+    expect(try await client.releaseBarrier("b"))
+    async let other = client.doubleBarrier("d", count: 2) { _ in 1 }
+    let sum = try await client.doubleBarrier("d", count: 2) { _ in 2 } + other
+    expect(sum == 3)
+
+    try await client.enqueue("q", "m")
+    try await client.receive("q").release()
+    let message = try await client.receive("q")
+    expect(message.value == Data("m".utf8) && message.attempt == 2)
+    try await message.ack()
+    expect(try await client.get(.prefix("q/")).count == 0)
+}
+
 try await test("filters, and a number in a field for text") { client in
     var instance = Instance(service: "s", address: "h:1")
     instance.tags = ["a"]

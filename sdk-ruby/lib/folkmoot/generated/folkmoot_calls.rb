@@ -546,6 +546,10 @@ end
         RustBuffer.check_lower_TypeActivity(v.value)
       return
     end
+    if v.last_run?
+        RustBuffer.check_lower_TypeJobRun(v.value)
+      return
+    end
     if v.session?
         (NativeSession.uniffi_check_lower v.value)
       return
@@ -568,6 +572,10 @@ end
     end
     if v.config_reader?
         (NativeConfigReader.uniffi_check_lower v.value)
+      return
+    end
+    if v.view?
+        (NativeView.uniffi_check_lower v.value)
       return
     end
   end
@@ -645,6 +653,27 @@ end
   def consume_into_OptionalDuration
     consumeWithStream do |stream|
       return ::FolkmootCalls::RustBufferStreamMixin.read_OptionalDuration(stream)
+    end
+  end
+
+  # The Optional<T> type for TypeKeyValue.
+
+  def self.check_lower_OptionalTypeKeyValue(v)
+    if !v.nil?
+      RustBuffer.check_lower_TypeKeyValue(v)
+    end
+  end
+
+  def self.alloc_from_OptionalTypeKeyValue(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootCalls::RustBufferBuilderMixin.write_OptionalTypeKeyValue(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  def consume_into_OptionalTypeKeyValue
+    consumeWithStream do |stream|
+      return ::FolkmootCalls::RustBufferStreamMixin.read_OptionalTypeKeyValue(stream)
     end
   end
 
@@ -1160,6 +1189,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeClaimInfo(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeClaimInfo(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeClaimInfo
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeClaimInfo(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeClaimInfo(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeClaimInfo(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeConfigOptions(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeConfigOptions(builder, v)
@@ -1433,6 +1485,75 @@ end
   # above.
   def self.check_lower_TypeItemChange(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeItemChange(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeJobOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeJobOptions(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeJobOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeJobOptions(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeJobOptions(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeJobOptions(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeJobRun(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeJobRun(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeJobRun
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeJobRun(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeJobRun(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeJobRun(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeKeyValue(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyValue(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeKeyValue
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyValue(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeKeyValue(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeKeyValue(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -1850,6 +1971,29 @@ end
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeViewSnapshot(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeViewSnapshot(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeViewSnapshot
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeViewSnapshot(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeViewSnapshot(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeViewSnapshot(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
   def self.alloc_from_TypeWaiterOptions(v)
     RustBuffer.allocWithBuilder do |builder|
       ::FolkmootRecords::RustBufferBuilderMixin.write_TypeWaiterOptions(builder, v)
@@ -1985,6 +2129,29 @@ end
   # above.
   def self.check_lower_TypeLeaderEvent(v)
     ::FolkmootRecords::RustBuffer.check_lower_TypeLeaderEvent(v)
+  end
+  # External type bridge: allocates locally, delegates write through the
+  # bridge that routes reserve through this shared library's allocator.
+  def self.alloc_from_TypeLockMode(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeLockMode(builder, v)
+      return builder.finalize()
+    end
+  end
+
+  # External type bridge: frees locally, delegates read to external stream.
+  def consume_into_TypeLockMode
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeLockMode(stream)
+    end
+  end
+
+  # External type bridge: check_lower only validates the Ruby value; it never
+  # allocs, reserves, or frees a RustBuffer. Delegating to the defining crate
+  # is safe and does not break the local-allocator invariant of the bridges
+  # above.
+  def self.check_lower_TypeLockMode(v)
+    ::FolkmootRecords::RustBuffer.check_lower_TypeLockMode(v)
   end
   # External type bridge: allocates locally, delegates write through the
   # bridge that routes reserve through this shared library's allocator.
@@ -2134,6 +2301,10 @@ private_constant :UniFFILib
 # mixin's generated bodies, not by `include`. Do not use `module_function`.
 # InternalError in these methods is this crate's class.
 module RustBufferStreamMixin
+  def self.read_u32(stream)
+    stream.unpack_from 4, 'L>'
+  end
+
   def self.read_i32(stream)
     stream.unpack_from 4, 'l>'
   end
@@ -2199,6 +2370,13 @@ module RustBufferStreamMixin
   def self.read_TypeNativeBalancer(stream)
     handle = stream.unpack_from 8, 'Q>'
     return NativeBalancer.uniffi_lift(handle)
+  end
+
+  # The Object type NativeClaims.
+
+  def self.read_TypeNativeClaims(stream)
+    handle = stream.unpack_from 8, 'Q>'
+    return NativeClaims.uniffi_lift(handle)
   end
 
   # The Object type NativeClient.
@@ -2271,11 +2449,25 @@ module RustBufferStreamMixin
     return NativeSession.uniffi_lift(handle)
   end
 
+  # The Object type NativeStm.
+
+  def self.read_TypeNativeStm(stream)
+    handle = stream.unpack_from 8, 'Q>'
+    return NativeStm.uniffi_lift(handle)
+  end
+
   # The Object type NativeStream.
 
   def self.read_TypeNativeStream(stream)
     handle = stream.unpack_from 8, 'Q>'
     return NativeStream.uniffi_lift(handle)
+  end
+
+  # The Object type NativeView.
+
+  def self.read_TypeNativeView(stream)
+    handle = stream.unpack_from 8, 'Q>'
+    return NativeView.uniffi_lift(handle)
   end
 
   # The Object type Probe.
@@ -2616,33 +2808,43 @@ module RustBufferStreamMixin
         )
     end
     if variant == 43
+        return Reply::LAST_RUN.new(
+            value: ::FolkmootRecords::RustBufferStreamMixin.read_TypeJobRun(stream)
+        )
+    end
+    if variant == 44
         return Reply::SESSION.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeSession(stream)
         )
     end
-    if variant == 44
+    if variant == 45
         return Reply::HELD.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeHeld(stream)
         )
     end
-    if variant == 45
+    if variant == 46
         return Reply::STREAM.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeStream(stream)
         )
     end
-    if variant == 46
+    if variant == 47
         return Reply::REGISTRATION.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeRegistration(stream)
         )
     end
-    if variant == 47
+    if variant == 48
         return Reply::BALANCER.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeBalancer(stream)
         )
     end
-    if variant == 48
+    if variant == 49
         return Reply::CONFIG_READER.new(
             value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeConfigReader(stream)
+        )
+    end
+    if variant == 50
+        return Reply::VIEW.new(
+            value: ::FolkmootCalls::RustBufferStreamMixin.read_TypeNativeView(stream)
         )
     end
     raise InternalError, 'Unexpected variant tag for TypeReply'
@@ -2687,6 +2889,20 @@ module RustBufferStreamMixin
       return ::FolkmootCalls::RustBufferStreamMixin.read_Duration(stream)
     else
       raise InternalError, 'Unexpected flag byte for OptionalDuration'
+    end
+  end
+
+  # The Optional<T> type for TypeKeyValue.
+
+  def self.read_OptionalTypeKeyValue(stream)
+    flag = stream.unpack_from 1, 'c'
+
+    if flag == 0
+      return nil
+    elsif flag == 1
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeKeyValue(stream)
+    else
+      raise InternalError, 'Unexpected flag byte for OptionalTypeKeyValue'
     end
   end
 
@@ -3064,6 +3280,11 @@ private_constant :RustBufferStream
 # (it would reintroduce private instance methods).
 # InternalError in these methods is this crate's class.
 module RustBufferBuilderMixin
+  def self.write_u32(builder, v)
+    v = ::FolkmootCalls::uniffi_in_range(v, "u32", 0, 2**32)
+    builder.pack_into(4, 'L>', v)
+  end
+
   def self.write_i32(builder, v)
     v = ::FolkmootCalls::uniffi_in_range(v, "i32", -2**31, 2**31)
     builder.pack_into(4, 'l>', v)
@@ -3125,6 +3346,13 @@ module RustBufferBuilderMixin
 
   def self.write_TypeNativeBalancer(builder, obj)
     handle = NativeBalancer.uniffi_lower obj
+    builder.pack_into(8, 'Q>', handle)
+  end
+
+  # The Object type NativeClaims.
+
+  def self.write_TypeNativeClaims(builder, obj)
+    handle = NativeClaims.uniffi_lower obj
     builder.pack_into(8, 'Q>', handle)
   end
 
@@ -3198,10 +3426,24 @@ module RustBufferBuilderMixin
     builder.pack_into(8, 'Q>', handle)
   end
 
+  # The Object type NativeStm.
+
+  def self.write_TypeNativeStm(builder, obj)
+    handle = NativeStm.uniffi_lower obj
+    builder.pack_into(8, 'Q>', handle)
+  end
+
   # The Object type NativeStream.
 
   def self.write_TypeNativeStream(builder, obj)
     handle = NativeStream.uniffi_lower obj
+    builder.pack_into(8, 'Q>', handle)
+  end
+
+  # The Object type NativeView.
+
+  def self.write_TypeNativeView(builder, obj)
+    handle = NativeView.uniffi_lower obj
     builder.pack_into(8, 'Q>', handle)
   end
 
@@ -3475,29 +3717,37 @@ module RustBufferBuilderMixin
       builder.pack_into(4, 'l>', 42)
         ::FolkmootRecords::RustBufferBuilderMixin.write_TypeActivity(builder, v.value)
     end
-    if v.session?
+    if v.last_run?
       builder.pack_into(4, 'l>', 43)
+        ::FolkmootRecords::RustBufferBuilderMixin.write_TypeJobRun(builder, v.value)
+    end
+    if v.session?
+      builder.pack_into(4, 'l>', 44)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeSession(builder, v.value)
     end
     if v.held?
-      builder.pack_into(4, 'l>', 44)
+      builder.pack_into(4, 'l>', 45)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeHeld(builder, v.value)
     end
     if v.stream?
-      builder.pack_into(4, 'l>', 45)
+      builder.pack_into(4, 'l>', 46)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeStream(builder, v.value)
     end
     if v.registration?
-      builder.pack_into(4, 'l>', 46)
+      builder.pack_into(4, 'l>', 47)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeRegistration(builder, v.value)
     end
     if v.balancer?
-      builder.pack_into(4, 'l>', 47)
+      builder.pack_into(4, 'l>', 48)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeBalancer(builder, v.value)
     end
     if v.config_reader?
-      builder.pack_into(4, 'l>', 48)
+      builder.pack_into(4, 'l>', 49)
         ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeConfigReader(builder, v.value)
+    end
+    if v.view?
+      builder.pack_into(4, 'l>', 50)
+        ::FolkmootCalls::RustBufferBuilderMixin.write_TypeNativeView(builder, v.value)
     end
  end
 
@@ -3531,6 +3781,17 @@ module RustBufferBuilderMixin
     else
       builder.pack_into(1, 'c', 1)
       ::FolkmootCalls::RustBufferBuilderMixin.write_Duration(builder, v)
+    end
+  end
+
+  # The Optional<T> type for TypeKeyValue.
+
+  def self.write_OptionalTypeKeyValue(builder, v)
+    if v.nil?
+      builder.pack_into(1, 'c', 0)
+    else
+      builder.pack_into(1, 'c', 1)
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeKeyValue(builder, v)
     end
   end
 
@@ -4310,6 +4571,58 @@ module UniFFILib
     [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
     :void
 
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier,
+    [:uint64, :int64, RustBuffer.by_value, :uint32, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_hold_barrier,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_increment,
+    [:uint64, :int64, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_job,
+    [:uint64, RustBuffer.by_value, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_last_run,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustBuffer.by_value, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_receive,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_shards,
+    [:uint64, RustBuffer.by_value, :uint32, RustBuffer.by_value, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_stm,
+    [:uint64, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_view,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclient_wait_barrier,
+    [:uint64, :int64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
   attach_function :uniffi_folkmoot_ffi_fn_clone_candidate,
     [:uint64, RustCallStatus.by_ref],
     :uint64
@@ -4421,6 +4734,70 @@ module UniFFILib
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeconfigreader_watch,
     [:uint64, RustCallStatus.by_ref],
     :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_clone_nativeclaims,
+    [:uint64, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_free_nativeclaims,
+    [:uint64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclaims_claim,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeclaims_leave,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_clone_nativestm,
+    [:uint64, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_free_nativestm,
+    [:uint64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativestm_commit,
+    [:uint64, :int64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativestm_delete,
+    [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativestm_get,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativestm_put,
+    [:uint64, RustBuffer.by_value, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_clone_nativeview,
+    [:uint64, RustCallStatus.by_ref],
+    :uint64
+
+  attach_function :uniffi_folkmoot_ffi_fn_free_nativeview,
+    [:uint64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeview_get,
+    [:uint64, RustBuffer.by_value, RustCallStatus.by_ref],
+    RustBuffer.by_value
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeview_snapshot,
+    [:uint64, RustCallStatus.by_ref],
+    RustBuffer.by_value
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeview_stop,
+    [:uint64, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeview_wait_for,
+    [:uint64, :int64, :int64, RustCallStatus.by_ref],
+    :void
 
   attach_function :uniffi_folkmoot_ffi_fn_clone_nativebalancer,
     [:uint64, RustCallStatus.by_ref],
@@ -4573,6 +4950,14 @@ module UniFFILib
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_detach,
     [:uint64, RustCallStatus.by_ref],
     :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_finish,
+    [:uint64, :int64, RustBuffer.by_value, RustCallStatus.by_ref],
+    :void
+
+  attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_info,
+    [:uint64, RustCallStatus.by_ref],
+    RustBuffer.by_value
 
   attach_function :uniffi_folkmoot_ffi_fn_method_nativeheld_leave,
     [:uint64, :int64, RustCallStatus.by_ref],
@@ -5186,6 +5571,58 @@ module UniFFILib
     [],
     :uint16
 
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_enter_barrier,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_hold_barrier,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_increment,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_job,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_last_run,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_receive,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_shards,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_stm,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_view,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclient_wait_barrier,
+    [],
+    :uint16
+
   attach_function :uniffi_folkmoot_ffi_checksum_method_candidate_accept,
     [],
     :uint16
@@ -5271,6 +5708,46 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativestm_commit,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativestm_delete,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativestm_get,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativestm_put,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeview_get,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeview_snapshot,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeview_stop,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for,
     [],
     :uint16
 
@@ -5367,6 +5844,14 @@ module UniFFILib
     :uint16
 
   attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_detach,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_finish,
+    [],
+    :uint16
+
+  attach_function :uniffi_folkmoot_ffi_checksum_method_nativeheld_info,
     [],
     :uint16
 
@@ -5857,6 +6342,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -5879,6 +6368,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -6071,6 +6564,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6093,6 +6590,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -6285,6 +6786,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6307,6 +6812,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -6502,6 +7011,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6524,6 +7037,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -6716,6 +7233,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6738,6 +7259,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -6930,6 +7455,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -6952,6 +7481,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -7144,6 +7677,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7166,6 +7703,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -7358,6 +7899,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7380,6 +7925,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -7572,6 +8121,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7594,6 +8147,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -7786,6 +8343,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -7808,6 +8369,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -8000,6 +8565,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8022,6 +8591,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -8214,6 +8787,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8236,6 +8813,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -8428,6 +9009,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8450,6 +9035,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -8642,6 +9231,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8664,6 +9257,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -8856,6 +9453,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -8878,6 +9479,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -9070,6 +9675,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9092,6 +9701,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -9284,6 +9897,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9306,6 +9923,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -9498,6 +10119,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9520,6 +10145,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -9712,6 +10341,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9734,6 +10367,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -9926,6 +10563,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -9948,6 +10589,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -10140,6 +10785,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10162,6 +10811,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -10354,6 +11007,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10376,6 +11033,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -10568,6 +11229,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10590,6 +11255,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -10782,6 +11451,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -10804,6 +11477,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -10996,6 +11673,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11018,6 +11699,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -11210,6 +11895,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11232,6 +11921,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -11424,6 +12117,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11446,6 +12143,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -11638,6 +12339,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11660,6 +12365,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -11852,6 +12561,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -11874,6 +12587,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -12066,6 +12783,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12088,6 +12809,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -12280,6 +13005,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12302,6 +13031,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -12494,6 +13227,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12516,6 +13253,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -12708,6 +13449,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12730,6 +13475,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -12922,6 +13671,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -12944,6 +13697,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -13136,6 +13893,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -13158,6 +13919,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -13350,6 +14115,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -13372,6 +14141,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -13564,6 +14337,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -13586,6 +14363,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -13778,6 +14559,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -13800,6 +14585,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -13992,6 +14781,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -14014,6 +14807,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -14206,6 +15003,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -14228,6 +15029,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -14420,6 +15225,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -14442,6 +15251,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -14634,6 +15447,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -14656,6 +15473,232 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
+    end
+
+  end
+  class LAST_RUN < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::LAST_RUN"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:last_run?)
+      return false unless other.last_run?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -14848,6 +15891,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -14870,6 +15917,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -15062,6 +16113,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -15084,6 +16139,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -15276,6 +16335,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -15298,6 +16361,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -15490,6 +16557,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -15512,6 +16583,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -15704,6 +16779,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -15726,6 +16805,10 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -15918,6 +17001,10 @@ class Reply
       instance_of? Reply::MEASURED
     end
 
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
     def session?
       instance_of? Reply::SESSION
     end
@@ -15940,6 +17027,232 @@ class Reply
 
     def config_reader?
       instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
+    end
+
+  end
+  class VIEW < Reply
+
+      attr_reader :value
+
+    def initialize(value:
+      )
+        @value = value
+    end
+    def to_s
+      "Reply::VIEW"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:view?)
+      return false unless other.view?
+        return false if @value != other.value
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def done?
+      instance_of? Reply::DONE
+    end
+
+    def failed?
+      instance_of? Reply::FAILED
+    end
+
+    def lost?
+      instance_of? Reply::LOST
+    end
+
+    def log?
+      instance_of? Reply::LOG
+    end
+
+    def check_health?
+      instance_of? Reply::CHECK_HEALTH
+    end
+
+    def check_config?
+      instance_of? Reply::CHECK_CONFIG
+    end
+
+    def items?
+      instance_of? Reply::ITEMS
+    end
+
+    def config_changed?
+      instance_of? Reply::CONFIG_CHANGED
+    end
+
+    def flag?
+      instance_of? Reply::FLAG
+    end
+
+    def revision?
+      instance_of? Reply::REVISION
+    end
+
+    def binary?
+      instance_of? Reply::BINARY
+    end
+
+    def names?
+      instance_of? Reply::NAMES
+    end
+
+    def got?
+      instance_of? Reply::GOT
+    end
+
+    def stored?
+      instance_of? Reply::STORED
+    end
+
+    def deleted?
+      instance_of? Reply::DELETED
+    end
+
+    def committed?
+      instance_of? Reply::COMMITTED
+    end
+
+    def compacted?
+      instance_of? Reply::COMPACTED
+    end
+
+    def batch?
+      instance_of? Reply::BATCH
+    end
+
+    def granted?
+      instance_of? Reply::GRANTED
+    end
+
+    def time_to_live?
+      instance_of? Reply::TIME_TO_LIVE
+    end
+
+    def leases?
+      instance_of? Reply::LEASES
+    end
+
+    def state_changed?
+      instance_of? Reply::STATE_CHANGED
+    end
+
+    def contenders?
+      instance_of? Reply::CONTENDERS
+    end
+
+    def current_leader?
+      instance_of? Reply::CURRENT_LEADER
+    end
+
+    def leader_changed?
+      instance_of? Reply::LEADER_CHANGED
+    end
+
+    def instances?
+      instance_of? Reply::INSTANCES
+    end
+
+    def service_changed?
+      instance_of? Reply::SERVICE_CHANGED
+    end
+
+    def registration_changed?
+      instance_of? Reply::REGISTRATION_CHANGED
+    end
+
+    def new_member?
+      instance_of? Reply::NEW_MEMBER
+    end
+
+    def members?
+      instance_of? Reply::MEMBERS
+    end
+
+    def status?
+      instance_of? Reply::STATUS
+    end
+
+    def alarms?
+      instance_of? Reply::ALARMS
+    end
+
+    def hashed?
+      instance_of? Reply::HASHED
+    end
+
+    def permissions?
+      instance_of? Reply::PERMISSIONS
+    end
+
+    def schema?
+      instance_of? Reply::SCHEMA
+    end
+
+    def released?
+      instance_of? Reply::RELEASED
+    end
+
+    def releases?
+      instance_of? Reply::RELEASES
+    end
+
+    def item_changes?
+      instance_of? Reply::ITEM_CHANGES
+    end
+
+    def readers?
+      instance_of? Reply::READERS
+    end
+
+    def versions?
+      instance_of? Reply::VERSIONS
+    end
+
+    def locks?
+      instance_of? Reply::LOCKS
+    end
+
+    def measured?
+      instance_of? Reply::MEASURED
+    end
+
+    def last_run?
+      instance_of? Reply::LAST_RUN
+    end
+
+    def session?
+      instance_of? Reply::SESSION
+    end
+
+    def held?
+      instance_of? Reply::HELD
+    end
+
+    def stream?
+      instance_of? Reply::STREAM
+    end
+
+    def registration?
+      instance_of? Reply::REGISTRATION
+    end
+
+    def balancer?
+      instance_of? Reply::BALANCER
+    end
+
+    def config_reader?
+      instance_of? Reply::CONFIG_READER
+    end
+
+    def view?
+      instance_of? Reply::VIEW
     end
 
   end
@@ -16774,6 +18087,136 @@ end
     ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_watch,uniffi_clone_handle(),call,RustBuffer.alloc_from_TypeKeys(keys),RustBuffer.alloc_from_TypeWatchOptions(options))
   end
 
+  def enqueue(call, name, value)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        value = value
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(value)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(value)))
+  end
+
+  def enter_barrier(call, name, count, options)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        count = ::FolkmootCalls::uniffi_in_range(count, "u32", 0, 2**32)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),count,RustBuffer.alloc_from_TypeAcquireOptions(options))
+  end
+
+  def hold_barrier(call, name)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_hold_barrier,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name))
+  end
+
+  def increment(call, key, by)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+        by = ::FolkmootCalls::uniffi_in_range(by, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_increment,uniffi_clone_handle(),call,RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)),by)
+  end
+
+  def job(name, schedule, options)
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        schedule = ::FolkmootCalls::uniffi_utf8(schedule)
+
+        options = options
+        RustBuffer.check_lower_TypeJobOptions(options)
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeclient_job,uniffi_clone_handle(),RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_string(schedule),RustBuffer.alloc_from_TypeJobOptions(options))
+    return NativeClaims.uniffi_lift(result)
+  end
+  def last_run(call, name)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_last_run,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name))
+  end
+
+  def lock_as(call, name, mode, options, caller)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        mode = mode
+        RustBuffer.check_lower_TypeLockMode(mode)
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+        caller = ::FolkmootCalls::uniffi_in_range(caller, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeLockMode(mode),RustBuffer.alloc_from_TypeAcquireOptions(options),caller)
+  end
+
+  def receive(call, name, options)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        options = options
+        RustBuffer.check_lower_TypeAcquireOptions(options)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_receive,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_TypeAcquireOptions(options))
+  end
+
+  def release_barrier(call, name)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name))
+  end
+
+  def shards(name, partitions, ttl)
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        partitions = ::FolkmootCalls::uniffi_in_range(partitions, "u32", 0, 2**32)
+
+        ttl = (ttl ? ttl : nil)
+        RustBuffer.check_lower_OptionalDuration(ttl)
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeclient_shards,uniffi_clone_handle(),RustBuffer.alloc_from_string(name),partitions,RustBuffer.alloc_from_OptionalDuration(ttl))
+    return NativeClaims.uniffi_lift(result)
+  end
+  def stm()
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeclient_stm,uniffi_clone_handle(),)
+    return NativeStm.uniffi_lift(result)
+  end
+  def view(call, prefix)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        prefix = prefix
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(prefix)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_view,uniffi_clone_handle(),call,RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(prefix)))
+  end
+
+  def wait_barrier(call, name, timeout)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        name = ::FolkmootCalls::uniffi_utf8(name)
+
+        timeout = (timeout ? timeout : nil)
+        RustBuffer.check_lower_OptionalDuration(timeout)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclient_wait_barrier,uniffi_clone_handle(),call,RustBuffer.alloc_from_string(name),RustBuffer.alloc_from_OptionalDuration(timeout))
+  end
+
 end
 
   class Candidate
@@ -17078,6 +18521,218 @@ end
     result =
     ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeconfigreader_watch,uniffi_clone_handle(),)
     return NativeStream.uniffi_lift(result)
+  end
+
+end
+
+  class NativeClaims
+
+  # A private helper for initializing instances of the class from a raw handle,
+  # bypassing any initialization logic and ensuring they are GC'd properly.
+  def self.uniffi_allocate(handle)
+    inst = allocate
+    inst.instance_variable_set :@handle, handle
+    ObjectSpace.define_finalizer(inst, uniffi_define_finalizer_by_handle(handle, inst.object_id))
+    return inst
+  end
+
+  # A private helper for registering an object finalizer.
+  # N.B. it's important that this does not capture a reference
+  # to the actual instance, only its underlying handle.
+  def self.uniffi_define_finalizer_by_handle(handle, object_id)
+    Proc.new do |_id|
+      ::FolkmootCalls.rust_call(
+        :uniffi_folkmoot_ffi_fn_free_nativeclaims,
+        handle
+      )
+    end
+  end
+  # A private helper for lowering instances into a raw handle.
+  # This does an explicit typecheck, because accidentally lowering a different type of
+  # object in a place where this type is expected, could lead to memory unsafety.
+  def self.uniffi_check_lower(inst)
+    if !inst.is_a? self
+      raise TypeError.new "Expected a NativeClaims instance, got #{inst}"
+    end
+  end
+
+  def uniffi_clone_handle()
+    return ::FolkmootCalls.rust_call(
+      :uniffi_folkmoot_ffi_fn_clone_nativeclaims,
+      @handle
+    )
+  end
+
+  def self.uniffi_lower(inst)
+    return inst.uniffi_clone_handle()
+  end
+
+  def self.uniffi_lift(handle)
+    uniffi_allocate handle
+  end
+
+  def claim(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclaims_claim,uniffi_clone_handle(),call)
+  end
+
+  def leave(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeclaims_leave,uniffi_clone_handle(),call)
+  end
+
+end
+
+  class NativeStm
+
+  # A private helper for initializing instances of the class from a raw handle,
+  # bypassing any initialization logic and ensuring they are GC'd properly.
+  def self.uniffi_allocate(handle)
+    inst = allocate
+    inst.instance_variable_set :@handle, handle
+    ObjectSpace.define_finalizer(inst, uniffi_define_finalizer_by_handle(handle, inst.object_id))
+    return inst
+  end
+
+  # A private helper for registering an object finalizer.
+  # N.B. it's important that this does not capture a reference
+  # to the actual instance, only its underlying handle.
+  def self.uniffi_define_finalizer_by_handle(handle, object_id)
+    Proc.new do |_id|
+      ::FolkmootCalls.rust_call(
+        :uniffi_folkmoot_ffi_fn_free_nativestm,
+        handle
+      )
+    end
+  end
+  # A private helper for lowering instances into a raw handle.
+  # This does an explicit typecheck, because accidentally lowering a different type of
+  # object in a place where this type is expected, could lead to memory unsafety.
+  def self.uniffi_check_lower(inst)
+    if !inst.is_a? self
+      raise TypeError.new "Expected a NativeStm instance, got #{inst}"
+    end
+  end
+
+  def uniffi_clone_handle()
+    return ::FolkmootCalls.rust_call(
+      :uniffi_folkmoot_ffi_fn_clone_nativestm,
+      @handle
+    )
+  end
+
+  def self.uniffi_lower(inst)
+    return inst.uniffi_clone_handle()
+  end
+
+  def self.uniffi_lift(handle)
+    uniffi_allocate handle
+  end
+
+  def commit(call)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativestm_commit,uniffi_clone_handle(),call)
+  end
+
+  def delete(key)
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativestm_delete,uniffi_clone_handle(),RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)))
+  end
+
+  def get(call, key)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativestm_get,uniffi_clone_handle(),call,RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)))
+  end
+
+  def put(key, value)
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+        value = value
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(value)
+
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativestm_put,uniffi_clone_handle(),RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)),RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(value)))
+  end
+
+end
+
+  class NativeView
+
+  # A private helper for initializing instances of the class from a raw handle,
+  # bypassing any initialization logic and ensuring they are GC'd properly.
+  def self.uniffi_allocate(handle)
+    inst = allocate
+    inst.instance_variable_set :@handle, handle
+    ObjectSpace.define_finalizer(inst, uniffi_define_finalizer_by_handle(handle, inst.object_id))
+    return inst
+  end
+
+  # A private helper for registering an object finalizer.
+  # N.B. it's important that this does not capture a reference
+  # to the actual instance, only its underlying handle.
+  def self.uniffi_define_finalizer_by_handle(handle, object_id)
+    Proc.new do |_id|
+      ::FolkmootCalls.rust_call(
+        :uniffi_folkmoot_ffi_fn_free_nativeview,
+        handle
+      )
+    end
+  end
+  # A private helper for lowering instances into a raw handle.
+  # This does an explicit typecheck, because accidentally lowering a different type of
+  # object in a place where this type is expected, could lead to memory unsafety.
+  def self.uniffi_check_lower(inst)
+    if !inst.is_a? self
+      raise TypeError.new "Expected a NativeView instance, got #{inst}"
+    end
+  end
+
+  def uniffi_clone_handle()
+    return ::FolkmootCalls.rust_call(
+      :uniffi_folkmoot_ffi_fn_clone_nativeview,
+      @handle
+    )
+  end
+
+  def self.uniffi_lower(inst)
+    return inst.uniffi_clone_handle()
+  end
+
+  def self.uniffi_lift(handle)
+    uniffi_allocate handle
+  end
+
+  def get(key)
+        key = key
+        ::FolkmootRecords.uniffi_check_lower_TypeBytes(key)
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeview_get,uniffi_clone_handle(),RustBuffer.alloc_from_bytes(::FolkmootRecords.uniffi_lower_TypeBytes(key)))
+    return result.consume_into_OptionalTypeKeyValue
+  end
+  def snapshot()
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeview_snapshot,uniffi_clone_handle(),)
+    return result.consume_into_TypeViewSnapshot
+  end
+  def stop()
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeview_stop,uniffi_clone_handle(),)
+  end
+
+  def wait_for(call, revision)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        revision = ::FolkmootCalls::uniffi_in_range(revision, "i64", -2**63, 2**63)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeview_wait_for,uniffi_clone_handle(),call,revision)
   end
 
 end
@@ -17587,6 +19242,20 @@ end
     ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeheld_detach,uniffi_clone_handle(),)
   end
 
+  def finish(call, error)
+        call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
+
+        error = (error ? ::FolkmootCalls::uniffi_utf8(error) : nil)
+        RustBuffer.check_lower_Optionalstring(error)
+
+    ::FolkmootCalls.rust_call(:uniffi_folkmoot_ffi_fn_method_nativeheld_finish,uniffi_clone_handle(),call,RustBuffer.alloc_from_Optionalstring(error))
+  end
+
+  def info()
+    result =
+    ::FolkmootCalls.rust_call_with_error(::FolkmootCalls::RustBufferStreamMixin.method(:read_TypeCallError),:uniffi_folkmoot_ffi_fn_method_nativeheld_info,uniffi_clone_handle(),)
+    return result.consume_into_TypeClaimInfo
+  end
   def leave(call)
         call = ::FolkmootCalls::uniffi_in_range(call, "i64", -2**63, 2**63)
 

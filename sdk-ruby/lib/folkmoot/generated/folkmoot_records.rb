@@ -265,6 +265,25 @@ end
     end
   end
 
+  # The Record type ClaimInfo.
+
+  def self.check_lower_TypeClaimInfo(v)
+
+  end
+
+  def self.alloc_from_TypeClaimInfo(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeClaimInfo(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeClaimInfo
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeClaimInfo(stream)
+    end
+  end
+
   # The Record type ClientActivity.
 
   def self.check_lower_TypeClientActivity(v)
@@ -600,6 +619,51 @@ end
     end
   end
 
+  # The Record type JobOptions.
+
+  def self.check_lower_TypeJobOptions(v)
+    RustBuffer.check_lower_Optionalstring(v.time_zone)
+    RustBuffer.check_lower_TypeMissedTicks(v.missed)
+
+    RustBuffer.check_lower_OptionalDuration(v.ttl)
+  end
+
+  def self.alloc_from_TypeJobOptions(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeJobOptions(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeJobOptions
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeJobOptions(stream)
+    end
+  end
+
+  # The Record type JobRun.
+
+  def self.check_lower_TypeJobRun(v)
+
+    RustBuffer.check_lower_TypeRunState(v.state)
+    RustBuffer.check_lower_Optionalstring(v.error)
+
+    RustBuffer.check_lower_Optionali64(v.ended_ms)
+  end
+
+  def self.alloc_from_TypeJobRun(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeJobRun(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeJobRun
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeJobRun(stream)
+    end
+  end
+
   # The Record type KeyValue.
 
   def self.check_lower_TypeKeyValue(v)
@@ -727,6 +791,7 @@ end
     RustBuffer.check_lower_TypeContender(v.holder)
     RustBuffer.check_lower_Optionali64(v.since_ms)
     RustBuffer.check_lower_SequenceTypeContender(v.waiters)
+
   end
 
   def self.alloc_from_TypeLockStatus(v)
@@ -1037,6 +1102,26 @@ end
     end
   end
 
+  # The Record type ViewSnapshot.
+
+  def self.check_lower_TypeViewSnapshot(v)
+
+    RustBuffer.check_lower_SequenceTypeKeyValue(v.kvs)
+  end
+
+  def self.alloc_from_TypeViewSnapshot(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeViewSnapshot(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeViewSnapshot
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeViewSnapshot(stream)
+    end
+  end
+
   # The Record type WaiterOptions.
 
   def self.check_lower_TypeWaiterOptions(v)
@@ -1237,6 +1322,37 @@ end
     end
   end
 
+  # The Enum type LockMode.
+
+  def self.check_lower_TypeLockMode(v)
+    if v.exclusive?
+      return
+    end
+    if v.read?
+      return
+    end
+    if v.write?
+      return
+    end
+    if v.semaphore?
+
+      return
+    end
+  end
+
+  def self.alloc_from_TypeLockMode(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeLockMode(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeLockMode
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeLockMode(stream)
+    end
+  end
+
   # The Enum type LostReason.
 
   def self.check_lower_TypeLostReason(v)
@@ -1252,6 +1368,24 @@ end
   def consume_into_TypeLostReason
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeLostReason(stream)
+    end
+  end
+
+  # The Enum type MissedTicks.
+
+  def self.check_lower_TypeMissedTicks(v)
+  end
+
+  def self.alloc_from_TypeMissedTicks(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeMissedTicks(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeMissedTicks
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeMissedTicks(stream)
     end
   end
 
@@ -1455,6 +1589,24 @@ end
   def consume_into_TypeReleaseKind
     consumeWithStream do |stream|
       return ::FolkmootRecords::RustBufferStreamMixin.read_TypeReleaseKind(stream)
+    end
+  end
+
+  # The Enum type RunState.
+
+  def self.check_lower_TypeRunState(v)
+  end
+
+  def self.alloc_from_TypeRunState(v)
+    RustBuffer.allocWithBuilder do |builder|
+      ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRunState(builder, v)
+      return builder.finalize
+    end
+  end
+
+  def consume_into_TypeRunState
+    consumeWithStream do |stream|
+      return ::FolkmootRecords::RustBufferStreamMixin.read_TypeRunState(stream)
     end
   end
 
@@ -2142,6 +2294,17 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type ClaimInfo.
+
+  def self.read_TypeClaimInfo(stream)
+    ClaimInfo.new(
+      time_ms: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      index: ::FolkmootRecords::RustBufferStreamMixin.read_u32(stream),
+      attempt: ::FolkmootRecords::RustBufferStreamMixin.read_u32(stream),
+      value: ::FolkmootRecords::RustBufferStreamMixin.read_TypeBytes(stream)
+    )
+  end
+
   # The Record type ClientActivity.
 
   def self.read_TypeClientActivity(stream)
@@ -2333,6 +2496,31 @@ module RustBufferStreamMixin
     )
   end
 
+  # The Record type JobOptions.
+
+  def self.read_TypeJobOptions(stream)
+    JobOptions.new(
+      time_zone: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      missed: ::FolkmootRecords::RustBufferStreamMixin.read_TypeMissedTicks(stream),
+      repeat: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
+      ttl: ::FolkmootRecords::RustBufferStreamMixin.read_OptionalDuration(stream)
+    )
+  end
+
+  # The Record type JobRun.
+
+  def self.read_TypeJobRun(stream)
+    JobRun.new(
+      tick_ms: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      attempt: ::FolkmootRecords::RustBufferStreamMixin.read_u32(stream),
+      runner: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
+      state: ::FolkmootRecords::RustBufferStreamMixin.read_TypeRunState(stream),
+      error: ::FolkmootRecords::RustBufferStreamMixin.read_Optionalstring(stream),
+      started_ms: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      ended_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream)
+    )
+  end
+
   # The Record type KeyValue.
 
   def self.read_TypeKeyValue(stream)
@@ -2406,7 +2594,8 @@ module RustBufferStreamMixin
       name: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream),
       holder: ::FolkmootRecords::RustBufferStreamMixin.read_TypeContender(stream),
       since_ms: ::FolkmootRecords::RustBufferStreamMixin.read_Optionali64(stream),
-      waiters: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeContender(stream)
+      waiters: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeContender(stream),
+      kind: ::FolkmootRecords::RustBufferStreamMixin.read_string(stream)
     )
   end
 
@@ -2566,6 +2755,16 @@ module RustBufferStreamMixin
       header: ::FolkmootRecords::RustBufferStreamMixin.read_TypeHeader(stream),
       succeeded: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
       responses: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeOpResponse(stream)
+    )
+  end
+
+  # The Record type ViewSnapshot.
+
+  def self.read_TypeViewSnapshot(stream)
+    ViewSnapshot.new(
+      revision: ::FolkmootRecords::RustBufferStreamMixin.read_i64(stream),
+      stale: ::FolkmootRecords::RustBufferStreamMixin.read_bool(stream),
+      kvs: ::FolkmootRecords::RustBufferStreamMixin.read_SequenceTypeKeyValue(stream)
     )
   end
 
@@ -2730,6 +2929,31 @@ module RustBufferStreamMixin
     raise InternalError, 'Unexpected variant tag for TypeLeaderEvent'
   end
 
+  # The Enum type LockMode.
+
+  def self.read_TypeLockMode(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+        return LockMode::EXCLUSIVE.new
+
+    end
+    if variant == 2
+        return LockMode::READ.new
+
+    end
+    if variant == 3
+        return LockMode::WRITE.new
+
+    end
+    if variant == 4
+        return LockMode::SEMAPHORE.new(
+            limit: ::FolkmootRecords::RustBufferStreamMixin.read_u32(stream)
+        )
+    end
+    raise InternalError, 'Unexpected variant tag for TypeLockMode'
+  end
+
   # The Enum type LostReason.
 
   def self.read_TypeLostReason(stream)
@@ -2746,6 +2970,24 @@ module RustBufferStreamMixin
     end
 
     raise InternalError, 'Unexpected variant tag for TypeLostReason'
+  end
+
+  # The Enum type MissedTicks.
+
+  def self.read_TypeMissedTicks(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+      return MissedTicks::LATEST
+    end
+    if variant == 2
+      return MissedTicks::ALL
+    end
+    if variant == 3
+      return MissedTicks::SKIP
+    end
+
+    raise InternalError, 'Unexpected variant tag for TypeMissedTicks'
   end
 
   # The Enum type OnConflict.
@@ -2942,6 +3184,27 @@ module RustBufferStreamMixin
     end
 
     raise InternalError, 'Unexpected variant tag for TypeReleaseKind'
+  end
+
+  # The Enum type RunState.
+
+  def self.read_TypeRunState(stream)
+    variant = stream.unpack_from 4, 'l>'
+
+    if variant == 1
+      return RunState::RUNNING
+    end
+    if variant == 2
+      return RunState::SUCCEEDED
+    end
+    if variant == 3
+      return RunState::FAILED
+    end
+    if variant == 4
+      return RunState::INTERRUPTED
+    end
+
+    raise InternalError, 'Unexpected variant tag for TypeRunState'
   end
 
   # The Enum type ServiceEvent.
@@ -3526,6 +3789,15 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeHealth(builder, v.status)
   end
 
+  # The Record type ClaimInfo.
+
+  def self.write_TypeClaimInfo(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.time_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_u32(builder, v.index)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_u32(builder, v.attempt)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeBytes(builder, v.value)
+  end
+
   # The Record type ClientActivity.
 
   def self.write_TypeClientActivity(builder, v)
@@ -3685,6 +3957,27 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.after)
   end
 
+  # The Record type JobOptions.
+
+  def self.write_TypeJobOptions(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.time_zone)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeMissedTicks(builder, v.missed)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.repeat)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_OptionalDuration(builder, v.ttl)
+  end
+
+  # The Record type JobRun.
+
+  def self.write_TypeJobRun(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.tick_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_u32(builder, v.attempt)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.runner)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_TypeRunState(builder, v.state)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionalstring(builder, v.error)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.started_ms)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.ended_ms)
+  end
+
   # The Record type KeyValue.
 
   def self.write_TypeKeyValue(builder, v)
@@ -3746,6 +4039,7 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_TypeContender(builder, v.holder)
     ::FolkmootRecords::RustBufferBuilderMixin.write_Optionali64(builder, v.since_ms)
     ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeContender(builder, v.waiters)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_string(builder, v.kind)
   end
 
   # The Record type Member.
@@ -3879,6 +4173,14 @@ module RustBufferBuilderMixin
     ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeOpResponse(builder, v.responses)
   end
 
+  # The Record type ViewSnapshot.
+
+  def self.write_TypeViewSnapshot(builder, v)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_i64(builder, v.revision)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_bool(builder, v.stale)
+    ::FolkmootRecords::RustBufferBuilderMixin.write_SequenceTypeKeyValue(builder, v.kvs)
+  end
+
   # The Record type WaiterOptions.
 
   def self.write_TypeWaiterOptions(builder, v)
@@ -4006,6 +4308,24 @@ module RustBufferBuilderMixin
     end
  end
 
+  # The Enum type LockMode.
+
+  def self.write_TypeLockMode(builder, v)
+    if v.exclusive?
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v.read?
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v.write?
+      builder.pack_into(4, 'l>', 3)
+    end
+    if v.semaphore?
+      builder.pack_into(4, 'l>', 4)
+        ::FolkmootRecords::RustBufferBuilderMixin.write_u32(builder, v.limit)
+    end
+ end
+
   # The Enum type LostReason.
 
   def self.write_TypeLostReason(builder, v)
@@ -4016,6 +4336,20 @@ module RustBufferBuilderMixin
       builder.pack_into(4, 'l>', 2)
     end
     if v == LostReason::CLUSTER_RESET
+      builder.pack_into(4, 'l>', 3)
+    end
+ end
+
+  # The Enum type MissedTicks.
+
+  def self.write_TypeMissedTicks(builder, v)
+    if v == MissedTicks::LATEST
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v == MissedTicks::ALL
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v == MissedTicks::SKIP
       builder.pack_into(4, 'l>', 3)
     end
  end
@@ -4170,6 +4504,23 @@ module RustBufferBuilderMixin
     end
     if v == ReleaseKind::OUTSIDE
       builder.pack_into(4, 'l>', 7)
+    end
+ end
+
+  # The Enum type RunState.
+
+  def self.write_TypeRunState(builder, v)
+    if v == RunState::RUNNING
+      builder.pack_into(4, 'l>', 1)
+    end
+    if v == RunState::SUCCEEDED
+      builder.pack_into(4, 'l>', 2)
+    end
+    if v == RunState::FAILED
+      builder.pack_into(4, 'l>', 3)
+    end
+    if v == RunState::INTERRUPTED
+      builder.pack_into(4, 'l>', 4)
     end
  end
 
@@ -5899,6 +6250,21 @@ class LeaderEvent
 
 end
 
+class MissedTicks
+  LATEST = 0
+  ALL = 1
+  SKIP = 2
+
+end
+
+class RunState
+  RUNNING = 0
+  SUCCEEDED = 1
+  FAILED = 2
+  INTERRUPTED = 3
+
+end
+
 class Policy
   ROUND_ROBIN = 0
   WEIGHTED_RANDOM = 1
@@ -6169,6 +6535,173 @@ class ServiceEvent
 
     def fresh?
       instance_of? ServiceEvent::FRESH
+    end
+
+  end
+
+end
+
+class LockMode
+  def initialize
+    raise RuntimeError, 'LockMode cannot be instantiated directly'
+  end
+
+  # Each enum variant is a nested class of the enum itself.
+  class EXCLUSIVE < LockMode
+
+    def initialize()
+
+    end
+
+    def [](index)
+      @values[index]
+    end
+
+    def to_s
+      "LockMode::EXCLUSIVE"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:exclusive?)
+      return false unless other.exclusive?
+
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def exclusive?
+      instance_of? LockMode::EXCLUSIVE
+    end
+
+    def read?
+      instance_of? LockMode::READ
+    end
+
+    def write?
+      instance_of? LockMode::WRITE
+    end
+
+    def semaphore?
+      instance_of? LockMode::SEMAPHORE
+    end
+
+  end
+  class READ < LockMode
+
+    def initialize()
+
+    end
+
+    def [](index)
+      @values[index]
+    end
+
+    def to_s
+      "LockMode::READ"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:read?)
+      return false unless other.read?
+
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def exclusive?
+      instance_of? LockMode::EXCLUSIVE
+    end
+
+    def read?
+      instance_of? LockMode::READ
+    end
+
+    def write?
+      instance_of? LockMode::WRITE
+    end
+
+    def semaphore?
+      instance_of? LockMode::SEMAPHORE
+    end
+
+  end
+  class WRITE < LockMode
+
+    def initialize()
+
+    end
+
+    def [](index)
+      @values[index]
+    end
+
+    def to_s
+      "LockMode::WRITE"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:write?)
+      return false unless other.write?
+
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def exclusive?
+      instance_of? LockMode::EXCLUSIVE
+    end
+
+    def read?
+      instance_of? LockMode::READ
+    end
+
+    def write?
+      instance_of? LockMode::WRITE
+    end
+
+    def semaphore?
+      instance_of? LockMode::SEMAPHORE
+    end
+
+  end
+  class SEMAPHORE < LockMode
+
+      attr_reader :limit
+
+    def initialize(limit:
+      )
+        @limit = limit
+    end
+    def to_s
+      "LockMode::SEMAPHORE"
+    end
+    def ==(other)
+      return false unless other.respond_to?(:semaphore?)
+      return false unless other.semaphore?
+        return false if @limit != other.limit
+      true
+    end
+
+    # For each variant, we have an `NAME?` method for easily checking
+    # whether an instance is that variant.
+
+    def exclusive?
+      instance_of? LockMode::EXCLUSIVE
+    end
+
+    def read?
+      instance_of? LockMode::READ
+    end
+
+    def write?
+      instance_of? LockMode::WRITE
+    end
+
+    def semaphore?
+      instance_of? LockMode::SEMAPHORE
     end
 
   end
@@ -7180,6 +7713,36 @@ class AcquireOptions
 
 end
 
+  # Record type ClaimInfo
+class ClaimInfo
+  attr_reader :time_ms, :index, :attempt, :value
+
+  def initialize(time_ms:, index:, attempt:, value:)
+    @time_ms = time_ms
+    @index = index
+    @attempt = attempt
+    @value = value
+  end
+
+  def ==(other)
+    if @time_ms != other.time_ms
+      return false
+    end
+    if @index != other.index
+      return false
+    end
+    if @attempt != other.attempt
+      return false
+    end
+    if @value != other.value
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type ItemChange
 class ItemChange
   attr_reader :path, :before, :after
@@ -7422,15 +7985,88 @@ class FencingToken
 
 end
 
+  # Record type JobOptions
+class JobOptions
+  attr_reader :time_zone, :missed, :repeat, :ttl
+
+  def initialize(time_zone:, missed:, repeat:, ttl:)
+    @time_zone = time_zone
+    @missed = missed
+    @repeat = repeat
+    @ttl = ttl
+  end
+
+  def ==(other)
+    if @time_zone != other.time_zone
+      return false
+    end
+    if @missed != other.missed
+      return false
+    end
+    if @repeat != other.repeat
+      return false
+    end
+    if @ttl != other.ttl
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type JobRun
+class JobRun
+  attr_reader :tick_ms, :attempt, :runner, :state, :error, :started_ms, :ended_ms
+
+  def initialize(tick_ms:, attempt:, runner:, state:, error:, started_ms:, ended_ms:)
+    @tick_ms = tick_ms
+    @attempt = attempt
+    @runner = runner
+    @state = state
+    @error = error
+    @started_ms = started_ms
+    @ended_ms = ended_ms
+  end
+
+  def ==(other)
+    if @tick_ms != other.tick_ms
+      return false
+    end
+    if @attempt != other.attempt
+      return false
+    end
+    if @runner != other.runner
+      return false
+    end
+    if @state != other.state
+      return false
+    end
+    if @error != other.error
+      return false
+    end
+    if @started_ms != other.started_ms
+      return false
+    end
+    if @ended_ms != other.ended_ms
+      return false
+    end
+
+    true
+  end
+
+end
+
   # Record type LockStatus
 class LockStatus
-  attr_reader :name, :holder, :since_ms, :waiters
+  attr_reader :name, :holder, :since_ms, :waiters, :kind
 
-  def initialize(name:, holder:, since_ms:, waiters:)
+  def initialize(name:, holder:, since_ms:, waiters:, kind:)
     @name = name
     @holder = holder
     @since_ms = since_ms
     @waiters = waiters
+    @kind = kind
   end
 
   def ==(other)
@@ -7444,6 +8080,9 @@ class LockStatus
       return false
     end
     if @waiters != other.waiters
+      return false
+    end
+    if @kind != other.kind
       return false
     end
 
@@ -7656,6 +8295,32 @@ class RegisterOptions
       return false
     end
     if @on_conflict != other.on_conflict
+      return false
+    end
+
+    true
+  end
+
+end
+
+  # Record type ViewSnapshot
+class ViewSnapshot
+  attr_reader :revision, :stale, :kvs
+
+  def initialize(revision:, stale:, kvs:)
+    @revision = revision
+    @stale = stale
+    @kvs = kvs
+  end
+
+  def ==(other)
+    if @revision != other.revision
+      return false
+    end
+    if @stale != other.stale
+      return false
+    end
+    if @kvs != other.kvs
       return false
     end
 

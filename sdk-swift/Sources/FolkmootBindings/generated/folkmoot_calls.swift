@@ -485,6 +485,22 @@ fileprivate final class UniffiHandleMap<T>: @unchecked Sendable {
 #if swift(>=5.8)
 @_documentation(visibility: private)
 #endif
+fileprivate struct FfiConverterUInt32: FfiConverterPrimitive {
+    typealias FfiType = UInt32
+    typealias SwiftType = UInt32
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> UInt32 {
+        return try lift(readInt(&buf))
+    }
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
 fileprivate struct FfiConverterInt32: FfiConverterPrimitive {
     typealias FfiType = Int32
     typealias SwiftType = Int32
@@ -1221,6 +1237,128 @@ public func FfiConverterTypeNativeBalancer_lift(_ handle: UInt64) throws -> Nati
     return FfiConverterTypeNativeBalancer.lower(value)
 }
 
+/**
+ * The ticks of a job, or the partitions of a group, that this replica claims.
+ */
+public protocol NativeClaimsProtocol: AnyObject, Sendable {
+
+    func claim(call: Int64)
+
+    func leave(call: Int64)
+
+}
+/**
+ * The ticks of a job, or the partitions of a group, that this replica claims.
+ */
+open class NativeClaims: NativeClaimsProtocol, @unchecked Sendable {
+    fileprivate let handle: UInt64
+
+    /// Used to instantiate a [FFIObject] without an actual handle, for fakes in tests, mostly.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public struct NoHandle {
+        public init() {}
+    }
+
+    // TODO: We'd like this to be `private` but for Swifty reasons,
+    // we can't implement `FfiConverter` without making this `required` and we can't
+    // make it `required` without making it `public`.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    required public init(unsafeFromHandle handle: UInt64) {
+        self.handle = handle
+    }
+
+    // This constructor can be used to instantiate a fake object.
+    // - Parameter noHandle: Placeholder value so we can have a constructor separate from the default empty one that may be implemented for classes extending [FFIObject].
+    //
+    // - Warning:
+    //     Any object instantiated with this constructor cannot be passed to an actual Rust-backed object. Since there isn't a backing handle the FFI lower functions will crash.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public init(noHandle: NoHandle) {
+        self.handle = 0
+    }
+
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public func uniffiCloneHandle() -> UInt64 {
+        return try! rustCall { uniffi_folkmoot_ffi_fn_clone_nativeclaims(self.handle, $0) }
+    }
+    // No primary constructor declared for this class.
+
+    deinit {
+        if handle == 0 {
+            // Mock objects have handle=0 don't try to free them
+            return
+        }
+
+        try! rustCall { uniffi_folkmoot_ffi_fn_free_nativeclaims(handle, $0) }
+    }
+
+open func claim(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func leave(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclaims_leave(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeClaims: FfiConverter {
+    typealias FfiType = UInt64
+    typealias SwiftType = NativeClaims
+
+    public static func lift(_ handle: UInt64) throws -> NativeClaims {
+        return NativeClaims(unsafeFromHandle: handle)
+    }
+
+    public static func lower(_ value: NativeClaims) -> UInt64 {
+        return value.uniffiCloneHandle()
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeClaims {
+        let handle: UInt64 = try readInt(&buf)
+        return try lift(handle)
+    }
+
+    public static func write(_ value: NativeClaims, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeClaims_lift(_ handle: UInt64) throws -> NativeClaims {
+    return try FfiConverterTypeNativeClaims.lift(handle)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeClaims_lower(_ value: NativeClaims) -> UInt64 {
+    return FfiConverterTypeNativeClaims.lower(value)
+}
+
 public protocol NativeClientProtocol: AnyObject, Sendable {
 
     func alarmDisarm(call: Int64, alarm: Alarm)
@@ -1307,6 +1445,35 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func verify(call: Int64)
 
     func watch(call: Int64, keys: Keys, options: WatchOptions)
+
+    func enqueue(call: Int64, name: String, value: Bytes)
+
+    func enterBarrier(call: Int64, name: String, count: UInt32, options: AcquireOptions)
+
+    func holdBarrier(call: Int64, name: String)
+
+    /**
+     * Replies with `Reply::Revision`, the variant for all 64-bit integers.
+     */
+    func increment(call: Int64, key: Bytes, by: Int64)
+
+    func job(name: String, schedule: String, options: JobOptions) throws  -> NativeClaims
+
+    func lastRun(call: Int64, name: String)
+
+    func lockAs(call: Int64, name: String, mode: LockMode, options: AcquireOptions, caller: Int64)
+
+    func receive(call: Int64, name: String, options: AcquireOptions)
+
+    func releaseBarrier(call: Int64, name: String)
+
+    func shards(name: String, partitions: UInt32, ttl: TimeInterval?) throws  -> NativeClaims
+
+    func stm() throws  -> NativeStm
+
+    func view(call: Int64, prefix: Bytes)
+
+    func waitBarrier(call: Int64, name: String, timeout: TimeInterval?)
 
 }
 open class NativeClient: NativeClientProtocol, @unchecked Sendable {
@@ -1781,6 +1948,151 @@ open func watch(call: Int64, keys: Keys, options: WatchOptions)  {try! rustCall(
         FfiConverterInt64.lower(call),
         FfiConverterTypeKeys_lower(keys),
         FfiConverterTypeWatchOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
+open func enqueue(call: Int64, name: String, value: Bytes)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeBytes_lower(value),uniffiCallStatus
+    )
+}
+}
+
+open func enterBarrier(call: Int64, name: String, count: UInt32, options: AcquireOptions)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterUInt32.lower(count),
+        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
+open func holdBarrier(call: Int64, name: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_hold_barrier(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),uniffiCallStatus
+    )
+}
+}
+
+    /**
+     * Replies with `Reply::Revision`, the variant for all 64-bit integers.
+     */
+open func increment(call: Int64, key: Bytes, by: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_increment(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterTypeBytes_lower(key),
+        FfiConverterInt64.lower(by),uniffiCallStatus
+    )
+}
+}
+
+open func job(name: String, schedule: String, options: JobOptions)throws  -> NativeClaims  {
+    return try  FfiConverterTypeNativeClaims_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_job(
+            self.uniffiCloneHandle(),
+        FfiConverterString.lower(name),
+        FfiConverterString.lower(schedule),
+        FfiConverterTypeJobOptions_lower(options),uniffiCallStatus
+    )
+})
+}
+
+open func lastRun(call: Int64, name: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_last_run(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),uniffiCallStatus
+    )
+}
+}
+
+open func lockAs(call: Int64, name: String, mode: LockMode, options: AcquireOptions, caller: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeLockMode_lower(mode),
+        FfiConverterTypeAcquireOptions_lower(options),
+        FfiConverterInt64.lower(caller),uniffiCallStatus
+    )
+}
+}
+
+open func receive(call: Int64, name: String, options: AcquireOptions)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_receive(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterTypeAcquireOptions_lower(options),uniffiCallStatus
+    )
+}
+}
+
+open func releaseBarrier(call: Int64, name: String)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),uniffiCallStatus
+    )
+}
+}
+
+open func shards(name: String, partitions: UInt32, ttl: TimeInterval?)throws  -> NativeClaims  {
+    return try  FfiConverterTypeNativeClaims_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_shards(
+            self.uniffiCloneHandle(),
+        FfiConverterString.lower(name),
+        FfiConverterUInt32.lower(partitions),
+        FfiConverterOptionDuration.lower(ttl),uniffiCallStatus
+    )
+})
+}
+
+open func stm()throws  -> NativeStm  {
+    return try  FfiConverterTypeNativeStm_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_stm(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
+}
+
+open func view(call: Int64, prefix: Bytes)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_view(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterTypeBytes_lower(prefix),uniffiCallStatus
+    )
+}
+}
+
+open func waitBarrier(call: Int64, name: String, timeout: TimeInterval?)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeclient_wait_barrier(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterString.lower(name),
+        FfiConverterOptionDuration.lower(timeout),uniffiCallStatus
     )
 }
 }
@@ -2359,7 +2671,7 @@ public func FfiConverterTypeNativeElection_lift(_ handle: UInt64) throws -> Nati
 }
 
 /**
- * A held lock or leadership.
+ * A held lock, leadership, tick, partition or message.
  */
 public protocol NativeHeldProtocol: AnyObject, Sendable {
 
@@ -2368,6 +2680,13 @@ public protocol NativeHeldProtocol: AnyObject, Sendable {
     func commit(call: Int64, txn: Txn)
 
     func detach() throws
+
+    /**
+     * Ends a claim. Unlike a release it can be cancelled, because a double barrier waits for other clients.
+     */
+    func finish(call: Int64, error: String?)
+
+    func info() throws  -> ClaimInfo
 
     /**
      * Ends a scope.
@@ -2392,7 +2711,7 @@ public protocol NativeHeldProtocol: AnyObject, Sendable {
 
 }
 /**
- * A held lock or leadership.
+ * A held lock, leadership, tick, partition or message.
  */
 open class NativeHeld: NativeHeldProtocol, @unchecked Sendable {
     fileprivate let handle: UInt64
@@ -2468,6 +2787,28 @@ open func detach()throws   {try rustCallWithError(FfiConverterTypeCallError_lift
             self.uniffiCloneHandle(),uniffiCallStatus
     )
 }
+}
+
+    /**
+     * Ends a claim. Unlike a release it can be cancelled, because a double barrier waits for other clients.
+     */
+open func finish(call: Int64, error: String?)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeheld_finish(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterOptionString.lower(error),uniffiCallStatus
+    )
+}
+}
+
+open func info()throws  -> ClaimInfo  {
+    return try  FfiConverterTypeClaimInfo_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeheld_info(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
 }
 
     /**
@@ -3372,6 +3713,146 @@ public func FfiConverterTypeNativeSession_lift(_ handle: UInt64) throws -> Nativ
     return FfiConverterTypeNativeSession.lower(value)
 }
 
+public protocol NativeStmProtocol: AnyObject, Sendable {
+
+    func commit(call: Int64)
+
+    func delete(key: Bytes) throws
+
+    func get(call: Int64, key: Bytes)
+
+    func put(key: Bytes, value: Bytes) throws
+
+}
+open class NativeStm: NativeStmProtocol, @unchecked Sendable {
+    fileprivate let handle: UInt64
+
+    /// Used to instantiate a [FFIObject] without an actual handle, for fakes in tests, mostly.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public struct NoHandle {
+        public init() {}
+    }
+
+    // TODO: We'd like this to be `private` but for Swifty reasons,
+    // we can't implement `FfiConverter` without making this `required` and we can't
+    // make it `required` without making it `public`.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    required public init(unsafeFromHandle handle: UInt64) {
+        self.handle = handle
+    }
+
+    // This constructor can be used to instantiate a fake object.
+    // - Parameter noHandle: Placeholder value so we can have a constructor separate from the default empty one that may be implemented for classes extending [FFIObject].
+    //
+    // - Warning:
+    //     Any object instantiated with this constructor cannot be passed to an actual Rust-backed object. Since there isn't a backing handle the FFI lower functions will crash.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public init(noHandle: NoHandle) {
+        self.handle = 0
+    }
+
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public func uniffiCloneHandle() -> UInt64 {
+        return try! rustCall { uniffi_folkmoot_ffi_fn_clone_nativestm(self.handle, $0) }
+    }
+    // No primary constructor declared for this class.
+
+    deinit {
+        if handle == 0 {
+            // Mock objects have handle=0 don't try to free them
+            return
+        }
+
+        try! rustCall { uniffi_folkmoot_ffi_fn_free_nativestm(handle, $0) }
+    }
+
+open func commit(call: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativestm_commit(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),uniffiCallStatus
+    )
+}
+}
+
+open func delete(key: Bytes)throws   {try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativestm_delete(
+            self.uniffiCloneHandle(),
+        FfiConverterTypeBytes_lower(key),uniffiCallStatus
+    )
+}
+}
+
+open func get(call: Int64, key: Bytes)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativestm_get(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterTypeBytes_lower(key),uniffiCallStatus
+    )
+}
+}
+
+open func put(key: Bytes, value: Bytes)throws   {try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativestm_put(
+            self.uniffiCloneHandle(),
+        FfiConverterTypeBytes_lower(key),
+        FfiConverterTypeBytes_lower(value),uniffiCallStatus
+    )
+}
+}
+
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeStm: FfiConverter {
+    typealias FfiType = UInt64
+    typealias SwiftType = NativeStm
+
+    public static func lift(_ handle: UInt64) throws -> NativeStm {
+        return NativeStm(unsafeFromHandle: handle)
+    }
+
+    public static func lower(_ value: NativeStm) -> UInt64 {
+        return value.uniffiCloneHandle()
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeStm {
+        let handle: UInt64 = try readInt(&buf)
+        return try lift(handle)
+    }
+
+    public static func write(_ value: NativeStm, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeStm_lift(_ handle: UInt64) throws -> NativeStm {
+    return try FfiConverterTypeNativeStm.lift(handle)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeStm_lower(_ value: NativeStm) -> UInt64 {
+    return FfiConverterTypeNativeStm.lower(value)
+}
+
 /**
  * A stream. Waiting for an item and taking it are separate calls, so a cancelled call loses no item.
  */
@@ -3513,6 +3994,145 @@ public func FfiConverterTypeNativeStream_lift(_ handle: UInt64) throws -> Native
 #endif
 @Sendable public func FfiConverterTypeNativeStream_lower(_ value: NativeStream) -> UInt64 {
     return FfiConverterTypeNativeStream.lower(value)
+}
+
+public protocol NativeViewProtocol: AnyObject, Sendable {
+
+    func get(key: Bytes) throws  -> KeyValue?
+
+    func snapshot() throws  -> ViewSnapshot
+
+    func stop()
+
+    func waitFor(call: Int64, revision: Int64)
+
+}
+open class NativeView: NativeViewProtocol, @unchecked Sendable {
+    fileprivate let handle: UInt64
+
+    /// Used to instantiate a [FFIObject] without an actual handle, for fakes in tests, mostly.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public struct NoHandle {
+        public init() {}
+    }
+
+    // TODO: We'd like this to be `private` but for Swifty reasons,
+    // we can't implement `FfiConverter` without making this `required` and we can't
+    // make it `required` without making it `public`.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    required public init(unsafeFromHandle handle: UInt64) {
+        self.handle = handle
+    }
+
+    // This constructor can be used to instantiate a fake object.
+    // - Parameter noHandle: Placeholder value so we can have a constructor separate from the default empty one that may be implemented for classes extending [FFIObject].
+    //
+    // - Warning:
+    //     Any object instantiated with this constructor cannot be passed to an actual Rust-backed object. Since there isn't a backing handle the FFI lower functions will crash.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public init(noHandle: NoHandle) {
+        self.handle = 0
+    }
+
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public func uniffiCloneHandle() -> UInt64 {
+        return try! rustCall { uniffi_folkmoot_ffi_fn_clone_nativeview(self.handle, $0) }
+    }
+    // No primary constructor declared for this class.
+
+    deinit {
+        if handle == 0 {
+            // Mock objects have handle=0 don't try to free them
+            return
+        }
+
+        try! rustCall { uniffi_folkmoot_ffi_fn_free_nativeview(handle, $0) }
+    }
+
+open func get(key: Bytes)throws  -> KeyValue?  {
+    return try  FfiConverterOptionTypeKeyValue.lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeview_get(
+            self.uniffiCloneHandle(),
+        FfiConverterTypeBytes_lower(key),uniffiCallStatus
+    )
+})
+}
+
+open func snapshot()throws  -> ViewSnapshot  {
+    return try  FfiConverterTypeViewSnapshot_lift(try rustCallWithError(FfiConverterTypeCallError_lift) {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeview_snapshot(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
+}
+
+open func stop()  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeview_stop(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+}
+}
+
+open func waitFor(call: Int64, revision: Int64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(
+            self.uniffiCloneHandle(),
+        FfiConverterInt64.lower(call),
+        FfiConverterInt64.lower(revision),uniffiCallStatus
+    )
+}
+}
+
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeView: FfiConverter {
+    typealias FfiType = UInt64
+    typealias SwiftType = NativeView
+
+    public static func lift(_ handle: UInt64) throws -> NativeView {
+        return NativeView(unsafeFromHandle: handle)
+    }
+
+    public static func lower(_ value: NativeView) -> UInt64 {
+        return value.uniffiCloneHandle()
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeView {
+        let handle: UInt64 = try readInt(&buf)
+        return try lift(handle)
+    }
+
+    public static func write(_ value: NativeView, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeView_lift(_ handle: UInt64) throws -> NativeView {
+    return try FfiConverterTypeNativeView.lift(handle)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeView_lower(_ value: NativeView) -> UInt64 {
+    return FfiConverterTypeNativeView.lower(value)
 }
 
 /**
@@ -4242,6 +4862,8 @@ public enum Reply {
     )
     case measured(value: Activity
     )
+    case lastRun(value: JobRun
+    )
     case session(value: NativeSession
     )
     case held(value: NativeHeld
@@ -4253,6 +4875,8 @@ public enum Reply {
     case balancer(value: NativeBalancer
     )
     case configReader(value: NativeConfigReader
+    )
+    case view(value: NativeView
     )
 
 }
@@ -4396,22 +5020,28 @@ public struct FfiConverterTypeReply: FfiConverterRustBuffer {
         case 42: return .measured(value: try FfiConverterTypeActivity.read(from: &buf)
         )
 
-        case 43: return .session(value: try FfiConverterTypeNativeSession.read(from: &buf)
+        case 43: return .lastRun(value: try FfiConverterTypeJobRun.read(from: &buf)
         )
 
-        case 44: return .held(value: try FfiConverterTypeNativeHeld.read(from: &buf)
+        case 44: return .session(value: try FfiConverterTypeNativeSession.read(from: &buf)
         )
 
-        case 45: return .stream(value: try FfiConverterTypeNativeStream.read(from: &buf)
+        case 45: return .held(value: try FfiConverterTypeNativeHeld.read(from: &buf)
         )
 
-        case 46: return .registration(value: try FfiConverterTypeNativeRegistration.read(from: &buf)
+        case 46: return .stream(value: try FfiConverterTypeNativeStream.read(from: &buf)
         )
 
-        case 47: return .balancer(value: try FfiConverterTypeNativeBalancer.read(from: &buf)
+        case 47: return .registration(value: try FfiConverterTypeNativeRegistration.read(from: &buf)
         )
 
-        case 48: return .configReader(value: try FfiConverterTypeNativeConfigReader.read(from: &buf)
+        case 48: return .balancer(value: try FfiConverterTypeNativeBalancer.read(from: &buf)
+        )
+
+        case 49: return .configReader(value: try FfiConverterTypeNativeConfigReader.read(from: &buf)
+        )
+
+        case 50: return .view(value: try FfiConverterTypeNativeView.read(from: &buf)
         )
 
         default: throw UniffiInternalError.unexpectedEnumCase
@@ -4589,29 +5219,37 @@ public struct FfiConverterTypeReply: FfiConverterRustBuffer {
             writeInt(&buf, Int32(42))
             FfiConverterTypeActivity.write(value, into: &buf)
 
-        case let .session(value):
+        case let .lastRun(value):
             writeInt(&buf, Int32(43))
+            FfiConverterTypeJobRun.write(value, into: &buf)
+
+        case let .session(value):
+            writeInt(&buf, Int32(44))
             FfiConverterTypeNativeSession.write(value, into: &buf)
 
         case let .held(value):
-            writeInt(&buf, Int32(44))
+            writeInt(&buf, Int32(45))
             FfiConverterTypeNativeHeld.write(value, into: &buf)
 
         case let .stream(value):
-            writeInt(&buf, Int32(45))
+            writeInt(&buf, Int32(46))
             FfiConverterTypeNativeStream.write(value, into: &buf)
 
         case let .registration(value):
-            writeInt(&buf, Int32(46))
+            writeInt(&buf, Int32(47))
             FfiConverterTypeNativeRegistration.write(value, into: &buf)
 
         case let .balancer(value):
-            writeInt(&buf, Int32(47))
+            writeInt(&buf, Int32(48))
             FfiConverterTypeNativeBalancer.write(value, into: &buf)
 
         case let .configReader(value):
-            writeInt(&buf, Int32(48))
+            writeInt(&buf, Int32(49))
             FfiConverterTypeNativeConfigReader.write(value, into: &buf)
+
+        case let .view(value):
+            writeInt(&buf, Int32(50))
+            FfiConverterTypeNativeView.write(value, into: &buf)
 
         }
     }
@@ -4698,6 +5336,30 @@ fileprivate struct FfiConverterOptionDuration: FfiConverterRustBuffer {
         switch try readInt(&buf) as Int8 {
         case 0: return nil
         case 1: return try FfiConverterDuration.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterOptionTypeKeyValue: FfiConverterRustBuffer {
+    typealias SwiftType = KeyValue?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterTypeKeyValue.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterTypeKeyValue.read(from: &buf)
         default: throw UniffiInternalError.unexpectedOptionalTag
         }
     }
@@ -5502,6 +6164,45 @@ private let initializationResult: InitializationResult = {
     if (uniffi_folkmoot_ffi_checksum_method_nativeclient_watch() != 54307) {
         return InitializationResult.apiChecksumMismatch
     }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue() != 25257) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_enter_barrier() != 19700) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_hold_barrier() != 48393) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_increment() != 60663) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_job() != 3536) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_last_run() != 36699) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as() != 53731) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() != 61008) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier() != 33825) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_shards() != 224) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_stm() != 5638) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_view() != 19420) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclient_wait_barrier() != 1134) {
+        return InitializationResult.apiChecksumMismatch
+    }
     if (uniffi_folkmoot_ffi_checksum_method_candidate_accept() != 32792) {
         return InitializationResult.apiChecksumMismatch
     }
@@ -5566,6 +6267,36 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch() != 39191) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim() != 61606) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave() != 2897) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativestm_commit() != 63285) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativestm_delete() != 54337) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativestm_get() != 6994) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativestm_put() != 3442) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeview_get() != 12994) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeview_snapshot() != 46665) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeview_stop() != 23103) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() != 12968) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativebalancer_instances() != 34955) {
@@ -5638,6 +6369,12 @@ private let initializationResult: InitializationResult = {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() != 33349) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_finish() != 24563) {
+        return InitializationResult.apiChecksumMismatch
+    }
+    if (uniffi_folkmoot_ffi_checksum_method_nativeheld_info() != 12254) {
         return InitializationResult.apiChecksumMismatch
     }
     if (uniffi_folkmoot_ffi_checksum_method_nativeheld_leave() != 41070) {

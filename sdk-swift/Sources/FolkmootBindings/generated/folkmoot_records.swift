@@ -939,6 +939,90 @@ public func FfiConverterTypeCheckStatus_lift(_ buf: RustBuffer) throws -> CheckS
 }
 
 /**
+ * The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
+ */
+public struct ClaimInfo: Equatable, Hashable {
+    /**
+     * Scheduled time of a tick, in milliseconds since 1970.
+     */
+    public var timeMs: Int64
+    /**
+     * Number of a partition, from 0.
+     */
+    public var index: UInt32
+    /**
+     * Number of this attempt at a tick or message, from 1.
+     */
+    public var attempt: UInt32
+    /**
+     * Content of a message.
+     */
+    public var value: Bytes
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Scheduled time of a tick, in milliseconds since 1970.
+         */timeMs: Int64,
+        /**
+         * Number of a partition, from 0.
+         */index: UInt32,
+        /**
+         * Number of this attempt at a tick or message, from 1.
+         */attempt: UInt32,
+        /**
+         * Content of a message.
+         */value: Bytes) {
+        self.timeMs = timeMs
+        self.index = index
+        self.attempt = attempt
+        self.value = value
+    }
+
+}
+
+#if compiler(>=6)
+extension ClaimInfo: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeClaimInfo: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ClaimInfo {
+        return
+            try ClaimInfo(
+                timeMs: FfiConverterInt64.read(from: &buf),
+                index: FfiConverterUInt32.read(from: &buf),
+                attempt: FfiConverterUInt32.read(from: &buf),
+                value: FfiConverterTypeBytes.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ClaimInfo, into buf: inout [UInt8]) {
+        FfiConverterInt64.write(value.timeMs, into: &buf)
+        FfiConverterUInt32.write(value.index, into: &buf)
+        FfiConverterUInt32.write(value.attempt, into: &buf)
+        FfiConverterTypeBytes.write(value.value, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeClaimInfo_lift(_ buf: RustBuffer) throws -> ClaimInfo {
+    return try FfiConverterTypeClaimInfo.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeClaimInfo_lower(_ value: ClaimInfo) -> RustBuffer {
+    return FfiConverterTypeClaimInfo.lower(value)
+}
+
+/**
  * The connections from one address with one user.
  */
 public struct ClientActivity: Equatable, Hashable {
@@ -2398,6 +2482,204 @@ public func FfiConverterTypeItemChange_lift(_ buf: RustBuffer) throws -> ItemCha
 }
 
 /**
+ * Options of [`Client::every_with`].
+ */
+public struct JobOptions: Equatable, Hashable {
+    /**
+     * IANA name of the time zone of a cron expression; UTC by default.
+     */
+    public var timeZone: String?
+    /**
+     * The treatment of missed ticks.
+     */
+    public var missed: MissedTicks
+    /**
+     * Whether an interrupted tick runs again. By default, each tick starts at most once.
+     */
+    public var `repeat`: Bool
+    /**
+     * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
+     */
+    public var ttl: TimeInterval?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * IANA name of the time zone of a cron expression; UTC by default.
+         */timeZone: String?,
+        /**
+         * The treatment of missed ticks.
+         */missed: MissedTicks,
+        /**
+         * Whether an interrupted tick runs again. By default, each tick starts at most once.
+         */`repeat`: Bool,
+        /**
+         * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
+         */ttl: TimeInterval?) {
+        self.timeZone = timeZone
+        self.missed = missed
+        self.`repeat` = `repeat`
+        self.ttl = ttl
+    }
+
+}
+
+#if compiler(>=6)
+extension JobOptions: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeJobOptions: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> JobOptions {
+        return
+            try JobOptions(
+                timeZone: FfiConverterOptionString.read(from: &buf),
+                missed: FfiConverterTypeMissedTicks.read(from: &buf),
+                repeat: FfiConverterBool.read(from: &buf),
+                ttl: FfiConverterOptionDuration.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: JobOptions, into buf: inout [UInt8]) {
+        FfiConverterOptionString.write(value.timeZone, into: &buf)
+        FfiConverterTypeMissedTicks.write(value.missed, into: &buf)
+        FfiConverterBool.write(value.`repeat`, into: &buf)
+        FfiConverterOptionDuration.write(value.ttl, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeJobOptions_lift(_ buf: RustBuffer) throws -> JobOptions {
+    return try FfiConverterTypeJobOptions.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeJobOptions_lower(_ value: JobOptions) -> RustBuffer {
+    return FfiConverterTypeJobOptions.lower(value)
+}
+
+/**
+ * One run of a job. Times are in milliseconds since 1970, on the runner's clock.
+ */
+public struct JobRun: Equatable, Hashable {
+    /**
+     * Scheduled time.
+     */
+    public var tickMs: Int64
+    /**
+     * Number of the attempt at this tick, from 1.
+     */
+    public var attempt: UInt32
+    /**
+     * The replica, as `host:pid`.
+     */
+    public var runner: String
+    /**
+     * Its state.
+     */
+    public var state: RunState
+    /**
+     * The first 1,000 characters of the work's error.
+     */
+    public var error: String?
+    /**
+     * Time of the claim.
+     */
+    public var startedMs: Int64
+    /**
+     * Time at which the work ended, if that was recorded.
+     */
+    public var endedMs: Int64?
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * Scheduled time.
+         */tickMs: Int64,
+        /**
+         * Number of the attempt at this tick, from 1.
+         */attempt: UInt32,
+        /**
+         * The replica, as `host:pid`.
+         */runner: String,
+        /**
+         * Its state.
+         */state: RunState,
+        /**
+         * The first 1,000 characters of the work's error.
+         */error: String?,
+        /**
+         * Time of the claim.
+         */startedMs: Int64,
+        /**
+         * Time at which the work ended, if that was recorded.
+         */endedMs: Int64?) {
+        self.tickMs = tickMs
+        self.attempt = attempt
+        self.runner = runner
+        self.state = state
+        self.error = error
+        self.startedMs = startedMs
+        self.endedMs = endedMs
+    }
+
+}
+
+#if compiler(>=6)
+extension JobRun: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeJobRun: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> JobRun {
+        return
+            try JobRun(
+                tickMs: FfiConverterInt64.read(from: &buf),
+                attempt: FfiConverterUInt32.read(from: &buf),
+                runner: FfiConverterString.read(from: &buf),
+                state: FfiConverterTypeRunState.read(from: &buf),
+                error: FfiConverterOptionString.read(from: &buf),
+                startedMs: FfiConverterInt64.read(from: &buf),
+                endedMs: FfiConverterOptionInt64.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: JobRun, into buf: inout [UInt8]) {
+        FfiConverterInt64.write(value.tickMs, into: &buf)
+        FfiConverterUInt32.write(value.attempt, into: &buf)
+        FfiConverterString.write(value.runner, into: &buf)
+        FfiConverterTypeRunState.write(value.state, into: &buf)
+        FfiConverterOptionString.write(value.error, into: &buf)
+        FfiConverterInt64.write(value.startedMs, into: &buf)
+        FfiConverterOptionInt64.write(value.endedMs, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeJobRun_lift(_ buf: RustBuffer) throws -> JobRun {
+    return try FfiConverterTypeJobRun.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeJobRun_lower(_ value: JobRun) -> RustBuffer {
+    return FfiConverterTypeJobRun.lower(value)
+}
+
+/**
  * A key with its value at a certain revision.
  */
 public struct KeyValue: Equatable, Hashable {
@@ -2896,47 +3178,55 @@ public func FfiConverterTypeLeaseTtl_lift(_ buf: RustBuffer) throws -> LeaseTtl 
 }
 
 /**
- * A held lock, or an election with a leader. The store does not distinguish them.
+ * One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
  */
 public struct LockStatus: Equatable, Hashable {
     /**
-     * Name of the lock or election.
+     * Name of the recipe. A partition is named `NAME/INDEX`.
      */
     public var name: String
     /**
-     * The holder or leader.
+     * The holder or leader. It is empty, with lease 0, for an idle job and for a double barrier that is not full yet.
      */
     public var holder: Contender
     /**
-     * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
-     * history is compacted, this is the time at which it joined the queue.
+     * Time at which it became a holder, in milliseconds since 1970; `None` on etcd. If that part of the history is
+     * compacted, this is the time at which it joined the queue.
      */
     public var sinceMs: Int64?
     /**
-     * The other contenders, in the order of the queue.
+     * The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
      */
     public var waiters: [Contender]
+    /**
+     * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+     */
+    public var kind: String
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
     public init(
         /**
-         * Name of the lock or election.
+         * Name of the recipe. A partition is named `NAME/INDEX`.
          */name: String,
         /**
-         * The holder or leader.
+         * The holder or leader. It is empty, with lease 0, for an idle job and for a double barrier that is not full yet.
          */holder: Contender,
         /**
-         * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
-         * history is compacted, this is the time at which it joined the queue.
+         * Time at which it became a holder, in milliseconds since 1970; `None` on etcd. If that part of the history is
+         * compacted, this is the time at which it joined the queue.
          */sinceMs: Int64?,
         /**
-         * The other contenders, in the order of the queue.
-         */waiters: [Contender]) {
+         * The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
+         */waiters: [Contender],
+        /**
+         * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+         */kind: String) {
         self.name = name
         self.holder = holder
         self.sinceMs = sinceMs
         self.waiters = waiters
+        self.kind = kind
     }
 
 }
@@ -2955,7 +3245,8 @@ public struct FfiConverterTypeLockStatus: FfiConverterRustBuffer {
                 name: FfiConverterString.read(from: &buf),
                 holder: FfiConverterTypeContender.read(from: &buf),
                 sinceMs: FfiConverterOptionInt64.read(from: &buf),
-                waiters: FfiConverterSequenceTypeContender.read(from: &buf)
+                waiters: FfiConverterSequenceTypeContender.read(from: &buf),
+                kind: FfiConverterString.read(from: &buf)
         )
     }
 
@@ -2964,6 +3255,7 @@ public struct FfiConverterTypeLockStatus: FfiConverterRustBuffer {
         FfiConverterTypeContender.write(value.holder, into: &buf)
         FfiConverterOptionInt64.write(value.sinceMs, into: &buf)
         FfiConverterSequenceTypeContender.write(value.waiters, into: &buf)
+        FfiConverterString.write(value.kind, into: &buf)
     }
 }
 
@@ -4138,6 +4430,80 @@ public func FfiConverterTypeTxnResponse_lift(_ buf: RustBuffer) throws -> TxnRes
 }
 
 /**
+ * The content of a [`View`] at one revision.
+ */
+public struct ViewSnapshot: Equatable, Hashable {
+    /**
+     * A revision at which the store had exactly these keys.
+     */
+    public var revision: Int64
+    /**
+     * Whether the store is unreachable, so that there may be newer changes.
+     */
+    public var stale: Bool
+    /**
+     * The keys, in ascending order.
+     */
+    public var kvs: [KeyValue]
+
+    // Default memberwise initializers are never public by default, so we
+    // declare one manually.
+    public init(
+        /**
+         * A revision at which the store had exactly these keys.
+         */revision: Int64,
+        /**
+         * Whether the store is unreachable, so that there may be newer changes.
+         */stale: Bool,
+        /**
+         * The keys, in ascending order.
+         */kvs: [KeyValue]) {
+        self.revision = revision
+        self.stale = stale
+        self.kvs = kvs
+    }
+
+}
+
+#if compiler(>=6)
+extension ViewSnapshot: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeViewSnapshot: FfiConverterRustBuffer {
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> ViewSnapshot {
+        return
+            try ViewSnapshot(
+                revision: FfiConverterInt64.read(from: &buf),
+                stale: FfiConverterBool.read(from: &buf),
+                kvs: FfiConverterSequenceTypeKeyValue.read(from: &buf)
+        )
+    }
+
+    public static func write(_ value: ViewSnapshot, into buf: inout [UInt8]) {
+        FfiConverterInt64.write(value.revision, into: &buf)
+        FfiConverterBool.write(value.stale, into: &buf)
+        FfiConverterSequenceTypeKeyValue.write(value.kvs, into: &buf)
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeViewSnapshot_lift(_ buf: RustBuffer) throws -> ViewSnapshot {
+    return try FfiConverterTypeViewSnapshot.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeViewSnapshot_lower(_ value: ViewSnapshot) -> RustBuffer {
+    return FfiConverterTypeViewSnapshot.lower(value)
+}
+
+/**
  * Options for a waiter. Public so that language bindings can configure locks.
  */
 public struct WaiterOptions: Equatable, Hashable {
@@ -4930,6 +5296,96 @@ public func FfiConverterTypeLeaderEvent_lift(_ buf: RustBuffer) throws -> Leader
 }
 
 /**
+ * The holders with which a waiter shares a lock.
+ */
+
+public enum LockMode: Equatable, Hashable {
+
+    /**
+     * None.
+     */
+    case exclusive
+    /**
+     * All other readers.
+     */
+    case read
+    /**
+     * None. The readers of Go's `RWMutex` recognize only this kind of exclusive key.
+     */
+    case write
+    /**
+     * Any, up to a limit.
+     */
+    case semaphore(
+        /**
+         * Most holders at a time.
+         */limit: UInt32
+    )
+
+}
+
+#if compiler(>=6)
+extension LockMode: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeLockMode: FfiConverterRustBuffer {
+    typealias SwiftType = LockMode
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> LockMode {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .exclusive
+
+        case 2: return .read
+
+        case 3: return .write
+
+        case 4: return .semaphore(limit: try FfiConverterUInt32.read(from: &buf)
+        )
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: LockMode, into buf: inout [UInt8]) {
+        switch value {
+
+        case .exclusive:
+            writeInt(&buf, Int32(1))
+
+        case .read:
+            writeInt(&buf, Int32(2))
+
+        case .write:
+            writeInt(&buf, Int32(3))
+
+        case let .semaphore(limit):
+            writeInt(&buf, Int32(4))
+            FfiConverterUInt32.write(limit, into: &buf)
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeLockMode_lift(_ buf: RustBuffer) throws -> LockMode {
+    return try FfiConverterTypeLockMode.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeLockMode_lower(_ value: LockMode) -> RustBuffer {
+    return FfiConverterTypeLockMode.lower(value)
+}
+
+/**
  * Reason why a session was lost.
  */
 
@@ -5003,6 +5459,81 @@ public func FfiConverterTypeLostReason_lift(_ buf: RustBuffer) throws -> LostRea
 #endif
 @Sendable public func FfiConverterTypeLostReason_lower(_ value: LostReason) -> RustBuffer {
     return FfiConverterTypeLostReason.lower(value)
+}
+
+/**
+ * The treatment of ticks that passed during a long run, during an outage, or while no replica was alive.
+ */
+
+public enum MissedTicks: Equatable, Hashable {
+
+    /**
+     * Runs only the newest of them.
+     */
+    case latest
+    /**
+     * Runs each of them, in order.
+     */
+    case all
+    /**
+     * Runs the newest only if it is at most 10 s late.
+     */
+    case skip
+
+}
+
+#if compiler(>=6)
+extension MissedTicks: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeMissedTicks: FfiConverterRustBuffer {
+    typealias SwiftType = MissedTicks
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> MissedTicks {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .latest
+
+        case 2: return .all
+
+        case 3: return .skip
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: MissedTicks, into buf: inout [UInt8]) {
+        switch value {
+
+        case .latest:
+            writeInt(&buf, Int32(1))
+
+        case .all:
+            writeInt(&buf, Int32(2))
+
+        case .skip:
+            writeInt(&buf, Int32(3))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeMissedTicks_lift(_ buf: RustBuffer) throws -> MissedTicks {
+    return try FfiConverterTypeMissedTicks.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeMissedTicks_lower(_ value: MissedTicks) -> RustBuffer {
+    return FfiConverterTypeMissedTicks.lower(value)
 }
 
 /**
@@ -5716,6 +6247,90 @@ public func FfiConverterTypeReleaseKind_lift(_ buf: RustBuffer) throws -> Releas
 #endif
 @Sendable public func FfiConverterTypeReleaseKind_lower(_ value: ReleaseKind) -> RustBuffer {
     return FfiConverterTypeReleaseKind.lower(value)
+}
+
+/**
+ * The state of a [`JobRun`].
+ */
+
+public enum RunState: Equatable, Hashable {
+
+    /**
+     * The runner holds the claim.
+     */
+    case running
+    /**
+     * The work has returned.
+     */
+    case succeeded
+    /**
+     * The work has returned an error.
+     */
+    case failed
+    /**
+     * The runner died, was cancelled or lost the claim. The work may be done in part, or whole.
+     */
+    case interrupted
+
+}
+
+#if compiler(>=6)
+extension RunState: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeRunState: FfiConverterRustBuffer {
+    typealias SwiftType = RunState
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> RunState {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+
+        case 1: return .running
+
+        case 2: return .succeeded
+
+        case 3: return .failed
+
+        case 4: return .interrupted
+
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: RunState, into buf: inout [UInt8]) {
+        switch value {
+
+        case .running:
+            writeInt(&buf, Int32(1))
+
+        case .succeeded:
+            writeInt(&buf, Int32(2))
+
+        case .failed:
+            writeInt(&buf, Int32(3))
+
+        case .interrupted:
+            writeInt(&buf, Int32(4))
+
+        }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeRunState_lift(_ buf: RustBuffer) throws -> RunState {
+    return try FfiConverterTypeRunState.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeRunState_lower(_ value: RunState) -> RustBuffer {
+    return FfiConverterTypeRunState.lower(value)
 }
 
 /**

@@ -3,7 +3,7 @@ package io.folkmoot;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
-/** Options of a lock or leadership that has a session of its own. */
+/** Options of a lock, leadership, double barrier or message that has a session of its own. */
 public final class AcquireOptions {
     private String value = "";
     private Duration ttl, timeout;

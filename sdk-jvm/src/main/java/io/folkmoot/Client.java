@@ -1,7 +1,9 @@
 package io.folkmoot;
 
 import io.folkmoot.internal.Records;
+import io.folkmoot.internal.calls.NativeClaims;
 import io.folkmoot.internal.calls.NativeClient;
+import io.folkmoot.internal.records.LockMode;
 import io.folkmoot.internal.records.SessionOptions;
 import java.time.Duration;
 import java.util.List;
@@ -249,6 +251,224 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> handle.campaign(call, name, options.toNative()), Leadership::new);
     }
 
+    /** Waits for one of {@code limit} permits, as {@link #lock} does. */
+    public Guard semaphore(String name, int limit) {
+        return semaphore(name, limit, new AcquireOptions());
+    }
+
+    public Guard semaphore(String name, int limit, AcquireOptions options) {
+        return Calls.await(lockAs(name, permits(limit), options, Thread.currentThread().getId()));
+    }
+
+    public CompletableFuture<Guard> semaphoreAsync(String name, int limit, AcquireOptions options) {
+        return lockAs(name, permits(limit), options, 0);
+    }
+
+    /** Waits for a lock that readers share. A reader does not overtake a waiting writer. */
+    public Guard readLock(String name) {
+        return readLock(name, new AcquireOptions());
+    }
+
+    public Guard readLock(String name, AcquireOptions options) {
+        return Calls.await(lockAs(name, LockMode.Read.INSTANCE, options, Thread.currentThread().getId()));
+    }
+
+    public CompletableFuture<Guard> readLockAsync(String name, AcquireOptions options) {
+        return lockAs(name, LockMode.Read.INSTANCE, options, 0);
+    }
+
+    /** Waits for a lock that excludes readers and other writers. A read lock cannot be upgraded. */
+    public Guard writeLock(String name) {
+        return writeLock(name, new AcquireOptions());
+    }
+
+    public Guard writeLock(String name, AcquireOptions options) {
+        return Calls.await(lockAs(name, LockMode.Write.INSTANCE, options, Thread.currentThread().getId()));
+    }
+
+    public CompletableFuture<Guard> writeLockAsync(String name, AcquireOptions options) {
+        return lockAs(name, LockMode.Write.INSTANCE, options, 0);
+    }
+
+    static LockMode permits(int limit) {
+        return Records.semaphore(Checks.range(limit, Integer.MAX_VALUE, "limit"));
+    }
+
+    CompletableFuture<Guard> lockAs(String name, LockMode mode, AcquireOptions options, long caller) {
+        return Calls.start(call -> handle.lockAs(call, name, mode, options.toNative(), caller), Guard::new);
+    }
+
+    /**
+     * Runs the work for each tick of a schedule, on one of the replicas that make this call. The schedule is an interval
+     * such as {@code 1h30m}, or a cron expression with 5 or 6 fields.
+     *
+     * <p>The work runs on another thread, and is interrupted if its claim is lost. Its exceptions are recorded and
+     * logged, and the job continues. The call blocks until the caller is interrupted ({@code Cancelled}) or the client
+     * is closed ({@code Closed}). It then interrupts the work, and waits for it.
+     */
+    public void every(String name, String schedule, RecurringWork<Tick> work) {
+        every(name, schedule, new JobOptions(), work);
+    }
+
+    public void every(String name, String schedule, JobOptions options, RecurringWork<Tick> work) {
+        Claims.serve(name, ticks(name, schedule, options), Tick::new, work);
+    }
+
+    NativeClaims ticks(String name, String schedule, JobOptions options) {
+        return Calls.get(() -> handle.job(name, schedule, options.toNative()));
+    }
+
+    /** Returns the latest run of a job. */
+    public Optional<JobRun> lastRun(String name) {
+        return Calls.await(lastRunAsync(name));
+    }
+
+    public CompletableFuture<Optional<JobRun>> lastRunAsync(String name) {
+        return Calls.optional(call -> handle.lastRun(call, name));
+    }
+
+    /**
+     * Shares 1 to 4,096 partitions among the replicas that make this call, and runs the work on one thread for each
+     * owned partition. The call ends as {@link #every} does.
+     *
+     * <p>If a partition must move, its work is interrupted, and the partition is released after the work has ended. Work
+     * that returns or throws starts again after 1 s.
+     */
+    public void shards(String name, int partitions, RecurringWork<Partition> work) {
+        shards(name, partitions, null, work);
+    }
+
+    /** The partitions survive {@code ttl} without contact with the store; 15 s by default. */
+    public void shards(String name, int partitions, @Nullable Duration ttl, RecurringWork<Partition> work) {
+        Claims.serve(name, partitions(name, partitions, ttl), Partition::new, work);
+    }
+
+    NativeClaims partitions(String name, int count, @Nullable Duration ttl) {
+        Checks.range(count, Integer.MAX_VALUE, "partitions");
+        return Calls.get(() -> Records.shards(handle, name, count, Checks.duration(ttl, "ttl")));
+    }
+
+    /** Loads the keys with this prefix, and keeps them up to date until the view is closed. */
+    public View view(String prefix) {
+        return Calls.await(viewAsync(prefix));
+    }
+
+    public CompletableFuture<View> viewAsync(String prefix) {
+        return Calls.start(call -> handle.view(call, Bytes.of(prefix).array), View::new);
+    }
+
+    /** Adds 1 to a counter, and returns the new value. A missing key counts as 0. */
+    public long increment(String key) {
+        return increment(key, 1);
+    }
+
+    /** Adds {@code by}; 0 only reads. Fails with {@code FailedPrecondition} on overflow, or if the value is no number. */
+    public long increment(String key, long by) {
+        return Calls.await(incrementAsync(key, by));
+    }
+
+    public CompletableFuture<Long> incrementAsync(String key, long by) {
+        return Calls.start(call -> handle.increment(call, Bytes.of(key).array, by));
+    }
+
+    /**
+     * Runs the body as a serializable transaction, and returns its result. The body runs again after each conflict, so
+     * it must have no other effects. If it throws, nothing is written.
+     */
+    public <T, E extends Exception> T stm(Work<Stm, T, E> body) throws E {
+        Stm tx = newStm();
+        while (true) {
+            T result = body.run(tx);
+            if (Calls.await(tx.commit())) {
+                return result;
+            }
+        }
+    }
+
+    Stm newStm() {
+        return new Stm(Calls.get(handle::stm));
+    }
+
+    /** Holds a barrier until any client releases it. Returns false if it was already held. */
+    public boolean holdBarrier(String name) {
+        return Calls.await(holdBarrierAsync(name));
+    }
+
+    public CompletableFuture<Boolean> holdBarrierAsync(String name) {
+        return Calls.start(call -> handle.holdBarrier(call, name));
+    }
+
+    /** Releases a barrier. Returns false if it was not held. */
+    public boolean releaseBarrier(String name) {
+        return Calls.await(releaseBarrierAsync(name));
+    }
+
+    public CompletableFuture<Boolean> releaseBarrierAsync(String name) {
+        return Calls.start(call -> handle.releaseBarrier(call, name));
+    }
+
+    /** Waits while a barrier is held. */
+    public void waitBarrier(String name) {
+        waitBarrier(name, null);
+    }
+
+    /** Fails with {@code DeadlineExceeded} after the timeout. */
+    public void waitBarrier(String name, @Nullable Duration timeout) {
+        Calls.await(waitBarrierAsync(name, timeout));
+    }
+
+    public CompletableFuture<Void> waitBarrierAsync(String name, @Nullable Duration timeout) {
+        return Calls.start(call -> handle.waitBarrier(call, name, Checks.duration(timeout, "timeout")));
+    }
+
+    /**
+     * Waits until {@code count} participants have entered, runs the work as {@link #withLock} does, and waits until all
+     * have left. If the work throws, leaves without waiting.
+     */
+    public <T, E extends Exception> T doubleBarrier(String name, int count, Work<Guard, T, E> work) throws E {
+        return doubleBarrier(name, count, new AcquireOptions(), work);
+    }
+
+    public <T, E extends Exception> T doubleBarrier(
+            String name, int count, AcquireOptions options, Work<Guard, T, E> work) throws E {
+        try (Guard guard = Calls.await(enterBarrier(name, count, options))) {
+            T result = Held.untilLost(guard, work);
+            Calls.await(guard.finish(null));
+            return result;
+        }
+    }
+
+    CompletableFuture<Guard> enterBarrier(String name, int count, AcquireOptions options) {
+        Checks.range(count, Integer.MAX_VALUE, "count");
+        return Calls.start(call -> Records.enterBarrier(handle, call, name, count, options.toNative()), Guard::new);
+    }
+
+    /** Appends a message to a queue. */
+    public void enqueue(String name, String value) {
+        enqueue(name, Bytes.of(value));
+    }
+
+    public void enqueue(String name, Bytes value) {
+        Calls.await(enqueueAsync(name, value));
+    }
+
+    public CompletableFuture<Void> enqueueAsync(String name, Bytes value) {
+        return Calls.start(call -> handle.enqueue(call, name, value.array));
+    }
+
+    /** Waits for the next message of a queue. Other receivers skip it while it is held. */
+    public Message receive(String name) {
+        return receive(name, new AcquireOptions());
+    }
+
+    public Message receive(String name, AcquireOptions options) {
+        return Calls.await(receiveAsync(name, options));
+    }
+
+    public CompletableFuture<Message> receiveAsync(String name, AcquireOptions options) {
+        return Calls.start(call -> handle.receive(call, name, options.toNative()), Message::new);
+    }
+
     /** Returns the names of the configuration namespaces. */
     public List<String> configs() {
         return Calls.await(configsAsync());
@@ -258,7 +478,7 @@ public final class Client implements AutoCloseable {
         return Calls.start(handle::configs);
     }
 
-    /** Returns the held locks and the elections whose names begin with {@code prefix}. */
+    /** Returns each holder of the locks, elections and other recipes whose names begin with {@code prefix}. */
     public List<LockStatus> locks(String prefix) {
         return Calls.await(locksAsync(prefix));
     }

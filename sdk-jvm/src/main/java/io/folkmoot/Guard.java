@@ -15,7 +15,7 @@ public final class Guard extends Held {
     }
 
     public CompletableFuture<Boolean> unlockAsync() {
-        return release();
+        return startRelease();
     }
 
     /** Keeps the lock until the session ends, even if this guard is closed. */

@@ -7,14 +7,15 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
+import org.jspecify.annotations.Nullable;
 
 /**
- * A held lock or leadership. It stays held until it is released or its session ends.
+ * A held lock, leadership, tick, partition or message. It stays held until it is released or its session ends.
  *
  * <p>A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So
  * write to the store with {@link #txn}, and send {@link #token} to other resources.
  */
-public abstract sealed class Held implements AutoCloseable permits Guard, Leadership {
+public abstract sealed class Held implements AutoCloseable permits Guard, Leadership, Tick, Partition, Message {
     final NativeHeld handle;
 
     Held(NativeHeld handle) {
@@ -32,19 +33,19 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
     }
 
     /**
-     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it
+     * Throws if the resource was released, or the session has ended. This check sends no request, so it
      * detects a deleted key only within scoped work, or while the loss is awaited.
      */
     public void check() {
         Calls.run(handle::check);
     }
 
-    /** Returns a transaction that the store rejects once the lock or leadership is lost. */
+    /** Returns a transaction that the store rejects once the resource is lost. */
     public Txn txn() {
         return new Txn((txn, call) -> handle.commit(call, txn), true);
     }
 
-    /** Waits until the lock or leadership is lost, and returns the reason; empty after a normal release. */
+    /** Waits until the resource is lost, and returns the reason; empty after a normal release. */
     public Optional<FolkmootException> lost() {
         return Calls.await(lostAsync());
     }
@@ -54,7 +55,7 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
     }
 
     /**
-     * Releases the lock or leadership, unless already released. Throws if it was lost earlier, because the caller's
+     * Releases the resource, unless already released. Throws if it was lost earlier, because the caller's
      * work may then have run unprotected.
      */
     @Override
@@ -66,7 +67,7 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         return Calls.start(handle::leave);
     }
 
-    /** For retry loops: returns whether closing has found the lock or leadership lost, and logs that. */
+    /** For retry loops: returns whether closing has found the resource lost, and logs that. */
     public boolean shouldRetry() {
         return handle.shouldRetry();
     }
@@ -86,44 +87,54 @@ public abstract sealed class Held implements AutoCloseable permits Guard, Leader
         }
     }
 
-    CompletableFuture<Boolean> release() {
+    CompletableFuture<Boolean> startRelease() {
         return Calls.start(handle::release);
     }
 
-    /**
-     * Runs the work, then releases {@code held}. If {@code held} is lost meanwhile, interrupts the work and throws the
-     * reason for the loss, whatever the work returns or throws.
-     */
+    /** Records a tick, releases a partition, acknowledges a message, or leaves a double barrier. */
+    CompletableFuture<Void> finish(@Nullable String error) {
+        return Calls.start(call -> handle.finish(call, error));
+    }
+
+    /** Runs the work as {@link #untilLost} does, then releases {@code held}. */
     static <H extends Held, T, E extends Exception> T run(H held, Work<H, T, E> work) throws E {
         try (held) {
-            Thread worker = Thread.currentThread();
-            var isOver = new AtomicBoolean();
-            var wasInterrupted = new AtomicBoolean();
-            var lost = held.lostAsync();
-            var interrupted = lost.thenAccept(reason -> {
-                if (reason.isPresent() && !isOver.getAndSet(true)) {
-                    wasInterrupted.set(worker.isInterrupted());
+            return untilLost(held, work);
+        }
+    }
+
+    /**
+     * Runs the work. If {@code held} is lost meanwhile, interrupts the work and throws the reason for the loss, whatever
+     * the work returns or throws.
+     */
+    static <H extends Held, T, E extends Exception> T untilLost(H held, Work<H, T, E> work) throws E {
+        Thread worker = Thread.currentThread();
+        var isOver = new AtomicBoolean();
+        var wasInterrupted = new AtomicBoolean();
+        var lost = held.lostAsync();
+        var interrupted = lost.thenAccept(reason -> {
+            if (reason.isPresent() && !isOver.getAndSet(true)) {
+                wasInterrupted.set(worker.isInterrupted());
+                worker.interrupt();
+            }
+        });
+        Exception failure = null;
+        try {
+            return work.run(held);
+        } catch (Exception error) {
+            failure = error;
+            throw error;
+        } finally {
+            if (isOver.getAndSet(true)) {
+                // Wait for the interrupt before clearing the flag, so that it cannot hit later code.
+                interrupted.join();
+                Thread.interrupted();
+                if (wasInterrupted.get()) {
                     worker.interrupt();
                 }
-            });
-            Exception failure = null;
-            try {
-                return work.run(held);
-            } catch (Exception error) {
-                failure = error;
-                throw error;
-            } finally {
-                if (isOver.getAndSet(true)) {
-                    // Wait for the interrupt before clearing the flag, so that it cannot hit later code.
-                    interrupted.join();
-                    Thread.interrupted();
-                    if (wasInterrupted.get()) {
-                        worker.interrupt();
-                    }
-                    FolkmootException reason = lost.join().orElseThrow();
-                    Optional.ofNullable(failure).ifPresent(reason::addSuppressed);
-                    throw reason;
-                }
+                FolkmootException reason = lost.join().orElseThrow();
+                Optional.ofNullable(failure).ifPresent(reason::addSuppressed);
+                throw reason;
             }
         }
     }

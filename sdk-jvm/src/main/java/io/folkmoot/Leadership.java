@@ -24,6 +24,6 @@ public final class Leadership extends Held {
     }
 
     public CompletableFuture<Boolean> resignAsync() {
-        return release();
+        return startRelease();
     }
 }

@@ -1,7 +1,7 @@
 /**
  * The Java client of Folkmoot and etcd. Start with {@link io.folkmoot.Client}.
  *
- * <p>Each method that waits has a twin with the suffix {@code Async}, which returns a {@code CompletableFuture}.
+ * <p>Each method that waits and runs no work has an {@code Async} twin, which returns a {@code CompletableFuture}.
  * Cancelling that future, or completing it by {@code orTimeout}, cancels the call; a lock that the call has just won is
  * released. Cancelling a future that was derived from it has no such effect. Actions chained to the future are allowed
  * to block.

@@ -35,6 +35,7 @@ import io.folkmoot.internal.records.AcquireOptions
 import io.folkmoot.internal.records.Activity
 import io.folkmoot.internal.records.Alarm
 import io.folkmoot.internal.records.Bytes
+import io.folkmoot.internal.records.ClaimInfo
 import io.folkmoot.internal.records.ConfigOptions
 import io.folkmoot.internal.records.Contender
 import io.folkmoot.internal.records.Delete
@@ -45,6 +46,7 @@ import io.folkmoot.internal.records.FfiConverterTypeAcquireOptions
 import io.folkmoot.internal.records.FfiConverterTypeActivity
 import io.folkmoot.internal.records.FfiConverterTypeAlarm
 import io.folkmoot.internal.records.FfiConverterTypeBytes
+import io.folkmoot.internal.records.FfiConverterTypeClaimInfo
 import io.folkmoot.internal.records.FfiConverterTypeConfigOptions
 import io.folkmoot.internal.records.FfiConverterTypeContender
 import io.folkmoot.internal.records.FfiConverterTypeDelete
@@ -58,12 +60,16 @@ import io.folkmoot.internal.records.FfiConverterTypeHeader
 import io.folkmoot.internal.records.FfiConverterTypeHealth
 import io.folkmoot.internal.records.FfiConverterTypeInstance
 import io.folkmoot.internal.records.FfiConverterTypeItemChange
+import io.folkmoot.internal.records.FfiConverterTypeJobOptions
+import io.folkmoot.internal.records.FfiConverterTypeJobRun
+import io.folkmoot.internal.records.FfiConverterTypeKeyValue
 import io.folkmoot.internal.records.FfiConverterTypeKeyVersion
 import io.folkmoot.internal.records.FfiConverterTypeKeys
 import io.folkmoot.internal.records.FfiConverterTypeLeader
 import io.folkmoot.internal.records.FfiConverterTypeLeaderEvent
 import io.folkmoot.internal.records.FfiConverterTypeLease
 import io.folkmoot.internal.records.FfiConverterTypeLeaseTtl
+import io.folkmoot.internal.records.FfiConverterTypeLockMode
 import io.folkmoot.internal.records.FfiConverterTypeLockStatus
 import io.folkmoot.internal.records.FfiConverterTypeMember
 import io.folkmoot.internal.records.FfiConverterTypeMemberStatus
@@ -82,6 +88,7 @@ import io.folkmoot.internal.records.FfiConverterTypeSessionState
 import io.folkmoot.internal.records.FfiConverterTypeSource
 import io.folkmoot.internal.records.FfiConverterTypeTxn
 import io.folkmoot.internal.records.FfiConverterTypeTxnResponse
+import io.folkmoot.internal.records.FfiConverterTypeViewSnapshot
 import io.folkmoot.internal.records.FfiConverterTypeWaiterOptions
 import io.folkmoot.internal.records.FfiConverterTypeWatchBatch
 import io.folkmoot.internal.records.FfiConverterTypeWatchOptions
@@ -93,12 +100,16 @@ import io.folkmoot.internal.records.Header
 import io.folkmoot.internal.records.Health
 import io.folkmoot.internal.records.Instance
 import io.folkmoot.internal.records.ItemChange
+import io.folkmoot.internal.records.JobOptions
+import io.folkmoot.internal.records.JobRun
+import io.folkmoot.internal.records.KeyValue
 import io.folkmoot.internal.records.KeyVersion
 import io.folkmoot.internal.records.Keys
 import io.folkmoot.internal.records.Leader
 import io.folkmoot.internal.records.LeaderEvent
 import io.folkmoot.internal.records.Lease
 import io.folkmoot.internal.records.LeaseTtl
+import io.folkmoot.internal.records.LockMode
 import io.folkmoot.internal.records.LockStatus
 import io.folkmoot.internal.records.Member
 import io.folkmoot.internal.records.MemberStatus
@@ -117,6 +128,7 @@ import io.folkmoot.internal.records.SessionState
 import io.folkmoot.internal.records.Source
 import io.folkmoot.internal.records.Txn
 import io.folkmoot.internal.records.TxnResponse
+import io.folkmoot.internal.records.ViewSnapshot
 import io.folkmoot.internal.records.WaiterOptions
 import io.folkmoot.internal.records.WatchBatch
 import io.folkmoot.internal.records.WatchOptions
@@ -126,6 +138,7 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferAcquireOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferActivity
 import io.folkmoot.internal.records.RustBuffer as RustBufferAlarm
 import io.folkmoot.internal.records.RustBuffer as RustBufferBytes
+import io.folkmoot.internal.records.RustBuffer as RustBufferClaimInfo
 import io.folkmoot.internal.records.RustBuffer as RustBufferConfigOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferContender
 import io.folkmoot.internal.records.RustBuffer as RustBufferDelete
@@ -139,12 +152,16 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferHeader
 import io.folkmoot.internal.records.RustBuffer as RustBufferHealth
 import io.folkmoot.internal.records.RustBuffer as RustBufferInstance
 import io.folkmoot.internal.records.RustBuffer as RustBufferItemChange
+import io.folkmoot.internal.records.RustBuffer as RustBufferJobOptions
+import io.folkmoot.internal.records.RustBuffer as RustBufferJobRun
+import io.folkmoot.internal.records.RustBuffer as RustBufferKeyValue
 import io.folkmoot.internal.records.RustBuffer as RustBufferKeyVersion
 import io.folkmoot.internal.records.RustBuffer as RustBufferKeys
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeader
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeaderEvent
 import io.folkmoot.internal.records.RustBuffer as RustBufferLease
 import io.folkmoot.internal.records.RustBuffer as RustBufferLeaseTtl
+import io.folkmoot.internal.records.RustBuffer as RustBufferLockMode
 import io.folkmoot.internal.records.RustBuffer as RustBufferLockStatus
 import io.folkmoot.internal.records.RustBuffer as RustBufferMember
 import io.folkmoot.internal.records.RustBuffer as RustBufferMemberStatus
@@ -163,6 +180,7 @@ import io.folkmoot.internal.records.RustBuffer as RustBufferSessionState
 import io.folkmoot.internal.records.RustBuffer as RustBufferSource
 import io.folkmoot.internal.records.RustBuffer as RustBufferTxn
 import io.folkmoot.internal.records.RustBuffer as RustBufferTxnResponse
+import io.folkmoot.internal.records.RustBuffer as RustBufferViewSnapshot
 import io.folkmoot.internal.records.RustBuffer as RustBufferWaiterOptions
 import io.folkmoot.internal.records.RustBuffer as RustBufferWatchBatch
 import io.folkmoot.internal.records.RustBuffer as RustBufferWatchOptions
@@ -996,6 +1014,32 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_watch(
     ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_enter_barrier(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_hold_barrier(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_increment(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_job(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_last_run(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_receive(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_shards(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_stm(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_view(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclient_wait_barrier(
+    ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_candidate_accept(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_candidate_misfit(
@@ -1039,6 +1083,26 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_stop(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativestm_commit(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativestm_delete(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativestm_get(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativestm_put(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeview_get(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeview_snapshot(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeview_stop(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativebalancer_instances(
     ): Int
@@ -1087,6 +1151,10 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_commit(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_detach(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_finish(
+    ): Int
+    external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_info(
     ): Int
     external fun uniffi_folkmoot_ffi_checksum_method_nativeheld_leave(
     ): Int
@@ -1282,6 +1350,32 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeclient_watch(`ptr`: Long,`call`: Long,`keys`: RustBufferKeys.ByValue,`options`: RustBufferWatchOptions.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`value`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`count`: Int,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_hold_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_increment(`ptr`: Long,`call`: Long,`key`: RustBufferBytes.ByValue,`by`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_job(`ptr`: Long,`name`: RustBuffer.ByValue,`schedule`: RustBuffer.ByValue,`options`: RustBufferJobOptions.ByValue,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_last_run(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`mode`: RustBufferLockMode.ByValue,`options`: RustBufferAcquireOptions.ByValue,`caller`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_receive(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`options`: RustBufferAcquireOptions.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_shards(`ptr`: Long,`name`: RustBuffer.ByValue,`partitions`: Int,`ttl`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_stm(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_view(`ptr`: Long,`call`: Long,`prefix`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclient_wait_barrier(`ptr`: Long,`call`: Long,`name`: RustBuffer.ByValue,`timeout`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_candidate(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_free_candidate(`handle`: Long,uniffi_out_err: Pointer,
@@ -1338,6 +1432,38 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeconfigreader_watch(`ptr`: Long,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_folkmoot_ffi_fn_clone_nativeclaims(`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_free_nativeclaims(`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeclaims_leave(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_clone_nativestm(`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_free_nativestm(`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativestm_commit(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativestm_delete(`ptr`: Long,`key`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativestm_get(`ptr`: Long,`call`: Long,`key`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativestm_put(`ptr`: Long,`key`: RustBufferBytes.ByValue,`value`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_clone_nativeview(`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_folkmoot_ffi_fn_free_nativeview(`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeview_get(`ptr`: Long,`key`: RustBufferBytes.ByValue,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
+    external fun uniffi_folkmoot_ffi_fn_method_nativeview_snapshot(`ptr`: Long,uniffi_out_err: Pointer,
+    ): RustBufferViewSnapshot.ByValue
+    external fun uniffi_folkmoot_ffi_fn_method_nativeview_stop(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(`ptr`: Long,`call`: Long,`revision`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_folkmoot_ffi_fn_clone_nativebalancer(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_folkmoot_ffi_fn_free_nativebalancer(`handle`: Long,uniffi_out_err: Pointer,
@@ -1414,6 +1540,10 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_detach(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_finish(`ptr`: Long,`call`: Long,`error`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_folkmoot_ffi_fn_method_nativeheld_info(`ptr`: Long,uniffi_out_err: Pointer,
+    ): RustBufferClaimInfo.ByValue
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_leave(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_folkmoot_ffi_fn_method_nativeheld_lost(`ptr`: Long,`call`: Long,uniffi_out_err: Pointer,
@@ -1798,6 +1928,45 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_watch() and 0xFFFF) != 54307) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_enqueue() and 0xFFFF) != 25257) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_enter_barrier() and 0xFFFF) != 19700) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_hold_barrier() and 0xFFFF) != 48393) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_increment() and 0xFFFF) != 60663) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_job() and 0xFFFF) != 3536) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_last_run() and 0xFFFF) != 36699) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_lock_as() and 0xFFFF) != 53731) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_receive() and 0xFFFF) != 61008) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_release_barrier() and 0xFFFF) != 33825) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_shards() and 0xFFFF) != 224) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_stm() and 0xFFFF) != 5638) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_view() and 0xFFFF) != 19420) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclient_wait_barrier() and 0xFFFF) != 1134) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_candidate_accept() and 0xFFFF) != 32792) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
@@ -1862,6 +2031,36 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeconfigreader_watch() and 0xFFFF) != 39191) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclaims_claim() and 0xFFFF) != 61606) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeclaims_leave() and 0xFFFF) != 2897) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativestm_commit() and 0xFFFF) != 63285) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativestm_delete() and 0xFFFF) != 54337) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativestm_get() and 0xFFFF) != 6994) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativestm_put() and 0xFFFF) != 3442) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_get() and 0xFFFF) != 12994) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_snapshot() and 0xFFFF) != 46665) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_stop() and 0xFFFF) != 23103) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeview_wait_for() and 0xFFFF) != 12968) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativebalancer_instances() and 0xFFFF) != 34955) {
@@ -1934,6 +2133,12 @@ private fun uniffiCheckApiChecksums(lib: IntegrityCheckingUniffiLib) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_detach() and 0xFFFF) != 33349) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_finish() and 0xFFFF) != 24563) {
+        throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
+    }
+    if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_info() and 0xFFFF) != 12254) {
         throw RuntimeException("UniFFI API checksum mismatch: try cleaning and rebuilding your project")
     }
     if ((lib.uniffi_folkmoot_ffi_checksum_method_nativeheld_leave() and 0xFFFF) != 41070) {
@@ -2164,6 +2369,29 @@ private class JavaLangRefCleanable(
     val cleanable: java.lang.ref.Cleaner.Cleanable
 ) : UniffiCleaner.Cleanable {
     override fun clean() = cleanable.clean()
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterUInt: FfiConverter<UInt, Int> {
+    override fun lift(value: Int): UInt {
+        return value.toUInt()
+    }
+
+    override fun read(buf: ByteBuffer): UInt {
+        return lift(buf.getInt())
+    }
+
+    override fun lower(value: UInt): Int {
+        return value.toInt()
+    }
+
+    override fun allocationSize(value: UInt) = 4UL
+
+    override fun write(value: UInt, buf: ByteBuffer) {
+        buf.putInt(value.toInt())
+    }
 }
 
 /**
@@ -3517,6 +3745,273 @@ public object FfiConverterTypeNativeBalancer: FfiConverter<NativeBalancer, Long>
 // [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
 //
 
+/**
+ * The ticks of a job, or the partitions of a group, that this replica claims.
+ */
+public interface NativeClaimsInterface {
+
+    fun `claim`(`call`: kotlin.Long)
+
+    fun `leave`(`call`: kotlin.Long)
+
+    companion object
+}
+
+/**
+ * The ticks of a job, or the partitions of a group, that this replica claims.
+ */
+open class NativeClaims: Disposable, AutoCloseable, NativeClaimsInterface
+{
+
+    @Suppress("UNUSED_PARAMETER")
+    /**
+     * @suppress
+     */
+    constructor(withHandle: UniffiWithHandle, handle: Long) {
+        this.handle = handle
+        this.cleanable = UniffiLib.CLEANER.register(this, UniffiCleanAction(handle))
+    }
+
+    /**
+     * @suppress
+     *
+     * This constructor can be used to instantiate a fake object. Only used for tests. Any
+     * attempt to actually use an object constructed this way will fail as there is no
+     * connected Rust object.
+     */
+    @Suppress("UNUSED_PARAMETER")
+    constructor(noHandle: NoHandle) {
+        this.handle = 0
+        this.cleanable = null
+    }
+
+    protected val handle: Long
+    protected val cleanable: UniffiCleaner.Cleanable?
+
+    private val wasDestroyed = AtomicBoolean(false)
+    private val callCounter = AtomicLong(1)
+
+    /**
+     * Whether the current object has been destroyed and its reference is gone in the Rust side.
+     */
+    val uniffiIsDestroyed: Boolean get() = wasDestroyed.get()
+
+    override fun destroy() {
+        // Only allow a single call to this method.
+        // TODO: maybe we should log a warning if called more than once?
+        if (this.wasDestroyed.compareAndSet(false, true)) {
+            // This decrement always matches the initial count of 1 given at creation time.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    @Synchronized
+    override fun close() {
+        this.destroy()
+    }
+
+    internal inline fun <R> callWithHandle(block: (handle: Long) -> R): R {
+        // Check and increment the call counter, to keep the object alive.
+        // This needs a compare-and-set retry loop in case of concurrent updates.
+        do {
+            val c = this.callCounter.get()
+            if (c == 0L) {
+                throw IllegalStateException("${this.javaClass.simpleName} object has already been destroyed")
+            }
+            if (c == Long.MAX_VALUE) {
+                throw IllegalStateException("${this.javaClass.simpleName} call counter would overflow")
+            }
+        } while (! this.callCounter.compareAndSet(c, c + 1L))
+        // Now we can safely do the method call without the handle being freed concurrently.
+        try {
+            return block(this.uniffiCloneHandle())
+        } finally {
+            // This decrement always matches the increment we performed above.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    // Use a static inner class instead of a closure so as not to accidentally
+    // capture `this` as part of the cleanable's action.
+    private class UniffiCleanAction(private val handle: Long) : Runnable {
+        override fun run() {
+            if (handle == 0.toLong()) {
+                // Fake object created with `NoHandle`, don't try to free.
+                return;
+            }
+            uniffiRustCall { status ->
+                UniffiLib.uniffi_folkmoot_ffi_fn_free_nativeclaims(handle, status)
+            }
+        }
+    }
+
+    /**
+     * @suppress
+     */
+    fun uniffiCloneHandle(): Long {
+        if (handle == 0.toLong()) {
+            throw InternalException("uniffiCloneHandle() called on NoHandle object");
+        }
+        return uniffiRustCall() { status ->
+            UniffiLib.uniffi_folkmoot_ffi_fn_clone_nativeclaims(handle, status).also {
+                // Use a reachability fence to ensure this object isn't finalized while `handle` is
+                // "in-flight" to the Rust side of things.  Otherwise, it's possible that the GC could
+                // finalize this object and free the handle before Rust can clone it.
+                java.lang.ref.Reference.reachabilityFence(this)
+            }
+        }
+    }
+
+    override fun `claim`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclaims_claim(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    override fun `leave`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclaims_leave(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    /**
+     * @suppress
+     */
+    companion object
+
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeNativeClaims: FfiConverter<NativeClaims, Long> {
+    override fun lower(value: NativeClaims): Long {
+        return value.uniffiCloneHandle()
+    }
+
+    override fun lift(value: Long): NativeClaims {
+        return NativeClaims(UniffiWithHandle, value)
+    }
+
+    override fun read(buf: ByteBuffer): NativeClaims {
+        return lift(buf.getLong())
+    }
+
+    override fun allocationSize(value: NativeClaims) = 8UL
+
+    override fun write(value: NativeClaims, buf: ByteBuffer) {
+        buf.putLong(lower(value))
+    }
+}
+
+// This template implements a class for working with a Rust struct via a handle
+// to the live Rust struct on the other side of the FFI.
+//
+// There's some subtlety here, because we have to be careful not to operate on a Rust
+// struct after it has been dropped, and because we must expose a public API for freeing
+// theq Kotlin wrapper object in lieu of reliable finalizers. The core requirements are:
+//
+//   * Each instance holds an opaque handle to the underlying Rust struct.
+//     Method calls need to read this handle from the object's state and pass it in to
+//     the Rust FFI.
+//
+//   * When an instance is no longer needed, its handle should be passed to a
+//     special destructor function provided by the Rust FFI, which will drop the
+//     underlying Rust struct.
+//
+//   * Given an instance, calling code is expected to call the special
+//     `destroy` method in order to free it after use, either by calling it explicitly
+//     or by using a higher-level helper like the `use` method. Failing to do so risks
+//     leaking the underlying Rust struct.
+//
+//   * We can't assume that calling code will do the right thing, and must be prepared
+//     to handle Kotlin method calls executing concurrently with or even after a call to
+//     `destroy`, and to handle multiple (possibly concurrent!) calls to `destroy`.
+//
+//   * We must never allow Rust code to operate on the underlying Rust struct after
+//     the destructor has been called, and must never call the destructor more than once.
+//     Doing so may trigger memory unsafety.
+//
+//   * To mitigate many of the risks of leaking memory and use-after-free unsafety, a `Cleaner`
+//     is implemented to call the destructor when the Kotlin object becomes unreachable.
+//     This is done in a background thread. This is not a panacea, and client code should be aware that
+//      1. the thread may starve if some there are objects that have poorly performing
+//     `drop` methods or do significant work in their `drop` methods.
+//      2. the thread is shared across the whole library. This can be tuned by using `android_cleaner = true`,
+//         or `android = true` in the [`kotlin` section of the `uniffi.toml` file](https://mozilla.github.io/uniffi-rs/kotlin/configuration.html).
+//
+// If we try to implement this with mutual exclusion on access to the handle, there is the
+// possibility of a race between a method call and a concurrent call to `destroy`:
+//
+//    * Thread A starts a method call, reads the value of the handle, but is interrupted
+//      before it can pass the handle over the FFI to Rust.
+//    * Thread B calls `destroy` and frees the underlying Rust struct.
+//    * Thread A resumes, passing the already-read handle value to Rust and triggering
+//      a use-after-free.
+//
+// One possible solution would be to use a `ReadWriteLock`, with each method call taking
+// a read lock (and thus allowed to run concurrently) and the special `destroy` method
+// taking a write lock (and thus blocking on live method calls). However, we aim not to
+// generate methods with any hidden blocking semantics, and a `destroy` method that might
+// block if called incorrectly seems to meet that bar.
+//
+// So, we achieve our goals by giving each instance an associated `AtomicLong` counter to track
+// the number of in-flight method calls, and an `AtomicBoolean` flag to indicate whether `destroy`
+// has been called. These are updated according to the following rules:
+//
+//    * The initial value of the counter is 1, indicating a live object with no in-flight calls.
+//      The initial value for the flag is false.
+//
+//    * At the start of each method call, we atomically check the counter.
+//      If it is 0 then the underlying Rust struct has already been destroyed and the call is aborted.
+//      If it is nonzero them we atomically increment it by 1 and proceed with the method call.
+//
+//    * At the end of each method call, we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+//    * When `destroy` is called, we atomically flip the flag from false to true.
+//      If the flag was already true we silently fail.
+//      Otherwise we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+// Astute readers may observe that this all sounds very similar to the way that Rust's `Arc<T>` works,
+// and indeed it is, with the addition of a flag to guard against multiple calls to `destroy`.
+//
+// The overall effect is that the underlying Rust struct is destroyed only when `destroy` has been
+// called *and* all in-flight method calls have completed, avoiding violating any of the expectations
+// of the underlying Rust code.
+//
+// This makes a cleaner a better alternative to _not_ calling `destroy()` as
+// and when the object is finished with, but the abstraction is not perfect: if the Rust object's `drop`
+// method is slow, and/or there are many objects to cleanup, and it's on a low end Android device, then the cleaner
+// thread may be starved, and the app will leak memory.
+//
+// In this case, `destroy`ing manually may be a better solution.
+//
+// The cleaner can live side by side with the manual calling of `destroy`. In the order of responsiveness, uniffi objects
+// with Rust peers are reclaimed:
+//
+// 1. By calling the `destroy` method of the object, which calls `rustObject.free()`. If that doesn't happen:
+// 2. When the object becomes unreachable, AND the Cleaner thread gets to call `rustObject.free()`. If the thread is starved then:
+// 3. The memory is reclaimed when the process terminates.
+//
+// [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
+//
+
 public interface NativeClientInterface {
 
     fun `alarmDisarm`(`call`: kotlin.Long, `alarm`: Alarm)
@@ -3603,6 +4098,35 @@ public interface NativeClientInterface {
     fun `verify`(`call`: kotlin.Long)
 
     fun `watch`(`call`: kotlin.Long, `keys`: Keys, `options`: WatchOptions)
+
+    fun `enqueue`(`call`: kotlin.Long, `name`: kotlin.String, `value`: Bytes)
+
+    fun `enterBarrier`(`call`: kotlin.Long, `name`: kotlin.String, `count`: kotlin.UInt, `options`: AcquireOptions)
+
+    fun `holdBarrier`(`call`: kotlin.Long, `name`: kotlin.String)
+
+    /**
+     * Replies with `Reply::Revision`, the variant for all 64-bit integers.
+     */
+    fun `increment`(`call`: kotlin.Long, `key`: Bytes, `by`: kotlin.Long)
+
+    fun `job`(`name`: kotlin.String, `schedule`: kotlin.String, `options`: JobOptions): NativeClaims
+
+    fun `lastRun`(`call`: kotlin.Long, `name`: kotlin.String)
+
+    fun `lockAs`(`call`: kotlin.Long, `name`: kotlin.String, `mode`: LockMode, `options`: AcquireOptions, `caller`: kotlin.Long)
+
+    fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+
+    fun `releaseBarrier`(`call`: kotlin.Long, `name`: kotlin.String)
+
+    fun `shards`(`name`: kotlin.String, `partitions`: kotlin.UInt, `ttl`: java.time.Duration?): NativeClaims
+
+    fun `stm`(): NativeStm
+
+    fun `view`(`call`: kotlin.Long, `prefix`: Bytes)
+
+    fun `waitBarrier`(`call`: kotlin.Long, `name`: kotlin.String, `timeout`: java.time.Duration?)
 
     companion object
 }
@@ -4222,6 +4746,179 @@ open class NativeClient: Disposable, AutoCloseable, NativeClientInterface
         FfiConverterLong.lower(`call`),
         FfiConverterTypeKeys.lower(`keys`),
         FfiConverterTypeWatchOptions.lower(`options`),_status)
+}
+    }
+
+    override fun `enqueue`(`call`: kotlin.Long, `name`: kotlin.String, `value`: Bytes)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_enqueue(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeBytes.lower(`value`),_status)
+}
+    }
+
+    override fun `enterBarrier`(`call`: kotlin.Long, `name`: kotlin.String, `count`: kotlin.UInt, `options`: AcquireOptions)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_enter_barrier(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterUInt.lower(`count`),
+        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+}
+    }
+
+    override fun `holdBarrier`(`call`: kotlin.Long, `name`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_hold_barrier(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),_status)
+}
+    }
+
+    /**
+     * Replies with `Reply::Revision`, the variant for all 64-bit integers.
+     */override fun `increment`(`call`: kotlin.Long, `key`: Bytes, `by`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_increment(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterTypeBytes.lower(`key`),
+        FfiConverterLong.lower(`by`),_status)
+}
+    }
+
+    @Throws(CallException::class)override fun `job`(`name`: kotlin.String, `schedule`: kotlin.String, `options`: JobOptions): NativeClaims {
+            return FfiConverterTypeNativeClaims.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_job(
+        it,
+
+        FfiConverterString.lower(`name`),
+        FfiConverterString.lower(`schedule`),
+        FfiConverterTypeJobOptions.lower(`options`),_status)
+}
+    }
+    )
+    }
+
+    override fun `lastRun`(`call`: kotlin.Long, `name`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_last_run(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),_status)
+}
+    }
+
+    override fun `lockAs`(`call`: kotlin.Long, `name`: kotlin.String, `mode`: LockMode, `options`: AcquireOptions, `caller`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_lock_as(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeLockMode.lower(`mode`),
+        FfiConverterTypeAcquireOptions.lower(`options`),
+        FfiConverterLong.lower(`caller`),_status)
+}
+    }
+
+    override fun `receive`(`call`: kotlin.Long, `name`: kotlin.String, `options`: AcquireOptions)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_receive(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterTypeAcquireOptions.lower(`options`),_status)
+}
+    }
+
+    override fun `releaseBarrier`(`call`: kotlin.Long, `name`: kotlin.String)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_release_barrier(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),_status)
+}
+    }
+
+    @Throws(CallException::class)override fun `shards`(`name`: kotlin.String, `partitions`: kotlin.UInt, `ttl`: java.time.Duration?): NativeClaims {
+            return FfiConverterTypeNativeClaims.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_shards(
+        it,
+
+        FfiConverterString.lower(`name`),
+        FfiConverterUInt.lower(`partitions`),
+        FfiConverterOptionalDuration.lower(`ttl`),_status)
+}
+    }
+    )
+    }
+
+    @Throws(CallException::class)override fun `stm`(): NativeStm {
+            return FfiConverterTypeNativeStm.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_stm(
+        it,
+        _status)
+}
+    }
+    )
+    }
+
+    override fun `view`(`call`: kotlin.Long, `prefix`: Bytes)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_view(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterTypeBytes.lower(`prefix`),_status)
+}
+    }
+
+    override fun `waitBarrier`(`call`: kotlin.Long, `name`: kotlin.String, `timeout`: java.time.Duration?)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeclient_wait_barrier(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterString.lower(`name`),
+        FfiConverterOptionalDuration.lower(`timeout`),_status)
 }
     }
 
@@ -5347,7 +6044,7 @@ public object FfiConverterTypeNativeElection: FfiConverter<NativeElection, Long>
 //
 
 /**
- * A held lock or leadership.
+ * A held lock, leadership, tick, partition or message.
  */
 public interface NativeHeldInterface {
 
@@ -5356,6 +6053,13 @@ public interface NativeHeldInterface {
     fun `commit`(`call`: kotlin.Long, `txn`: Txn)
 
     fun `detach`()
+
+    /**
+     * Ends a claim. Unlike a release it can be cancelled, because a double barrier waits for other clients.
+     */
+    fun `finish`(`call`: kotlin.Long, `error`: kotlin.String?)
+
+    fun `info`(): ClaimInfo
 
     /**
      * Ends a scope.
@@ -5382,7 +6086,7 @@ public interface NativeHeldInterface {
 }
 
 /**
- * A held lock or leadership.
+ * A held lock, leadership, tick, partition or message.
  */
 open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
 {
@@ -5520,6 +6224,32 @@ open class NativeHeld: Disposable, AutoCloseable, NativeHeldInterface
         it,
         _status)
 }
+    }
+
+    /**
+     * Ends a claim. Unlike a release it can be cancelled, because a double barrier waits for other clients.
+     */override fun `finish`(`call`: kotlin.Long, `error`: kotlin.String?)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_finish(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterOptionalString.lower(`error`),_status)
+}
+    }
+
+    @Throws(CallException::class)override fun `info`(): ClaimInfo {
+            return FfiConverterTypeClaimInfo.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeheld_info(
+        it,
+        _status)
+}
+    }
+    )
     }
 
     /**
@@ -7289,6 +8019,295 @@ public object FfiConverterTypeNativeSession: FfiConverter<NativeSession, Long> {
 // [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
 //
 
+public interface NativeStmInterface {
+
+    fun `commit`(`call`: kotlin.Long)
+
+    fun `delete`(`key`: Bytes)
+
+    fun `get`(`call`: kotlin.Long, `key`: Bytes)
+
+    fun `put`(`key`: Bytes, `value`: Bytes)
+
+    companion object
+}
+
+open class NativeStm: Disposable, AutoCloseable, NativeStmInterface
+{
+
+    @Suppress("UNUSED_PARAMETER")
+    /**
+     * @suppress
+     */
+    constructor(withHandle: UniffiWithHandle, handle: Long) {
+        this.handle = handle
+        this.cleanable = UniffiLib.CLEANER.register(this, UniffiCleanAction(handle))
+    }
+
+    /**
+     * @suppress
+     *
+     * This constructor can be used to instantiate a fake object. Only used for tests. Any
+     * attempt to actually use an object constructed this way will fail as there is no
+     * connected Rust object.
+     */
+    @Suppress("UNUSED_PARAMETER")
+    constructor(noHandle: NoHandle) {
+        this.handle = 0
+        this.cleanable = null
+    }
+
+    protected val handle: Long
+    protected val cleanable: UniffiCleaner.Cleanable?
+
+    private val wasDestroyed = AtomicBoolean(false)
+    private val callCounter = AtomicLong(1)
+
+    /**
+     * Whether the current object has been destroyed and its reference is gone in the Rust side.
+     */
+    val uniffiIsDestroyed: Boolean get() = wasDestroyed.get()
+
+    override fun destroy() {
+        // Only allow a single call to this method.
+        // TODO: maybe we should log a warning if called more than once?
+        if (this.wasDestroyed.compareAndSet(false, true)) {
+            // This decrement always matches the initial count of 1 given at creation time.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    @Synchronized
+    override fun close() {
+        this.destroy()
+    }
+
+    internal inline fun <R> callWithHandle(block: (handle: Long) -> R): R {
+        // Check and increment the call counter, to keep the object alive.
+        // This needs a compare-and-set retry loop in case of concurrent updates.
+        do {
+            val c = this.callCounter.get()
+            if (c == 0L) {
+                throw IllegalStateException("${this.javaClass.simpleName} object has already been destroyed")
+            }
+            if (c == Long.MAX_VALUE) {
+                throw IllegalStateException("${this.javaClass.simpleName} call counter would overflow")
+            }
+        } while (! this.callCounter.compareAndSet(c, c + 1L))
+        // Now we can safely do the method call without the handle being freed concurrently.
+        try {
+            return block(this.uniffiCloneHandle())
+        } finally {
+            // This decrement always matches the increment we performed above.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    // Use a static inner class instead of a closure so as not to accidentally
+    // capture `this` as part of the cleanable's action.
+    private class UniffiCleanAction(private val handle: Long) : Runnable {
+        override fun run() {
+            if (handle == 0.toLong()) {
+                // Fake object created with `NoHandle`, don't try to free.
+                return;
+            }
+            uniffiRustCall { status ->
+                UniffiLib.uniffi_folkmoot_ffi_fn_free_nativestm(handle, status)
+            }
+        }
+    }
+
+    /**
+     * @suppress
+     */
+    fun uniffiCloneHandle(): Long {
+        if (handle == 0.toLong()) {
+            throw InternalException("uniffiCloneHandle() called on NoHandle object");
+        }
+        return uniffiRustCall() { status ->
+            UniffiLib.uniffi_folkmoot_ffi_fn_clone_nativestm(handle, status).also {
+                // Use a reachability fence to ensure this object isn't finalized while `handle` is
+                // "in-flight" to the Rust side of things.  Otherwise, it's possible that the GC could
+                // finalize this object and free the handle before Rust can clone it.
+                java.lang.ref.Reference.reachabilityFence(this)
+            }
+        }
+    }
+
+    override fun `commit`(`call`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativestm_commit(
+        it,
+
+        FfiConverterLong.lower(`call`),_status)
+}
+    }
+
+    @Throws(CallException::class)override fun `delete`(`key`: Bytes)
+        =
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativestm_delete(
+        it,
+
+        FfiConverterTypeBytes.lower(`key`),_status)
+}
+    }
+
+    override fun `get`(`call`: kotlin.Long, `key`: Bytes)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativestm_get(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterTypeBytes.lower(`key`),_status)
+}
+    }
+
+    @Throws(CallException::class)override fun `put`(`key`: Bytes, `value`: Bytes)
+        =
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativestm_put(
+        it,
+
+        FfiConverterTypeBytes.lower(`key`),
+        FfiConverterTypeBytes.lower(`value`),_status)
+}
+    }
+
+    /**
+     * @suppress
+     */
+    companion object
+
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeNativeStm: FfiConverter<NativeStm, Long> {
+    override fun lower(value: NativeStm): Long {
+        return value.uniffiCloneHandle()
+    }
+
+    override fun lift(value: Long): NativeStm {
+        return NativeStm(UniffiWithHandle, value)
+    }
+
+    override fun read(buf: ByteBuffer): NativeStm {
+        return lift(buf.getLong())
+    }
+
+    override fun allocationSize(value: NativeStm) = 8UL
+
+    override fun write(value: NativeStm, buf: ByteBuffer) {
+        buf.putLong(lower(value))
+    }
+}
+
+// This template implements a class for working with a Rust struct via a handle
+// to the live Rust struct on the other side of the FFI.
+//
+// There's some subtlety here, because we have to be careful not to operate on a Rust
+// struct after it has been dropped, and because we must expose a public API for freeing
+// theq Kotlin wrapper object in lieu of reliable finalizers. The core requirements are:
+//
+//   * Each instance holds an opaque handle to the underlying Rust struct.
+//     Method calls need to read this handle from the object's state and pass it in to
+//     the Rust FFI.
+//
+//   * When an instance is no longer needed, its handle should be passed to a
+//     special destructor function provided by the Rust FFI, which will drop the
+//     underlying Rust struct.
+//
+//   * Given an instance, calling code is expected to call the special
+//     `destroy` method in order to free it after use, either by calling it explicitly
+//     or by using a higher-level helper like the `use` method. Failing to do so risks
+//     leaking the underlying Rust struct.
+//
+//   * We can't assume that calling code will do the right thing, and must be prepared
+//     to handle Kotlin method calls executing concurrently with or even after a call to
+//     `destroy`, and to handle multiple (possibly concurrent!) calls to `destroy`.
+//
+//   * We must never allow Rust code to operate on the underlying Rust struct after
+//     the destructor has been called, and must never call the destructor more than once.
+//     Doing so may trigger memory unsafety.
+//
+//   * To mitigate many of the risks of leaking memory and use-after-free unsafety, a `Cleaner`
+//     is implemented to call the destructor when the Kotlin object becomes unreachable.
+//     This is done in a background thread. This is not a panacea, and client code should be aware that
+//      1. the thread may starve if some there are objects that have poorly performing
+//     `drop` methods or do significant work in their `drop` methods.
+//      2. the thread is shared across the whole library. This can be tuned by using `android_cleaner = true`,
+//         or `android = true` in the [`kotlin` section of the `uniffi.toml` file](https://mozilla.github.io/uniffi-rs/kotlin/configuration.html).
+//
+// If we try to implement this with mutual exclusion on access to the handle, there is the
+// possibility of a race between a method call and a concurrent call to `destroy`:
+//
+//    * Thread A starts a method call, reads the value of the handle, but is interrupted
+//      before it can pass the handle over the FFI to Rust.
+//    * Thread B calls `destroy` and frees the underlying Rust struct.
+//    * Thread A resumes, passing the already-read handle value to Rust and triggering
+//      a use-after-free.
+//
+// One possible solution would be to use a `ReadWriteLock`, with each method call taking
+// a read lock (and thus allowed to run concurrently) and the special `destroy` method
+// taking a write lock (and thus blocking on live method calls). However, we aim not to
+// generate methods with any hidden blocking semantics, and a `destroy` method that might
+// block if called incorrectly seems to meet that bar.
+//
+// So, we achieve our goals by giving each instance an associated `AtomicLong` counter to track
+// the number of in-flight method calls, and an `AtomicBoolean` flag to indicate whether `destroy`
+// has been called. These are updated according to the following rules:
+//
+//    * The initial value of the counter is 1, indicating a live object with no in-flight calls.
+//      The initial value for the flag is false.
+//
+//    * At the start of each method call, we atomically check the counter.
+//      If it is 0 then the underlying Rust struct has already been destroyed and the call is aborted.
+//      If it is nonzero them we atomically increment it by 1 and proceed with the method call.
+//
+//    * At the end of each method call, we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+//    * When `destroy` is called, we atomically flip the flag from false to true.
+//      If the flag was already true we silently fail.
+//      Otherwise we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+// Astute readers may observe that this all sounds very similar to the way that Rust's `Arc<T>` works,
+// and indeed it is, with the addition of a flag to guard against multiple calls to `destroy`.
+//
+// The overall effect is that the underlying Rust struct is destroyed only when `destroy` has been
+// called *and* all in-flight method calls have completed, avoiding violating any of the expectations
+// of the underlying Rust code.
+//
+// This makes a cleaner a better alternative to _not_ calling `destroy()` as
+// and when the object is finished with, but the abstraction is not perfect: if the Rust object's `drop`
+// method is slow, and/or there are many objects to cleanup, and it's on a low end Android device, then the cleaner
+// thread may be starved, and the app will leak memory.
+//
+// In this case, `destroy`ing manually may be a better solution.
+//
+// The cleaner can live side by side with the manual calling of `destroy`. In the order of responsiveness, uniffi objects
+// with Rust peers are reclaimed:
+//
+// 1. By calling the `destroy` method of the object, which calls `rustObject.free()`. If that doesn't happen:
+// 2. When the object becomes unreachable, AND the Cleaner thread gets to call `rustObject.free()`. If the thread is starved then:
+// 3. The memory is reclaimed when the process terminates.
+//
+// [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
+//
+
 /**
  * A stream. Waiting for an item and taking it are separate calls, so a cancelled call loses no item.
  */
@@ -7485,6 +8504,296 @@ public object FfiConverterTypeNativeStream: FfiConverter<NativeStream, Long> {
     override fun allocationSize(value: NativeStream) = 8UL
 
     override fun write(value: NativeStream, buf: ByteBuffer) {
+        buf.putLong(lower(value))
+    }
+}
+
+// This template implements a class for working with a Rust struct via a handle
+// to the live Rust struct on the other side of the FFI.
+//
+// There's some subtlety here, because we have to be careful not to operate on a Rust
+// struct after it has been dropped, and because we must expose a public API for freeing
+// theq Kotlin wrapper object in lieu of reliable finalizers. The core requirements are:
+//
+//   * Each instance holds an opaque handle to the underlying Rust struct.
+//     Method calls need to read this handle from the object's state and pass it in to
+//     the Rust FFI.
+//
+//   * When an instance is no longer needed, its handle should be passed to a
+//     special destructor function provided by the Rust FFI, which will drop the
+//     underlying Rust struct.
+//
+//   * Given an instance, calling code is expected to call the special
+//     `destroy` method in order to free it after use, either by calling it explicitly
+//     or by using a higher-level helper like the `use` method. Failing to do so risks
+//     leaking the underlying Rust struct.
+//
+//   * We can't assume that calling code will do the right thing, and must be prepared
+//     to handle Kotlin method calls executing concurrently with or even after a call to
+//     `destroy`, and to handle multiple (possibly concurrent!) calls to `destroy`.
+//
+//   * We must never allow Rust code to operate on the underlying Rust struct after
+//     the destructor has been called, and must never call the destructor more than once.
+//     Doing so may trigger memory unsafety.
+//
+//   * To mitigate many of the risks of leaking memory and use-after-free unsafety, a `Cleaner`
+//     is implemented to call the destructor when the Kotlin object becomes unreachable.
+//     This is done in a background thread. This is not a panacea, and client code should be aware that
+//      1. the thread may starve if some there are objects that have poorly performing
+//     `drop` methods or do significant work in their `drop` methods.
+//      2. the thread is shared across the whole library. This can be tuned by using `android_cleaner = true`,
+//         or `android = true` in the [`kotlin` section of the `uniffi.toml` file](https://mozilla.github.io/uniffi-rs/kotlin/configuration.html).
+//
+// If we try to implement this with mutual exclusion on access to the handle, there is the
+// possibility of a race between a method call and a concurrent call to `destroy`:
+//
+//    * Thread A starts a method call, reads the value of the handle, but is interrupted
+//      before it can pass the handle over the FFI to Rust.
+//    * Thread B calls `destroy` and frees the underlying Rust struct.
+//    * Thread A resumes, passing the already-read handle value to Rust and triggering
+//      a use-after-free.
+//
+// One possible solution would be to use a `ReadWriteLock`, with each method call taking
+// a read lock (and thus allowed to run concurrently) and the special `destroy` method
+// taking a write lock (and thus blocking on live method calls). However, we aim not to
+// generate methods with any hidden blocking semantics, and a `destroy` method that might
+// block if called incorrectly seems to meet that bar.
+//
+// So, we achieve our goals by giving each instance an associated `AtomicLong` counter to track
+// the number of in-flight method calls, and an `AtomicBoolean` flag to indicate whether `destroy`
+// has been called. These are updated according to the following rules:
+//
+//    * The initial value of the counter is 1, indicating a live object with no in-flight calls.
+//      The initial value for the flag is false.
+//
+//    * At the start of each method call, we atomically check the counter.
+//      If it is 0 then the underlying Rust struct has already been destroyed and the call is aborted.
+//      If it is nonzero them we atomically increment it by 1 and proceed with the method call.
+//
+//    * At the end of each method call, we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+//    * When `destroy` is called, we atomically flip the flag from false to true.
+//      If the flag was already true we silently fail.
+//      Otherwise we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+// Astute readers may observe that this all sounds very similar to the way that Rust's `Arc<T>` works,
+// and indeed it is, with the addition of a flag to guard against multiple calls to `destroy`.
+//
+// The overall effect is that the underlying Rust struct is destroyed only when `destroy` has been
+// called *and* all in-flight method calls have completed, avoiding violating any of the expectations
+// of the underlying Rust code.
+//
+// This makes a cleaner a better alternative to _not_ calling `destroy()` as
+// and when the object is finished with, but the abstraction is not perfect: if the Rust object's `drop`
+// method is slow, and/or there are many objects to cleanup, and it's on a low end Android device, then the cleaner
+// thread may be starved, and the app will leak memory.
+//
+// In this case, `destroy`ing manually may be a better solution.
+//
+// The cleaner can live side by side with the manual calling of `destroy`. In the order of responsiveness, uniffi objects
+// with Rust peers are reclaimed:
+//
+// 1. By calling the `destroy` method of the object, which calls `rustObject.free()`. If that doesn't happen:
+// 2. When the object becomes unreachable, AND the Cleaner thread gets to call `rustObject.free()`. If the thread is starved then:
+// 3. The memory is reclaimed when the process terminates.
+//
+// [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
+//
+
+public interface NativeViewInterface {
+
+    fun `get`(`key`: Bytes): KeyValue?
+
+    fun `snapshot`(): ViewSnapshot
+
+    fun `stop`()
+
+    fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long)
+
+    companion object
+}
+
+open class NativeView: Disposable, AutoCloseable, NativeViewInterface
+{
+
+    @Suppress("UNUSED_PARAMETER")
+    /**
+     * @suppress
+     */
+    constructor(withHandle: UniffiWithHandle, handle: Long) {
+        this.handle = handle
+        this.cleanable = UniffiLib.CLEANER.register(this, UniffiCleanAction(handle))
+    }
+
+    /**
+     * @suppress
+     *
+     * This constructor can be used to instantiate a fake object. Only used for tests. Any
+     * attempt to actually use an object constructed this way will fail as there is no
+     * connected Rust object.
+     */
+    @Suppress("UNUSED_PARAMETER")
+    constructor(noHandle: NoHandle) {
+        this.handle = 0
+        this.cleanable = null
+    }
+
+    protected val handle: Long
+    protected val cleanable: UniffiCleaner.Cleanable?
+
+    private val wasDestroyed = AtomicBoolean(false)
+    private val callCounter = AtomicLong(1)
+
+    /**
+     * Whether the current object has been destroyed and its reference is gone in the Rust side.
+     */
+    val uniffiIsDestroyed: Boolean get() = wasDestroyed.get()
+
+    override fun destroy() {
+        // Only allow a single call to this method.
+        // TODO: maybe we should log a warning if called more than once?
+        if (this.wasDestroyed.compareAndSet(false, true)) {
+            // This decrement always matches the initial count of 1 given at creation time.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    @Synchronized
+    override fun close() {
+        this.destroy()
+    }
+
+    internal inline fun <R> callWithHandle(block: (handle: Long) -> R): R {
+        // Check and increment the call counter, to keep the object alive.
+        // This needs a compare-and-set retry loop in case of concurrent updates.
+        do {
+            val c = this.callCounter.get()
+            if (c == 0L) {
+                throw IllegalStateException("${this.javaClass.simpleName} object has already been destroyed")
+            }
+            if (c == Long.MAX_VALUE) {
+                throw IllegalStateException("${this.javaClass.simpleName} call counter would overflow")
+            }
+        } while (! this.callCounter.compareAndSet(c, c + 1L))
+        // Now we can safely do the method call without the handle being freed concurrently.
+        try {
+            return block(this.uniffiCloneHandle())
+        } finally {
+            // This decrement always matches the increment we performed above.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    // Use a static inner class instead of a closure so as not to accidentally
+    // capture `this` as part of the cleanable's action.
+    private class UniffiCleanAction(private val handle: Long) : Runnable {
+        override fun run() {
+            if (handle == 0.toLong()) {
+                // Fake object created with `NoHandle`, don't try to free.
+                return;
+            }
+            uniffiRustCall { status ->
+                UniffiLib.uniffi_folkmoot_ffi_fn_free_nativeview(handle, status)
+            }
+        }
+    }
+
+    /**
+     * @suppress
+     */
+    fun uniffiCloneHandle(): Long {
+        if (handle == 0.toLong()) {
+            throw InternalException("uniffiCloneHandle() called on NoHandle object");
+        }
+        return uniffiRustCall() { status ->
+            UniffiLib.uniffi_folkmoot_ffi_fn_clone_nativeview(handle, status).also {
+                // Use a reachability fence to ensure this object isn't finalized while `handle` is
+                // "in-flight" to the Rust side of things.  Otherwise, it's possible that the GC could
+                // finalize this object and free the handle before Rust can clone it.
+                java.lang.ref.Reference.reachabilityFence(this)
+            }
+        }
+    }
+
+    @Throws(CallException::class)override fun `get`(`key`: Bytes): KeyValue? {
+            return FfiConverterOptionalTypeKeyValue.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeview_get(
+        it,
+
+        FfiConverterTypeBytes.lower(`key`),_status)
+}
+    }
+    )
+    }
+
+    @Throws(CallException::class)override fun `snapshot`(): ViewSnapshot {
+            return FfiConverterTypeViewSnapshot.lift(
+    callWithHandle {
+    uniffiRustCallWithError(CallException) { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeview_snapshot(
+        it,
+        _status)
+}
+    }
+    )
+    }
+
+    override fun `stop`()
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeview_stop(
+        it,
+        _status)
+}
+    }
+
+    override fun `waitFor`(`call`: kotlin.Long, `revision`: kotlin.Long)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_folkmoot_ffi_fn_method_nativeview_wait_for(
+        it,
+
+        FfiConverterLong.lower(`call`),
+        FfiConverterLong.lower(`revision`),_status)
+}
+    }
+
+    /**
+     * @suppress
+     */
+    companion object
+
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeNativeView: FfiConverter<NativeView, Long> {
+    override fun lower(value: NativeView): Long {
+        return value.uniffiCloneHandle()
+    }
+
+    override fun lift(value: Long): NativeView {
+        return NativeView(UniffiWithHandle, value)
+    }
+
+    override fun read(buf: ByteBuffer): NativeView {
+        return lift(buf.getLong())
+    }
+
+    override fun allocationSize(value: NativeView) = 8UL
+
+    override fun write(value: NativeView, buf: ByteBuffer) {
         buf.putLong(lower(value))
     }
 }
@@ -8555,6 +9864,14 @@ sealed class Reply: Disposable  {
         companion object
     }
 
+    data class LastRun(
+        val `value`: io.folkmoot.internal.records.JobRun) : Reply()
+
+    {
+
+        companion object
+    }
+
     data class Session(
         val `value`: io.folkmoot.internal.calls.NativeSession) : Reply()
 
@@ -8597,6 +9914,14 @@ sealed class Reply: Disposable  {
 
     data class ConfigReader(
         val `value`: io.folkmoot.internal.calls.NativeConfigReader) : Reply()
+
+    {
+
+        companion object
+    }
+
+    data class View(
+        val `value`: io.folkmoot.internal.calls.NativeView) : Reply()
 
     {
 
@@ -8896,6 +10221,13 @@ sealed class Reply: Disposable  {
     )
 
             }
+            is Reply.LastRun -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
             is Reply.Session -> {
 
     Disposable.destroy(
@@ -8932,6 +10264,13 @@ sealed class Reply: Disposable  {
 
             }
             is Reply.ConfigReader -> {
+
+    Disposable.destroy(
+        this.`value`
+    )
+
+            }
+            is Reply.View -> {
 
     Disposable.destroy(
         this.`value`
@@ -9075,23 +10414,29 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
             42 -> Reply.Measured(
                 FfiConverterTypeActivity.read(buf),
                 )
-            43 -> Reply.Session(
+            43 -> Reply.LastRun(
+                FfiConverterTypeJobRun.read(buf),
+                )
+            44 -> Reply.Session(
                 FfiConverterTypeNativeSession.read(buf),
                 )
-            44 -> Reply.Held(
+            45 -> Reply.Held(
                 FfiConverterTypeNativeHeld.read(buf),
                 )
-            45 -> Reply.Stream(
+            46 -> Reply.Stream(
                 FfiConverterTypeNativeStream.read(buf),
                 )
-            46 -> Reply.Registration(
+            47 -> Reply.Registration(
                 FfiConverterTypeNativeRegistration.read(buf),
                 )
-            47 -> Reply.Balancer(
+            48 -> Reply.Balancer(
                 FfiConverterTypeNativeBalancer.read(buf),
                 )
-            48 -> Reply.ConfigReader(
+            49 -> Reply.ConfigReader(
                 FfiConverterTypeNativeConfigReader.read(buf),
+                )
+            50 -> Reply.View(
+                FfiConverterTypeNativeView.read(buf),
                 )
             else -> throw RuntimeException("invalid enum value, something is very wrong!!")
         }
@@ -9392,6 +10737,13 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
                 + FfiConverterTypeActivity.allocationSize(value.`value`)
             )
         }
+        is Reply.LastRun -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterTypeJobRun.allocationSize(value.`value`)
+            )
+        }
         is Reply.Session -> {
             // Add the size for the Int that specifies the variant plus the size needed for all fields
             (
@@ -9432,6 +10784,13 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
             (
                 4UL
                 + FfiConverterTypeNativeConfigReader.allocationSize(value.`value`)
+            )
+        }
+        is Reply.View -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterTypeNativeView.allocationSize(value.`value`)
             )
         }
     }
@@ -9648,34 +11007,44 @@ public object FfiConverterTypeReply : FfiConverterRustBuffer<Reply>{
                 FfiConverterTypeActivity.write(value.`value`, buf)
                 Unit
             }
-            is Reply.Session -> {
+            is Reply.LastRun -> {
                 buf.putInt(43)
+                FfiConverterTypeJobRun.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.Session -> {
+                buf.putInt(44)
                 FfiConverterTypeNativeSession.write(value.`value`, buf)
                 Unit
             }
             is Reply.Held -> {
-                buf.putInt(44)
+                buf.putInt(45)
                 FfiConverterTypeNativeHeld.write(value.`value`, buf)
                 Unit
             }
             is Reply.Stream -> {
-                buf.putInt(45)
+                buf.putInt(46)
                 FfiConverterTypeNativeStream.write(value.`value`, buf)
                 Unit
             }
             is Reply.Registration -> {
-                buf.putInt(46)
+                buf.putInt(47)
                 FfiConverterTypeNativeRegistration.write(value.`value`, buf)
                 Unit
             }
             is Reply.Balancer -> {
-                buf.putInt(47)
+                buf.putInt(48)
                 FfiConverterTypeNativeBalancer.write(value.`value`, buf)
                 Unit
             }
             is Reply.ConfigReader -> {
-                buf.putInt(48)
+                buf.putInt(49)
                 FfiConverterTypeNativeConfigReader.write(value.`value`, buf)
+                Unit
+            }
+            is Reply.View -> {
+                buf.putInt(50)
+                FfiConverterTypeNativeView.write(value.`value`, buf)
                 Unit
             }
         }.let { /* this makes the `when` an expression, which ensures it is exhaustive */ }
@@ -9765,6 +11134,35 @@ public object FfiConverterOptionalDuration: FfiConverterRustBuffer<java.time.Dur
         } else {
             buf.put(1)
             FfiConverterDuration.write(value, buf)
+        }
+    }
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterOptionalTypeKeyValue: FfiConverterRustBuffer<KeyValue?> {
+    override fun read(buf: ByteBuffer): KeyValue? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterTypeKeyValue.read(buf)
+    }
+
+    override fun allocationSize(value: KeyValue?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterTypeKeyValue.allocationSize(value)
+        }
+    }
+
+    override fun write(value: KeyValue?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterTypeKeyValue.write(value, buf)
         }
     }
 }

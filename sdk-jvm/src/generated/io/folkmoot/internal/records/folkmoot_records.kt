@@ -1372,6 +1372,63 @@ public object FfiConverterTypeCheckStatus: FfiConverterRustBuffer<CheckStatus> {
 }
 
 /**
+ * The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
+ */
+data class ClaimInfo (
+    /**
+     * Scheduled time of a tick, in milliseconds since 1970.
+     */
+    val `timeMs`: kotlin.Long
+    ,
+    /**
+     * Number of a partition, from 0.
+     */
+    val `index`: kotlin.UInt
+    ,
+    /**
+     * Number of this attempt at a tick or message, from 1.
+     */
+    val `attempt`: kotlin.UInt
+    ,
+    /**
+     * Content of a message.
+     */
+    val `value`: Bytes
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeClaimInfo: FfiConverterRustBuffer<ClaimInfo> {
+    override fun read(buf: ByteBuffer): ClaimInfo {
+        return ClaimInfo(
+            FfiConverterLong.read(buf),
+            FfiConverterUInt.read(buf),
+            FfiConverterUInt.read(buf),
+            FfiConverterTypeBytes.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ClaimInfo) = (
+            FfiConverterLong.allocationSize(value.`timeMs`) +
+            FfiConverterUInt.allocationSize(value.`index`) +
+            FfiConverterUInt.allocationSize(value.`attempt`) +
+            FfiConverterTypeBytes.allocationSize(value.`value`)
+    )
+
+    override fun write(value: ClaimInfo, buf: ByteBuffer) {
+            FfiConverterLong.write(value.`timeMs`, buf)
+            FfiConverterUInt.write(value.`index`, buf)
+            FfiConverterUInt.write(value.`attempt`, buf)
+            FfiConverterTypeBytes.write(value.`value`, buf)
+    }
+}
+
+/**
  * The connections from one address with one user.
  */
 data class ClientActivity (
@@ -2389,6 +2446,144 @@ public object FfiConverterTypeItemChange: FfiConverterRustBuffer<ItemChange> {
 }
 
 /**
+ * Options of [`Client::every_with`].
+ */
+data class JobOptions (
+    /**
+     * IANA name of the time zone of a cron expression; UTC by default.
+     */
+    val `timeZone`: kotlin.String?
+    ,
+    /**
+     * The treatment of missed ticks.
+     */
+    val `missed`: MissedTicks
+    ,
+    /**
+     * Whether an interrupted tick runs again. By default, each tick starts at most once.
+     */
+    val `repeat`: kotlin.Boolean
+    ,
+    /**
+     * How long a claim survives without contact with the store; 15 s by default, at least 5 s.
+     */
+    val `ttl`: java.time.Duration?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeJobOptions: FfiConverterRustBuffer<JobOptions> {
+    override fun read(buf: ByteBuffer): JobOptions {
+        return JobOptions(
+            FfiConverterOptionalString.read(buf),
+            FfiConverterTypeMissedTicks.read(buf),
+            FfiConverterBoolean.read(buf),
+            FfiConverterOptionalDuration.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: JobOptions) = (
+            FfiConverterOptionalString.allocationSize(value.`timeZone`) +
+            FfiConverterTypeMissedTicks.allocationSize(value.`missed`) +
+            FfiConverterBoolean.allocationSize(value.`repeat`) +
+            FfiConverterOptionalDuration.allocationSize(value.`ttl`)
+    )
+
+    override fun write(value: JobOptions, buf: ByteBuffer) {
+            FfiConverterOptionalString.write(value.`timeZone`, buf)
+            FfiConverterTypeMissedTicks.write(value.`missed`, buf)
+            FfiConverterBoolean.write(value.`repeat`, buf)
+            FfiConverterOptionalDuration.write(value.`ttl`, buf)
+    }
+}
+
+/**
+ * One run of a job. Times are in milliseconds since 1970, on the runner's clock.
+ */
+data class JobRun (
+    /**
+     * Scheduled time.
+     */
+    val `tickMs`: kotlin.Long
+    ,
+    /**
+     * Number of the attempt at this tick, from 1.
+     */
+    val `attempt`: kotlin.UInt
+    ,
+    /**
+     * The replica, as `host:pid`.
+     */
+    val `runner`: kotlin.String
+    ,
+    /**
+     * Its state.
+     */
+    val `state`: RunState
+    ,
+    /**
+     * The first 1,000 characters of the work's error.
+     */
+    val `error`: kotlin.String?
+    ,
+    /**
+     * Time of the claim.
+     */
+    val `startedMs`: kotlin.Long
+    ,
+    /**
+     * Time at which the work ended, if that was recorded.
+     */
+    val `endedMs`: kotlin.Long?
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeJobRun: FfiConverterRustBuffer<JobRun> {
+    override fun read(buf: ByteBuffer): JobRun {
+        return JobRun(
+            FfiConverterLong.read(buf),
+            FfiConverterUInt.read(buf),
+            FfiConverterString.read(buf),
+            FfiConverterTypeRunState.read(buf),
+            FfiConverterOptionalString.read(buf),
+            FfiConverterLong.read(buf),
+            FfiConverterOptionalLong.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: JobRun) = (
+            FfiConverterLong.allocationSize(value.`tickMs`) +
+            FfiConverterUInt.allocationSize(value.`attempt`) +
+            FfiConverterString.allocationSize(value.`runner`) +
+            FfiConverterTypeRunState.allocationSize(value.`state`) +
+            FfiConverterOptionalString.allocationSize(value.`error`) +
+            FfiConverterLong.allocationSize(value.`startedMs`) +
+            FfiConverterOptionalLong.allocationSize(value.`endedMs`)
+    )
+
+    override fun write(value: JobRun, buf: ByteBuffer) {
+            FfiConverterLong.write(value.`tickMs`, buf)
+            FfiConverterUInt.write(value.`attempt`, buf)
+            FfiConverterString.write(value.`runner`, buf)
+            FfiConverterTypeRunState.write(value.`state`, buf)
+            FfiConverterOptionalString.write(value.`error`, buf)
+            FfiConverterLong.write(value.`startedMs`, buf)
+            FfiConverterOptionalLong.write(value.`endedMs`, buf)
+    }
+}
+
+/**
  * A key with its value at a certain revision.
  */
 data class KeyValue (
@@ -2728,29 +2923,34 @@ public object FfiConverterTypeLeaseTtl: FfiConverterRustBuffer<LeaseTtl> {
 }
 
 /**
- * A held lock, or an election with a leader. The store does not distinguish them.
+ * One holder of a lock or of another recipe. The store does not distinguish a lock from an election.
  */
 data class LockStatus (
     /**
-     * Name of the lock or election.
+     * Name of the recipe. A partition is named `NAME/INDEX`.
      */
     val `name`: kotlin.String
     ,
     /**
-     * The holder or leader.
+     * The holder or leader. It is empty, with lease 0, for an idle job and for a double barrier that is not full yet.
      */
     val `holder`: Contender
     ,
     /**
-     * Time at which it became first in the queue, in milliseconds since 1970; `None` on etcd. If that part of the
-     * history is compacted, this is the time at which it joined the queue.
+     * Time at which it became a holder, in milliseconds since 1970; `None` on etcd. If that part of the history is
+     * compacted, this is the time at which it joined the queue.
      */
     val `sinceMs`: kotlin.Long?
     ,
     /**
-     * The other contenders, in the order of the queue.
+     * The contenders that wait, in the order of the queue. For a job: the idle replicas, with their schedule as owner.
      */
     val `waiters`: List<Contender>
+    ,
+    /**
+     * `lock` (also for an election), `read`, `write`, `semaphore`, `job`, `partition`, `message` or `barrier`.
+     */
+    val `kind`: kotlin.String
 
 ){
 
@@ -2767,6 +2967,7 @@ public object FfiConverterTypeLockStatus: FfiConverterRustBuffer<LockStatus> {
             FfiConverterTypeContender.read(buf),
             FfiConverterOptionalLong.read(buf),
             FfiConverterSequenceTypeContender.read(buf),
+            FfiConverterString.read(buf),
         )
     }
 
@@ -2774,7 +2975,8 @@ public object FfiConverterTypeLockStatus: FfiConverterRustBuffer<LockStatus> {
             FfiConverterString.allocationSize(value.`name`) +
             FfiConverterTypeContender.allocationSize(value.`holder`) +
             FfiConverterOptionalLong.allocationSize(value.`sinceMs`) +
-            FfiConverterSequenceTypeContender.allocationSize(value.`waiters`)
+            FfiConverterSequenceTypeContender.allocationSize(value.`waiters`) +
+            FfiConverterString.allocationSize(value.`kind`)
     )
 
     override fun write(value: LockStatus, buf: ByteBuffer) {
@@ -2782,6 +2984,7 @@ public object FfiConverterTypeLockStatus: FfiConverterRustBuffer<LockStatus> {
             FfiConverterTypeContender.write(value.`holder`, buf)
             FfiConverterOptionalLong.write(value.`sinceMs`, buf)
             FfiConverterSequenceTypeContender.write(value.`waiters`, buf)
+            FfiConverterString.write(value.`kind`, buf)
     }
 }
 
@@ -3590,6 +3793,55 @@ public object FfiConverterTypeTxnResponse: FfiConverterRustBuffer<TxnResponse> {
 }
 
 /**
+ * The content of a [`View`] at one revision.
+ */
+data class ViewSnapshot (
+    /**
+     * A revision at which the store had exactly these keys.
+     */
+    val `revision`: kotlin.Long
+    ,
+    /**
+     * Whether the store is unreachable, so that there may be newer changes.
+     */
+    val `stale`: kotlin.Boolean
+    ,
+    /**
+     * The keys, in ascending order.
+     */
+    val `kvs`: List<KeyValue>
+
+){
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeViewSnapshot: FfiConverterRustBuffer<ViewSnapshot> {
+    override fun read(buf: ByteBuffer): ViewSnapshot {
+        return ViewSnapshot(
+            FfiConverterLong.read(buf),
+            FfiConverterBoolean.read(buf),
+            FfiConverterSequenceTypeKeyValue.read(buf),
+        )
+    }
+
+    override fun allocationSize(value: ViewSnapshot) = (
+            FfiConverterLong.allocationSize(value.`revision`) +
+            FfiConverterBoolean.allocationSize(value.`stale`) +
+            FfiConverterSequenceTypeKeyValue.allocationSize(value.`kvs`)
+    )
+
+    override fun write(value: ViewSnapshot, buf: ByteBuffer) {
+            FfiConverterLong.write(value.`revision`, buf)
+            FfiConverterBoolean.write(value.`stale`, buf)
+            FfiConverterSequenceTypeKeyValue.write(value.`kvs`, buf)
+    }
+}
+
+/**
  * Options for a waiter. Public so that language bindings can configure locks.
  */
 data class WaiterOptions (
@@ -4121,6 +4373,110 @@ public object FfiConverterTypeLeaderEvent : FfiConverterRustBuffer<LeaderEvent>{
 }
 
 /**
+ * The holders with which a waiter shares a lock.
+ */
+sealed class LockMode {
+
+    /**
+     * None.
+     */
+    object Exclusive : LockMode()
+
+    /**
+     * All other readers.
+     */
+    object Read : LockMode()
+
+    /**
+     * None. The readers of Go's `RWMutex` recognize only this kind of exclusive key.
+     */
+    object Write : LockMode()
+
+    /**
+     * Any, up to a limit.
+     */
+    data class Semaphore(
+        /**
+         * Most holders at a time.
+         */
+        val `limit`: kotlin.UInt) : LockMode()
+
+    {
+
+        companion object
+    }
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeLockMode : FfiConverterRustBuffer<LockMode>{
+    override fun read(buf: ByteBuffer): LockMode {
+        return when(buf.getInt()) {
+            1 -> LockMode.Exclusive
+            2 -> LockMode.Read
+            3 -> LockMode.Write
+            4 -> LockMode.Semaphore(
+                FfiConverterUInt.read(buf),
+                )
+            else -> throw RuntimeException("invalid enum value, something is very wrong!!")
+        }
+    }
+
+    override fun allocationSize(value: LockMode): ULong = when(value) {
+        is LockMode.Exclusive -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+            )
+        }
+        is LockMode.Read -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+            )
+        }
+        is LockMode.Write -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+            )
+        }
+        is LockMode.Semaphore -> {
+            // Add the size for the Int that specifies the variant plus the size needed for all fields
+            (
+                4UL
+                + FfiConverterUInt.allocationSize(value.`limit`)
+            )
+        }
+    }
+
+    override fun write(value: LockMode, buf: ByteBuffer) {
+        when(value) {
+            is LockMode.Exclusive -> {
+                buf.putInt(1)
+                Unit
+            }
+            is LockMode.Read -> {
+                buf.putInt(2)
+                Unit
+            }
+            is LockMode.Write -> {
+                buf.putInt(3)
+                Unit
+            }
+            is LockMode.Semaphore -> {
+                buf.putInt(4)
+                FfiConverterUInt.write(value.`limit`, buf)
+                Unit
+            }
+        }.let { /* this makes the `when` an expression, which ensures it is exhaustive */ }
+    }
+}
+
+/**
  * Reason why a session was lost.
  */
 
@@ -4158,6 +4514,47 @@ public object FfiConverterTypeLostReason: FfiConverterRustBuffer<LostReason> {
     override fun allocationSize(value: LostReason) = 4UL
 
     override fun write(value: LostReason, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
+    }
+}
+
+/**
+ * The treatment of ticks that passed during a long run, during an outage, or while no replica was alive.
+ */
+
+enum class MissedTicks {
+
+    /**
+     * Runs only the newest of them.
+     */
+    LATEST,
+    /**
+     * Runs each of them, in order.
+     */
+    ALL,
+    /**
+     * Runs the newest only if it is at most 10 s late.
+     */
+    SKIP;
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeMissedTicks: FfiConverterRustBuffer<MissedTicks> {
+    override fun read(buf: ByteBuffer) = try {
+
+        MissedTicks.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: MissedTicks) = 4UL
+
+    override fun write(value: MissedTicks, buf: ByteBuffer) {
         buf.putInt(value.ordinal + 1)
     }
 }
@@ -4824,6 +5221,51 @@ public object FfiConverterTypeReleaseKind: FfiConverterRustBuffer<ReleaseKind> {
     override fun allocationSize(value: ReleaseKind) = 4UL
 
     override fun write(value: ReleaseKind, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
+    }
+}
+
+/**
+ * The state of a [`JobRun`].
+ */
+
+enum class RunState {
+
+    /**
+     * The runner holds the claim.
+     */
+    RUNNING,
+    /**
+     * The work has returned.
+     */
+    SUCCEEDED,
+    /**
+     * The work has returned an error.
+     */
+    FAILED,
+    /**
+     * The runner died, was cancelled or lost the claim. The work may be done in part, or whole.
+     */
+    INTERRUPTED;
+
+    companion object
+}
+
+/**
+ * @suppress
+ */
+public object FfiConverterTypeRunState: FfiConverterRustBuffer<RunState> {
+    override fun read(buf: ByteBuffer) = try {
+
+        RunState.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: RunState) = 4UL
+
+    override fun write(value: RunState, buf: ByteBuffer) {
         buf.putInt(value.ordinal + 1)
     }
 }

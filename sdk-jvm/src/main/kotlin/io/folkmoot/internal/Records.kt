@@ -9,9 +9,11 @@ import io.folkmoot.internal.calls.NativeClient
 import io.folkmoot.internal.calls.Reply
 import io.folkmoot.internal.calls.newInstance
 import io.folkmoot.internal.records.Access as RawAccess
+import io.folkmoot.internal.records.AcquireOptions as RawAcquireOptions
 import io.folkmoot.internal.records.Activity as RawActivity
 import io.folkmoot.internal.records.Alarm as RawAlarm
 import io.folkmoot.internal.records.AlarmKind as RawAlarmKind
+import io.folkmoot.internal.records.ClaimInfo
 import io.folkmoot.internal.records.ClientActivity as RawClientActivity
 import io.folkmoot.internal.records.Contender as RawContender
 import io.folkmoot.internal.records.DeleteResponse as RawDeleteResponse
@@ -22,13 +24,16 @@ import io.folkmoot.internal.records.Header as RawHeader
 import io.folkmoot.internal.records.Health as RawHealth
 import io.folkmoot.internal.records.Instance as RawInstance
 import io.folkmoot.internal.records.ItemChange as RawItemChange
+import io.folkmoot.internal.records.JobRun as RawJobRun
 import io.folkmoot.internal.records.KeyValue as RawKeyValue
 import io.folkmoot.internal.records.KeyVersion as RawKeyVersion
 import io.folkmoot.internal.records.Leader as RawLeader
 import io.folkmoot.internal.records.LeaderEvent as RawLeaderEvent
+import io.folkmoot.internal.records.LockMode
 import io.folkmoot.internal.records.LockStatus as RawLockStatus
 import io.folkmoot.internal.records.Member as RawMember
 import io.folkmoot.internal.records.MemberStatus as RawMemberStatus
+import io.folkmoot.internal.records.MissedTicks as RawMissedTicks
 import io.folkmoot.internal.records.OpResponse as RawOpResponse
 import io.folkmoot.internal.records.Policy as RawPolicy
 import io.folkmoot.internal.records.PrefixActivity as RawPrefixActivity
@@ -39,6 +44,8 @@ import io.folkmoot.internal.records.Release as RawRelease
 import io.folkmoot.internal.records.ServiceEvent as RawServiceEvent
 import io.folkmoot.internal.records.SessionState as RawSessionState
 import io.folkmoot.internal.records.TxnResponse as RawTxnResponse
+import io.folkmoot.internal.records.ViewSnapshot as RawViewSnapshot
+import java.time.Duration
 
 /** Returns the content of a reply: a public record, a native object, or null. The call determines the type. */
 @Suppress("UNCHECKED_CAST")
@@ -59,6 +66,8 @@ internal fun <T> value(reply: Reply): T = when (reply) {
     is Reply.Registration -> reply.value
     is Reply.Balancer -> reply.value
     is Reply.ConfigReader -> reply.value
+    is Reply.View -> reply.value
+    is Reply.LastRun -> of(reply.value)
     is Reply.Binary -> of(reply.value)
     is Reply.Got -> of(reply.value)
     is Reply.Stored -> of(reply.value)
@@ -96,7 +105,7 @@ private fun of(bytes: ByteArray) = Bytes.of(bytes)
 
 private fun of(it: RawHeader) = Header(it.clusterId.toLong(), it.memberId.toLong(), it.revision, it.raftTerm.toLong())
 
-private fun of(it: RawKeyValue) =
+internal fun of(it: RawKeyValue) =
     KeyValue(of(it.key), of(it.value), it.createRevision, it.modRevision, it.version, it.lease)
 
 private fun of(it: RawEvent): Event = Event(EventKind.valueOf(it.kind.name), of(it.kv), it.prev?.let(::of))
@@ -130,7 +139,13 @@ private fun of(it: RawReaderStatus): ReaderStatus =
 private fun of(it: RawKeyVersion): KeyVersion =
     KeyVersion(it.revision, it.value?.let(::of), it.lease, it.timeMs, it.user, it.address)
 
-private fun of(it: RawLockStatus): LockStatus = LockStatus(it.name, of(it.holder), it.sinceMs, it.waiters.map(::of))
+private fun of(it: RawLockStatus): LockStatus =
+    LockStatus(it.name, of(it.holder), it.sinceMs, it.waiters.map(::of), it.kind)
+
+private fun of(it: RawJobRun): JobRun =
+    JobRun(it.tickMs, it.attempt.toInt(), it.runner, RunState.valueOf(it.state.name), it.error, it.startedMs, it.endedMs)
+
+internal fun of(it: RawViewSnapshot): ViewSnapshot = ViewSnapshot(it.revision, it.stale, it.kvs.map(::of))
 
 private fun of(it: RawClientActivity): ClientActivity =
     ClientActivity(it.address, it.user, it.calls, it.receivedBytes, it.sentBytes, it.connections, it.watches)
@@ -189,6 +204,8 @@ internal fun toNative(policy: Policy) = RawPolicy.valueOf(policy.name)
 
 internal fun toNative(access: Access) = RawAccess.valueOf(access.name)
 
+internal fun toNative(missed: MissedTicks) = RawMissedTicks.valueOf(missed.name)
+
 internal fun instance(
     service: String, address: String, id: String, ports: Map<String, Int>, weight: Int?, status: Health,
     version: String, zone: String, attrs: Map<String, String>, tags: List<String>,
@@ -199,6 +216,18 @@ internal fun instance(
         health = toNative(status), version = version, zone = zone, attrs = attrs, tags = tags.toList(),
     )
 }
+
+internal fun attempt(info: ClaimInfo) = info.attempt.toInt()
+
+internal fun index(info: ClaimInfo) = info.index.toInt()
+
+internal fun semaphore(limit: Int): LockMode = LockMode.Semaphore(limit.toUInt())
+
+internal fun shards(client: NativeClient, name: String, count: Int, ttl: Duration?) =
+    client.shards(name, count.toUInt(), ttl)
+
+internal fun enterBarrier(client: NativeClient, call: Long, name: String, count: Int, options: RawAcquireOptions) =
+    client.enterBarrier(call, name, count.toUInt(), options)
 
 internal fun clusterId(client: NativeClient) = client.clusterId().toLong()
 

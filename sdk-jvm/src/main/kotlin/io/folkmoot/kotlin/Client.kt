@@ -11,6 +11,8 @@ import io.folkmoot.Get
 import io.folkmoot.GetResponse
 import io.folkmoot.HashKv
 import io.folkmoot.Header
+import io.folkmoot.JobOptions
+import io.folkmoot.JobRun
 import io.folkmoot.KeyValue
 import io.folkmoot.KeyVersion
 import io.folkmoot.Keys
@@ -21,6 +23,7 @@ import io.folkmoot.LeaseTtl
 import io.folkmoot.LockStatus
 import io.folkmoot.Member
 import io.folkmoot.MemberStatus
+import io.folkmoot.MissedTicks
 import io.folkmoot.Op
 import io.folkmoot.Put
 import io.folkmoot.PutResponse
@@ -28,6 +31,17 @@ import io.folkmoot.Tls
 import io.folkmoot.TxnResponse
 import io.folkmoot.Watch
 import io.folkmoot.WatchBatch
+import io.folkmoot.commitAsync
+import io.folkmoot.enterBarrierAsync
+import io.folkmoot.finishAsync
+import io.folkmoot.internal.records.LockMode
+import io.folkmoot.lockAsAsync
+import io.folkmoot.openJob
+import io.folkmoot.openShards
+import io.folkmoot.openStm
+import io.folkmoot.partitionAsync
+import io.folkmoot.semaphoreMode
+import io.folkmoot.tickAsync
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.Duration
 import kotlin.time.toJavaDuration
@@ -142,10 +156,29 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      * Waits for a lock, without a session. The wait continues through outages of the store, for at most [timeout]. The
      * lock survives [ttl] without contact with the store; 15 s by default.
      */
-    public suspend fun lock(name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = ""): Guard {
-        val options = AcquireOptions().value(owner).ttl(ttl?.toJavaDuration()).timeout(timeout?.toJavaDuration())
-        return Guard(java.lockAsync(name, options, callerOf(name)).await { it.unlockAsync() })
-    }
+    public suspend fun lock(name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = ""): Guard =
+        lockAs(name, LockMode.Exclusive, acquireOptions(timeout, ttl, owner))
+
+    /** Waits for one of [limit] permits, as [lock] does. */
+    public suspend fun semaphore(
+        name: String, limit: Int, timeout: Duration? = null, ttl: Duration? = null, owner: String = "",
+    ): Guard = lockAs(name, semaphoreMode(limit), acquireOptions(timeout, ttl, owner))
+
+    /** Waits for a lock that readers share. A reader does not overtake a waiting writer. */
+    public suspend fun readLock(
+        name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = "",
+    ): Guard = lockAs(name, LockMode.Read, acquireOptions(timeout, ttl, owner))
+
+    /** Waits for a lock that excludes readers and other writers. Release a read lock first, or this waits for it. */
+    public suspend fun writeLock(
+        name: String, timeout: Duration? = null, ttl: Duration? = null, owner: String = "",
+    ): Guard = lockAs(name, LockMode.Write, acquireOptions(timeout, ttl, owner))
+
+    private suspend fun lockAs(name: String, mode: LockMode, options: AcquireOptions): Guard =
+        Guard(java.lockAsAsync(name, mode, options, callerOf(name)).await { it.unlockAsync() })
+
+    private fun acquireOptions(timeout: Duration?, ttl: Duration?, owner: String = "") =
+        AcquireOptions().value(owner).ttl(ttl?.toJavaDuration()).timeout(timeout?.toJavaDuration())
 
     /** Runs [block] under [lock]. If the lock is lost, cancels the block and throws the reason. */
     public suspend fun <T> withLock(
@@ -163,10 +196,97 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
         return untilDone({ Leadership(java.campaignAsync(name, options).await { it.resignAsync() }) }, block)
     }
 
+    /**
+     * Runs [block] for each tick of a schedule, on one of the replicas that make this call. The block is cancelled if
+     * its claim is lost. Its exceptions are recorded and logged, and the job continues.
+     *
+     * The call runs until it is cancelled or the client is closed. It then cancels the block, and waits for it.
+     *
+     * @param schedule an interval such as `1h30m`, or a cron expression with 5 or 6 fields
+     * @param timeZone time zone of a cron expression, such as `Europe/Berlin`; UTC by default
+     * @param repeat whether a tick runs again if its runner died
+     * @param ttl how long a claim survives without contact with the store; 15 s by default
+     */
+    public suspend fun every(
+        name: String, schedule: String, timeZone: String? = null, missed: MissedTicks = MissedTicks.LATEST,
+        repeat: Boolean = false, ttl: Duration? = null, block: suspend (Tick) -> Unit,
+    ) {
+        val options = JobOptions().timeZone(timeZone).missed(missed).repeat(repeat).ttl(ttl?.toJavaDuration())
+        java.openJob(name, schedule, options).serve({ tickAsync() }, ::Tick, block)
+    }
+
+    /** Returns the latest run of a job. */
+    public suspend fun lastRun(name: String): JobRun? = java.lastRunAsync(name).await().getOrNull()
+
+    /**
+     * Shares 1 to 4,096 partitions among the replicas that make this call, and runs [block] in one coroutine for each
+     * owned partition. The call ends as [every] does.
+     *
+     * If a partition must move, its block is cancelled, and the partition is released after the block has ended. A block
+     * that returns or throws starts again after 1 s.
+     */
+    public suspend fun shards(name: String, partitions: Int, ttl: Duration? = null, block: suspend (Partition) -> Unit) {
+        java.openShards(name, partitions, ttl?.toJavaDuration()).serve({ partitionAsync() }, ::Partition, block)
+    }
+
+    /** Loads the keys with this prefix, and keeps them up to date until the view is closed. */
+    public suspend fun view(prefix: String): View = View(java.viewAsync(prefix).await { it.close() })
+
+    /**
+     * Adds [by] to a counter, and returns the new value; 0 only reads. A missing key counts as 0. Fails with
+     * `FailedPrecondition` on overflow, or if the value is no number.
+     */
+    public suspend fun increment(key: String, by: Long = 1): Long = java.incrementAsync(key, by).await()
+
+    /**
+     * Runs [block] as a serializable transaction, and returns its result. The block runs again after each conflict, so
+     * it must have no other effects. If it throws, nothing is written.
+     */
+    public suspend fun <T> stm(block: suspend (Stm) -> T): T {
+        val tx = java.openStm()
+        while (true) {
+            val result = block(Stm(tx))
+            if (tx.commitAsync().await()) return result
+        }
+    }
+
+    /** Holds a barrier until any client releases it. Returns false if it was already held. */
+    public suspend fun holdBarrier(name: String): Boolean = java.holdBarrierAsync(name).await()
+
+    /** Releases a barrier. Returns false if it was not held. */
+    public suspend fun releaseBarrier(name: String): Boolean = java.releaseBarrierAsync(name).await()
+
+    /** Waits while a barrier is held. Fails with `DeadlineExceeded` after [timeout]. */
+    public suspend fun waitBarrier(name: String, timeout: Duration? = null) {
+        java.waitBarrierAsync(name, timeout?.toJavaDuration()).await()
+    }
+
+    /**
+     * Waits until [count] participants have entered, runs [block] as [withLock] does, and waits until all have left. If
+     * the block throws, leaves without waiting.
+     */
+    public suspend fun <T> doubleBarrier(
+        name: String, count: Int, timeout: Duration? = null, ttl: Duration? = null, block: suspend (Guard) -> T,
+    ): T {
+        val entered = java.enterBarrierAsync(name, count, acquireOptions(timeout, ttl)).await { it.unlockAsync() }
+        return Guard(entered).use { guard -> guard.untilLost(block).also { entered.finishAsync().await() } }
+    }
+
+    /** Appends a message to a queue. */
+    public suspend fun enqueue(name: String, value: String): Unit = enqueue(name, Bytes.of(value))
+
+    public suspend fun enqueue(name: String, value: Bytes) {
+        java.enqueueAsync(name, value).await()
+    }
+
+    /** Waits for the next message of a queue. Other receivers skip it while it is held. */
+    public suspend fun receive(name: String, timeout: Duration? = null, ttl: Duration? = null): Message =
+        Message(java.receiveAsync(name, acquireOptions(timeout, ttl)).await { it.releaseAsync() })
+
     /** Returns the names of the configuration namespaces. */
     public suspend fun configs(): List<String> = java.configsAsync().await()
 
-    /** Returns the held locks and the elections whose names begin with `prefix`. */
+    /** Returns each holder of the locks, elections and other recipes whose names begin with `prefix`. */
     public suspend fun locks(prefix: String = ""): List<LockStatus> = java.locksAsync(prefix).await()
 
     /**

@@ -66,7 +66,7 @@ public class Session internal constructor(private val java: io.folkmoot.Session)
 }
 
 /**
- * A held lock or leadership. It stays held until it is released or its session ends.
+ * A held lock, leadership, tick, partition or message. It stays held until it is released or its session ends.
  *
  * A process that is paused for longer than its session's TTL resumes unaware that it is no longer the holder. So write
  * to the store with [txn], and send [token] to other resources.
@@ -79,21 +79,21 @@ public sealed class Held(private val java: io.folkmoot.Held) : SuspendCloseable 
     public val key: Bytes get() = java.key()
 
     /**
-     * Throws if the lock or leadership was released, or the session has ended. This check sends no request, so it
+     * Throws if the resource was released, or the session has ended. This check sends no request, so it
      * detects a deleted key only within scoped work, or while the loss is awaited.
      */
     public fun check(): Unit = java.check()
 
     internal fun shouldRetry() = java.shouldRetry()
 
-    /** Returns a transaction that the store rejects once the lock or leadership is lost. */
+    /** Returns a transaction that the store rejects once the resource is lost. */
     public fun txn(): Txn = Txn(java.txn())
 
-    /** Waits until the lock or leadership is lost, and returns the reason; null after a normal release. */
+    /** Waits until the resource is lost, and returns the reason; null after a normal release. */
     public suspend fun lost(): FolkmootException? = java.lostAsync().await().getOrNull()
 
     /**
-     * Releases the lock or leadership, unless already released. Throws if it was lost earlier, because the caller's
+     * Releases the resource, unless already released. Throws if it was lost earlier, because the caller's
      * work may then have run unprotected.
      */
     override suspend fun close() {
@@ -128,11 +128,12 @@ internal suspend fun <H : Held, T> untilDone(acquire: suspend () -> H, block: su
     }
 }
 
-private suspend fun <H : Held, T> H.runUntilLost(block: suspend (H) -> T): T = use { held ->
-    coroutineScope {
-        val watcher = launch { held.lost()?.let { throw it } }
-        block(held).also { watcher.cancel() }
-    }
+private suspend fun <H : Held, T> H.runUntilLost(block: suspend (H) -> T): T = use { it.untilLost(block) }
+
+/** Runs [block]. If this resource is lost, cancels the block, waits for it, and throws the reason. */
+internal suspend fun <H : Held, T> H.untilLost(block: suspend (H) -> T): T = coroutineScope {
+    val watcher = launch { lost()?.let { throw it } }
+    block(this@untilLost).also { watcher.cancel() }
 }
 
 /** A held lock. */

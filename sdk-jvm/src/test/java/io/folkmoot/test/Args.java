@@ -55,7 +55,23 @@ public record Args(JsonObject json) {
     }
 
     public Duration timeout() {
-        return has("timeout") ? seconds("timeout", 0) : null;
+        return seconds("timeout", 0).isZero() ? null : seconds("timeout", 0);
+    }
+
+    public Duration ttl() {
+        return seconds("ttl", 0).isZero() ? null : seconds("ttl", 0);
+    }
+
+    public String timeZone() {
+        return text("time_zone").isEmpty() ? null : text("time_zone");
+    }
+
+    public int count() {
+        return (int) number("count");
+    }
+
+    public AcquireOptions acquireOptions() {
+        return new AcquireOptions().timeout(timeout()).ttl(ttl());
     }
 
     public Map<String, String> attrs() {

@@ -4,6 +4,7 @@ import io.folkmoot.*;
 import java.nio.file.Path;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
 
 /** The Java client as an actor of the conformance scenarios. Each call has a thread, and an interrupt cancels it. */
 public final class JavaActor {
@@ -48,7 +49,7 @@ public final class JavaActor {
             case "session.lost" -> session.lost();
             case "session.lease" -> Map.of("id", Long.toHexString(session.lease()));
             case "mutex.lock" -> keep(save, mutex(a).lock()).token();
-            case "client.lock" -> keep(save, client.lock(name, new AcquireOptions().timeout(a.timeout()))).token();
+            case "client.lock" -> keep(save, lock(a)).token();
             case "client.with_lock" -> client.withLock(name, held -> a.flag("nested") ? client.lock(name) : work(a, held));
             case "client.lead" -> client.lead(name, new AcquireOptions().value(a.text("value")), held -> work(a, held));
             case "mutex.try_lock" -> keep(save, mutex(a).tryLock()).token();
@@ -84,6 +85,17 @@ public final class JavaActor {
             case "config.wait" -> config(a).waitForReaders(a.number("revision"), a.seconds("timeout", 60), true);
             case "client.configs" -> client.configs();
             case "client.locks" -> client.locks("");
+            case "client.last_run" -> client.lastRun(name);
+            case "client.increment" -> Map.of("value", client.increment(a.text("key"), a.number("by")));
+            case "client.stm" -> stm(a);
+            case "view.get" -> ((View) handle).get(a.text("key"));
+            case "view.snapshot" -> ((View) handle).snapshot();
+            case "barrier.hold" -> Map.of("changed", client.holdBarrier(name));
+            case "barrier.release" -> Map.of("changed", client.releaseBarrier(name));
+            case "queue.receive" -> {
+                Message message = keep(save, client.receive(name, a.acquireOptions()));
+                yield Map.of("value", message.value().toString(), "attempt", message.attempt());
+            }
             case "config.current" -> ((ConfigWatch<?>) handle).current();
             case "stream.next" -> streams.get(a.text("handle")).next();
             default -> {
@@ -112,6 +124,20 @@ public final class JavaActor {
             case "registration.drain" -> ((Registration) handle).drain(a.seconds("grace", 5));
             case "registration.deregister" -> ((Registration) handle).deregister();
             case "config.open" -> streams.put(save, keep(save, openConfig(a)).watch());
+            case "client.every" -> every(a);
+            case "client.shards" -> client.shards(a.text("name"), a.count(), a.ttl(), partition -> {
+                partition.txn().put(a.text("key") + partition.index(), a.text("value")).commit();
+                new CountDownLatch(1).await();
+            });
+            case "view.open" -> keep(save, client.view(a.text("prefix")));
+            case "view.wait_for" -> ((View) handle).waitFor(a.number("revision"));
+            case "view.close" -> ((View) handle).close();
+            case "barrier.wait" -> client.waitBarrier(a.text("name"), a.timeout());
+            case "barrier.double" ->
+                client.doubleBarrier(a.text("name"), a.count(), a.acquireOptions(), guard -> work(a, guard));
+            case "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value"));
+            case "queue.ack" -> ((Message) handle).ack();
+            case "queue.release" -> ((Message) handle).release();
             case "stream.close" -> {
                 streams.get(a.text("handle")).close();
                 if (handle instanceof ConfigWatch<?> config) {
@@ -125,6 +151,49 @@ public final class JavaActor {
     private <T> T keep(String name, T object) {
         objects.put(name, object);
         return object;
+    }
+
+    private Guard lock(Args a) {
+        return switch (a.text("mode")) {
+            case "read" -> client.readLock(a.text("name"), a.acquireOptions());
+            case "write" -> client.writeLock(a.text("name"), a.acquireOptions());
+            case "semaphore" -> client.semaphore(a.text("name"), (int) a.number("limit"), a.acquireOptions());
+            default -> client.lock(a.text("name"), a.acquireOptions());
+        };
+    }
+
+    private void every(Args a) {
+        var options = new JobOptions().timeZone(a.timeZone()).missed(a.choice("missed", MissedTicks.LATEST));
+        client.every(a.text("name"), a.text("schedule"), options.repeat(a.flag("repeat")).ttl(a.ttl()), tick -> {
+            String key = a.text("key") + tick.timeMs() + "/" + tick.attempt();
+            long revision = tick.txn().put(key, a.text("value")).commit().header().revision();
+            if (a.flag("hold")) {
+                awaitChange(key, revision);
+            }
+            if (a.flag("fail")) {
+                throw new Boom();
+            }
+        });
+    }
+
+    private Object stm(Args a) {
+        try {
+            return client.stm(tx -> {
+                for (int i = 0; i < a.count(); i++) {
+                    tx.put(a.text("prefix") + i, Long.toString(number(tx, a.text("prefix") + i) + 1));
+                }
+                if (a.flag("fail")) {
+                    throw new Boom();
+                }
+                return Map.of("value", number(tx, a.text("prefix") + 0));
+            });
+        } catch (Boom expected) {
+            return Map.of("raised", true);
+        }
+    }
+
+    private static long number(Stm tx, String key) {
+        return Long.parseLong(tx.get(key).map(Bytes::toString).orElse("0"));
     }
 
     private Mutex mutex(Args a) {
@@ -188,10 +257,13 @@ public final class JavaActor {
 
     /** Puts a key, and returns when another client deletes it. */
     private Object work(Args a, Held held) {
-        long revision = client.put(a.text("key"), "").header().revision();
-        try (var watch = client.watch(Watch.of(Keys.one(a.text("key"))).fromRevision(revision + 1))) {
+        awaitChange(a.text("key"), client.put(a.text("key"), "").header().revision());
+        return held.token();
+    }
+
+    private void awaitChange(String key, long revision) {
+        try (var watch = client.watch(Watch.of(Keys.one(key)).fromRevision(revision + 1))) {
             watch.next();
         }
-        return held.token();
     }
 }

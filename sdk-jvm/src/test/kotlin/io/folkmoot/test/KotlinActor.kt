@@ -2,6 +2,7 @@ package io.folkmoot.test
 
 import io.folkmoot.Health
 import io.folkmoot.Keys
+import io.folkmoot.MissedTicks
 import io.folkmoot.OnConflict
 import io.folkmoot.Policy
 import io.folkmoot.kotlin.*
@@ -30,6 +31,10 @@ object KotlinActor {
     }
 
     private fun Args.time(name: String, fallback: Double = 0.0) = seconds(name, fallback).toKotlinDuration()
+
+    private val Args.timeout get() = timeout()?.toKotlinDuration()
+
+    private val Args.ttl get() = ttl()?.toKotlinDuration()
 
     private inline fun <reified T> Args.handle() = objects[text("handle")] as T
 
@@ -62,7 +67,7 @@ object KotlinActor {
             "session.lease" -> mapOf("id" to session.lease.toULong().toString(16))
             "session.states" -> follow(session.states())
             "mutex.lock" -> keep(mutex().lock()).token
-            "client.lock" -> keep(client.lock(a.text("name"), a.timeout()?.toKotlinDuration())).token
+            "client.lock" -> keep(lock(a)).token
             "client.with_lock" ->
                 client.withLock(a.text("name")) { if (a.flag("nested")) client.lock(a.text("name")) else work(a, it) }
             "client.lead" -> client.lead(a.text("name"), a.text("value")) { work(a, it) }
@@ -115,6 +120,29 @@ object KotlinActor {
             "config.wait" -> config().waitForReaders(a.number("revision"), a.time("timeout", 60.0), true)
             "client.configs" -> client.configs()
             "client.locks" -> client.locks()
+            "client.every" -> every(a)
+            "client.last_run" -> client.lastRun(a.text("name"))
+            "client.shards" -> client.shards(a.text("name"), a.count(), a.ttl) {
+                it.txn().put(a.text("key") + it.index, a.text("value")).commit()
+                awaitCancellation()
+            }
+            "client.increment" -> mapOf("value" to client.increment(a.text("key"), a.number("by")))
+            "client.stm" -> stm(a)
+            "view.open" -> objects.set(save, client.view(a.text("prefix")))
+            "view.get" -> a.handle<View>()[a.text("key")]
+            "view.snapshot" -> a.handle<View>().snapshot()
+            "view.wait_for" -> a.handle<View>().waitFor(a.number("revision"))
+            "view.close" -> a.handle<View>().close()
+            "barrier.hold" -> mapOf("changed" to client.holdBarrier(a.text("name")))
+            "barrier.release" -> mapOf("changed" to client.releaseBarrier(a.text("name")))
+            "barrier.wait" -> client.waitBarrier(a.text("name"), a.timeout)
+            "barrier.double" -> client.doubleBarrier<Unit>(a.text("name"), a.count(), a.timeout, a.ttl) { work(a, it) }
+            "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value"))
+            "queue.receive" -> with(keep(client.receive(a.text("name"), a.timeout, a.ttl))) {
+                mapOf("value" to value.toString(), "attempt" to attempt)
+            }
+            "queue.ack" -> a.handle<Message>().ack()
+            "queue.release" -> a.handle<Message>().release().let {}
             "config.open" -> {
                 val cache = folder.takeIf { a.flag("cache") }
                 val timeout = a.time("initial_timeout", 5.0)
@@ -132,6 +160,34 @@ object KotlinActor {
             }
             else -> error("there is no operation $op")
         }
+    }
+
+    private suspend fun lock(a: Args) = when (a.text("mode")) {
+        "read" -> client.readLock(a.text("name"), a.timeout, a.ttl)
+        "write" -> client.writeLock(a.text("name"), a.timeout, a.ttl)
+        "semaphore" -> client.semaphore(a.text("name"), a.number("limit").toInt(), a.timeout, a.ttl)
+        else -> client.lock(a.text("name"), a.timeout, a.ttl)
+    }
+
+    private suspend fun every(a: Args) {
+        val missed = a.choice("missed", MissedTicks.LATEST)
+        client.every(a.text("name"), a.text("schedule"), a.timeZone(), missed, a.flag("repeat"), a.ttl) { tick ->
+            val key = "${a.text("key")}${tick.timeMs}/${tick.attempt}"
+            val revision = tick.txn().put(key, a.text("value")).commit().header.revision
+            if (a.flag("hold")) client.watch(Keys.one(key)) { fromRevision(revision + 1) }.first()
+            if (a.flag("fail")) throw Boom()
+        }
+    }
+
+    private suspend fun stm(a: Args): Any = try {
+        client.stm { tx ->
+            suspend fun number(index: Int) = tx.get(a.text("prefix") + index)?.toString()?.toLong() ?: 0
+            repeat(a.count()) { tx.put(a.text("prefix") + it, "${number(it) + 1}") }
+            if (a.flag("fail")) throw Boom()
+            mapOf("value" to number(0))
+        }
+    } catch (expected: Boom) {
+        mapOf("raised" to true)
     }
 
     private suspend fun hello(a: Args): Any {

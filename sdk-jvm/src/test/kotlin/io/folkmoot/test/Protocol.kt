@@ -21,6 +21,9 @@ data class Settings(val name: String = "", val limits: Limits = Limits(), val ta
     fun validate() = require(limits.min <= limits.max) { "min is above max" }
 }
 
+/** The error of work that a scenario makes fail. */
+class Boom : Exception("boom")
+
 val gson = GsonBuilder().serializeNulls().create()!!
 private val output = PrintStream(System.out, true, Charsets.UTF_8)
 
@@ -75,7 +78,10 @@ private fun show(it: Any?): Any? = when (it) {
     is Event -> fields("event" to it.kind, "key" to it.kv.key, "value" to it.kv.value, "prev" to it.prev)
     is FencingToken -> fields("token" to it.revision, "key" to it.key)
     is Contender -> fields("owner" to it.owner, "token" to it.revision, "key" to it.key)
-    is LockStatus -> fields("name" to it.name, "owner" to it.holder.owner, "waiters" to it.waiters.size)
+    is LockStatus ->
+        fields("name" to it.name, "owner" to it.holder.owner, "waiters" to it.waiters.size, "kind" to it.kind)
+    is JobRun -> fields("tick" to it.tickMs, "attempt" to it.attempt, "state" to it.state, "error" to it.error)
+    is ViewSnapshot -> fields("revision" to it.revision, "stale" to it.stale, "kvs" to it.kvs)
     is Release -> fields("number" to it.number, "kind" to it.kind, "message" to it.message, "paths" to it.paths)
     is ReaderStatus -> fields("labels" to it.labels, "release" to it.release, "state" to it.state)
     is Leader -> fields("value" to it.value, "token" to it.token, "key" to it.key)

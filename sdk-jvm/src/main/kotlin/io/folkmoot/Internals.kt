@@ -1,0 +1,37 @@
+// Passes package-private parts of the Java API to `io.folkmoot.kotlin`, which runs the same loops in coroutines.
+@file:JvmSynthetic
+
+package io.folkmoot
+
+import io.folkmoot.internal.calls.NativeClaims
+import io.folkmoot.internal.calls.NativeHeld
+import io.folkmoot.internal.records.LockMode
+import java.time.Duration
+import java.util.concurrent.CompletableFuture
+
+internal fun semaphoreMode(limit: Int): LockMode = Client.permits(limit)
+
+internal fun Client.lockAsAsync(name: String, mode: LockMode, options: AcquireOptions, caller: Long) =
+    lockAs(name, mode, options, caller)
+
+internal fun Client.openJob(name: String, schedule: String, options: JobOptions) = ticks(name, schedule, options)
+
+internal fun Client.openShards(name: String, count: Int, ttl: Duration?) = partitions(name, count, ttl)
+
+internal fun Client.openStm() = newStm()
+
+internal fun Client.enterBarrierAsync(name: String, count: Int, options: AcquireOptions) =
+    enterBarrier(name, count, options)
+
+internal fun Stm.commitAsync() = commit()
+
+internal fun NativeClaims.tickAsync() = Calls.start<NativeHeld, Tick>({ claim(it) }, { Tick(it) })
+
+internal fun NativeClaims.partitionAsync() = Calls.start<NativeHeld, Partition>({ claim(it) }, { Partition(it) })
+
+internal fun NativeClaims.leaveAsync(): CompletableFuture<*> = Claims.leave(this)
+
+internal fun Held.finishAsync() = finish(null)
+
+internal fun Held.endAsync(failure: Throwable?, isCancelled: Boolean): CompletableFuture<*> =
+    Claims.end(this, failure, isCancelled)
