@@ -87,6 +87,20 @@ for (const store of ['Folkmoot', 'etcd']) {
       await expect.poll(() => first.exitCode).toBeGreaterThan(0)
     })
 
+    test('each holder of a semaphore has a row, and a job has one while it is idle', async ({ stage, ui }) => {
+      await stage.open('coordination')
+      for (let count = 0; count < 3; count++) stage.start('lock --ttl 60 --limit 2 pool'.split(' '))
+      await expect(ui.row('pool')).toContainText([/semaphore.* s\s*\S+:\d+/, /semaphore.* s\s*\S+:\d+/])
+      await ui.button('Break', 'pool').last().click()
+      await ui.confirm()
+      await expect(ui.row('pool')).toContainText([/none/, /none/])
+      stage.start(['every', 'yearly', '0 0 1 1 *', '--', 'true'])
+      await expect(ui.row('yearly')).toContainText(/job\s*idle.*0 0 1 1 \*/)
+      await expect(ui.button('Break', 'yearly')).toHaveCount(0)
+      const runner = stage.start('every --ttl 60 busy 1s -- sleep 600'.split(' '))
+      await expect(ui.row('busy')).toContainText(`:${runner.pid}`)
+    })
+
     test('a change is found by its value, and taken back in three clicks', async ({ stage, page, ui }) => {
       for (const value of ['{"mode":"calm"}', '{"mode":"Wild"}']) await stage.put('flags/search', value)
       await stage.open('')

@@ -74,8 +74,10 @@ export type Instance = {
 }
 export type Lock = {
   name: string
+  kind: 'lock' | 'read' | 'write' | 'semaphore' | 'job' | 'partition' | 'message' | 'barrier'
   key: Key
   holder: string
+  /** 0 without a holder: a job is idle, or a barrier is not full. */
   token: number
   since_ms: number | null
   lease: { left_s: number; ttl_s: number } | null

@@ -13,14 +13,21 @@
   // A keepalive changes no key, so a watch would not update the time left.
   const list = new Live('locks/list', () => ({ prefix: prefix.value }), every(700))
 
-  const release = ({ name, key, token, holder, waiters }: Lock) =>
+  function effect({ kind, waiters }: Lock) {
+    if (kind === 'job') return ', and this run is interrupted'
+    if (kind === 'partition') return ', and the partition is claimed again'
+    if (kind === 'message') return ', and the message is delivered again'
+    return waiters[0] && (kind === 'lock' || kind === 'write') ? `, and ${waiters[0]} gets it` : ''
+  }
+
+  const release = (lock: Lock) =>
     confirm({
-      title: `Break ${name}`,
-      text: `${holder} loses it${waiters[0] ? `, and ${waiters[0]} gets it` : ''}. The old holder’s fenced writes fail at once, but its other work continues until it notices.`,
+      title: `Break ${lock.name}`,
+      text: `${lock.holder} loses it${effect(lock)}. The old holder’s fenced writes fail at once, but its other work continues until it notices.`,
       button: 'Break',
       isDangerous: true,
-      command: () => sh`folkmoot del -- ${{ key }}`,
-      run: () => call('locks/release', { key, token }),
+      command: () => sh`folkmoot del -- ${{ key: lock.key }}`,
+      run: () => call('locks/release', { key: lock.key, token: lock.token }),
       done: 'Lock broken',
     })
 </script>
@@ -33,19 +40,23 @@
   {#snippet children({ locks, is_partial })}
     {#if locks.length || prefix.value}
       <section class="card">
-        <header><h2>Locks and elections</h2></header>
+        <header><h2>Holders and waiters</h2></header>
         <Table
-          label="Locks and elections"
-          titles={['Name', 'Holder', 'Since', '>Token', 'Time left', 'Waiters, in order', 'Actions']}
+          label="Holders and waiters"
+          titles={['Name', 'Kind', 'Holder', 'Since', '>Token', 'Time left', 'Waiters, in order', 'Actions']}
           rows={locks}
-          id={({ key }) => key}
+          id={({ key, name }) => key || name}
         >
           {#snippet cells(lock)}
-            <td><strong>{lock.name}</strong></td><td>{lock.holder}</td><td><Time ms={lock.since_ms} /></td><td
-              class="end"
-            >
-              {lock.token}
-            </td>
+            <td><strong>{lock.name}</strong></td>
+            <td>{lock.kind}</td>
+            {#if lock.token}
+              <td>{lock.holder}</td>
+              <td><Time ms={lock.since_ms} /></td>
+              <td class="end">{lock.token}</td>
+            {:else}
+              <td class="muted" colspan="3">{lock.kind === 'job' ? 'idle' : 'not full yet'}</td>
+            {/if}
             <td>
               {#if lock.lease}<Bar total={lock.lease.ttl_s} parts={{ accent: lock.lease.left_s }} />{lock.lease.left_s} s{:else}–{/if}
             </td>
@@ -56,18 +67,23 @@
               {#if lock.waiter_count > lock.waiters.length}and {lock.waiter_count - lock.waiters.length} more{/if}
             </td>
             <td class="end">
-              {#if mayWrite(lock.key)}<button class="bad" onclick={() => release(lock)}>Break</button>{/if}
+              {#if lock.token && mayWrite(lock.key)}<button class="bad" onclick={() => release(lock)}>
+                  Break
+                </button>{/if}
             </td>
           {/snippet}
         </Table>
         {#if is_partial}<footer>More locks are held. Enter a prefix to see them.</footer>{/if}
       </section>
-      <p class="muted small">A holder renews its time while it lives. The fencing token grows with each new holder.</p>
+      <p class="muted small">
+        A holder renews its time while it lives. The fencing token grows with each new holder. The waiters of a job are
+        its idle replicas, shown by their schedule.
+      </p>
     {:else}
       <Empty
         title={app.session?.readable ? 'No locks that you may read' : 'No lock is held'}
-        text="Locks and elections appear here with their queues, also those of etcd’s clients."
-        commands={['folkmoot lock deploy', 'folkmoot elect scheduler host-a']}
+        text="Locks, elections, semaphores, jobs and partitions appear here, also the locks of etcd’s clients."
+        commands={['folkmoot lock deploy', 'folkmoot elect scheduler host-a', 'folkmoot every report 1m -- date']}
       />
     {/if}
   {/snippet}

@@ -16,7 +16,7 @@ use crate::failure::{EtcdExit, Failure, Result};
 use crate::{args, program};
 
 /// Commands that etcdctl lacks. They must not make an abbreviation ambiguous.
-const OWN_COMMANDS: [&str; 5] = ["serve", "registry", "config", "inspect", "convert"];
+const OWN_COMMANDS: [&str; 6] = ["serve", "registry", "config", "inspect", "convert", "every"];
 /// The commands of etcdutl that Folkmoot supports.
 const ETCDUTL_COMMANDS: [&str; 4] = ["snapshot", "defrag", "version", "completion"];
 /// Flags for which an empty value selects the default.

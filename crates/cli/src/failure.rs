@@ -74,6 +74,11 @@ impl Failure {
         &self.message
     }
 
+    /// Returns the message, or the exit code if there is none.
+    pub fn describe(&self) -> String {
+        if self.message.is_empty() { format!("exit code {}", self.exit) } else { self.message.clone() }
+    }
+
     /// Whether the command line or its input is invalid, so that a retry would fail again.
     pub fn is_usage(&self) -> bool {
         self.exit == 2

@@ -136,7 +136,6 @@ impl Running {
         if io::stdin().is_terminal() && io::stdout().is_terminal() {
             group.terminal.iter().for_each(Terminal::lend);
         }
-        let expired = || Failure::new("command stopped, because the session was not renewed in time");
         let run = async {
             let mut is_finished = false;
             let failure = tokio::select! {
@@ -164,6 +163,11 @@ impl Running {
         watchdog.dismiss();
         result
     }
+}
+
+/// Returns the failure of a command that was stopped shortly before its session would expire.
+pub fn expired() -> Failure {
+    Failure::new("command stopped, because the session was not renewed in time")
 }
 
 /// Waits until the session has only `least` left. Reports the remaining time well before each earlier report expires.

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::{Client, Error, Get, GetResponse, Guard, Session};
+use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session};
 
 use super::Context;
 use crate::args::duration;
@@ -41,6 +41,9 @@ Examples:
   folkmoot lock deploy ./deploy.sh --all           runs while holding the lock
   folkmoot lock --try deploy ./deploy.sh           fails if the lock is held
   folkmoot lock --timeout 1m deploy ./deploy.sh    waits at most a minute
+  folkmoot lock --limit 3 downloads ./fetch.sh     at most three run at a time
+  folkmoot lock --read schema ./export.sh          runs beside other readers
+  folkmoot lock --write schema ./migrate.sh        waits for the readers, and runs alone
   folkmoot lock --ttl 5 deploy sh -c 'echo $FOLKMOOT_LOCK_REV'
                                                    free 5 s after a crash")]
 pub struct LockArgs {
@@ -57,6 +60,15 @@ pub struct LockArgs {
     /// Exit with code 1 instead of waiting if the lock is held
     #[arg(id = "no_wait", long = "try")]
     no_wait: bool,
+    /// Admit up to N holders at a time; if contenders differ, the smallest limit applies
+    #[arg(long, group = "mode", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Share the lock with other readers; wait for earlier writers
+    #[arg(long, group = "mode")]
+    read: bool,
+    /// Exclude readers and other writers
+    #[arg(long, group = "mode")]
+    write: bool,
     #[command(flatten)]
     child: ChildArgs,
 }
@@ -143,7 +155,12 @@ impl LockArgs {
     }
 
     async fn lock(&self, session: &Session) -> Result<Guard> {
-        let mutex = session.mutex(&self.name);
+        let mutex = session.mutex(&self.name).mode(match self.limit {
+            Some(limit) => LockMode::Semaphore { limit },
+            None if self.read => LockMode::Read,
+            None if self.write => LockMode::Write,
+            None => LockMode::Exclusive,
+        });
         // etcdctl prints the value, and scripts expect an empty line.
         let mutex = if etcd_tools::is_active() { mutex.owner("") } else { mutex };
         match (self.no_wait, self.timeout) {
@@ -168,10 +185,10 @@ pub fn lost(what: &str, why: &Error) -> Failure {
 
 /// Releases a lock, leadership or registration, but waits no longer than `--command-timeout`. After a timeout, the
 /// release still happens when the lease ends.
-pub async fn release_in_time(
+pub async fn release_in_time<T>(
     context: &Context,
     what: &str,
-    release: impl Future<Output = std::result::Result<bool, Error>>,
+    release: impl Future<Output = std::result::Result<T, Error>>,
 ) -> Result<()> {
     let timeout = context.connect.command_timeout;
     match tokio::time::timeout(timeout, release).await {

@@ -1,4 +1,4 @@
-//! The holders of locks and elections: `locks` and `leader`.
+//! The holders of locks, elections and the other recipes: `locks` and `leader`.
 
 use clap::Args;
 use folkmoot_client::{Client, Contender, LockStatus};
@@ -8,7 +8,10 @@ use super::{Context, note_empty};
 use crate::failure::{Failure, Result};
 use crate::output::{list, plain};
 
-/// List the held locks and the elections, with holder, start, fencing token and waiters
+/// List the holders of locks, elections, jobs and other recipes, with start, fencing token and waiters
+///
+/// The kinds are lock (also for an election), read, write, semaphore, job, partition, message and barrier.
+/// A job has no holder between its runs, and shows the schedules of its idle replicas as waiters.
 ///
 /// Includes those of etcdctl and of Go's client. A holder without a name is shown by its lease. The start
 /// is not available on etcd. Reads the names of all keys, so pass a prefix in a large store.
@@ -41,18 +44,24 @@ fn owner(contender: &Contender) -> String {
     }
 }
 
-fn row(lock: &LockStatus) -> [String; 5] {
+fn holder(lock: &LockStatus) -> Option<&Contender> {
+    (lock.holder.lease != 0).then_some(&lock.holder)
+}
+
+fn row(lock: &LockStatus) -> [String; 6] {
     let waiters = match lock.waiters.len() {
         0 => "0".to_owned(),
-        count => {
-            list::short(&format!("{count}: {}", lock.waiters.iter().map(owner).collect::<Vec<_>>().join(" ")))
-        }
+        count => list::short(&format!(
+            "{count}: {}",
+            lock.waiters.iter().map(owner).collect::<Vec<_>>().join(", ")
+        )),
     };
     [
         lock.name.clone(),
-        owner(&lock.holder),
+        lock.kind.clone(),
+        holder(lock).map(owner).unwrap_or_default(),
         list::time(lock.since_ms),
-        lock.holder.revision.to_string(),
+        holder(lock).map(|one| one.revision.to_string()).unwrap_or_default(),
         waiters,
     ]
 }
@@ -60,13 +69,16 @@ fn row(lock: &LockStatus) -> [String; 5] {
 fn document(lock: &LockStatus) -> Value {
     let contender = |one: &Contender| json!({ "owner": String::from_utf8_lossy(&one.owner), "lease": format!("{:x}", one.lease) });
     json!({
-        "name": lock.name, "holder": contender(&lock.holder), "since_ms": lock.since_ms, "token": lock.holder.revision,
+        "name": lock.name, "kind": lock.kind, "holder": holder(lock).map(contender), "since_ms": lock.since_ms,
+        "token": holder(lock).map(|one| one.revision),
         "waiters": lock.waiters.iter().map(contender).collect::<Value>(),
     })
 }
 
 async fn names(store: &Client) -> folkmoot_client::Result<Vec<String>> {
-    Ok(store.locks("").await?.into_iter().map(|lock| lock.name).collect())
+    let mut names: Vec<_> = store.locks("").await?.into_iter().map(|lock| lock.name).collect();
+    names.dedup();
+    Ok(names)
 }
 
 impl LocksArgs {
@@ -77,7 +89,8 @@ impl LocksArgs {
             let others = if self.prefix.is_empty() { Ok(Vec::new()) } else { names(&store).await };
             note_empty("no held lock or election found", "others", others);
         }
-        let table = || list::draw(["NAME", "HOLDER", "SINCE", "TOKEN", "WAITERS"], locks.iter().map(row));
+        let table =
+            || list::draw(["NAME", "KIND", "HOLDER", "SINCE", "TOKEN", "WAITERS"], locks.iter().map(row));
         context.printer.print(table, || locks.iter().map(document).collect())
     }
 }

@@ -15,6 +15,7 @@ pub mod check;
 pub mod config;
 pub mod elect;
 pub mod endpoint;
+pub mod every;
 mod health_check;
 pub mod history;
 pub mod import;
@@ -73,6 +74,7 @@ pub enum ClientCommand {
     Lease(lease::LeaseArgs),
     Lock(lock::LockArgs),
     Elect(elect::ElectArgs),
+    Every(every::EveryArgs),
     Locks(locks::LocksArgs),
     Leader(locks::LeaderArgs),
     Registry(registry::RegistryArgs),
@@ -111,6 +113,7 @@ impl ClientCommand {
             Self::Lease(args) => args.run(context).await,
             Self::Lock(args) => args.run(context).await,
             Self::Elect(args) => args.run(context).await,
+            Self::Every(args) => args.run(context).await,
             Self::Locks(args) => args.run(context).await,
             Self::Leader(args) => args.run(context).await,
             Self::Registry(args) => args.run(context).await,

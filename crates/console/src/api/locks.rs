@@ -1,4 +1,4 @@
-//! Locks and elections.
+//! The holders of locks, elections and the other recipes.
 
 use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
 use futures_util::{StreamExt as _, stream};
@@ -42,11 +42,11 @@ fn owner(contender: &Contender) -> String {
     }
 }
 
-async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters }: LockStatus) -> Value {
+async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, kind }: LockStatus) -> Value {
     let lease = store.lease_ttl(holder.lease, false).await.ok().flatten();
     json!({
         "name": short(name.as_bytes()), "key": Key::of(&holder.key), "holder": owner(&holder),
-        "token": holder.revision, "since_ms": since_ms,
+        "kind": kind, "token": holder.revision, "since_ms": since_ms,
         "lease": lease.map(|lease| json!({ "left_s": lease.remaining.as_secs(), "ttl_s": lease.granted.as_secs() })),
         "waiter_count": waiters.len(), "waiters": Value::from_iter(waiters.iter().take(WAITERS_MAX).map(owner)),
     })
