@@ -13,8 +13,11 @@
 //! - [`faults`], kinds of fault, their schedule and their effects.
 //! - [`ledger`], Raft invariants, checked between members.
 //! - [`permissions`], users and their permissions, checked with a model.
+//! - [`sharing`], semaphores and read-write locks, whose clients run the SDK's rule, [`admission`].
 //! - [`run`], one seed from start to verdict.
 
+#[path = "../../../sdk-rust/src/recipes/admission.rs"]
+mod admission;
 pub mod batch;
 mod client;
 mod disk;
@@ -28,6 +31,7 @@ mod queue;
 mod random;
 pub mod report;
 pub mod run;
+mod sharing;
 pub mod shrink;
 pub mod sometimes;
 pub mod time;

@@ -72,8 +72,8 @@ struct SeedArgs {
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Load and faults: default, quick, hostile, leases, small, operators, users, observers, volumes, pieces, auto or
-    /// calm
+    /// Load and faults: default, quick, hostile, leases, small, operators, users, observers, volumes, pieces, auto,
+    /// locks or calm
     #[arg(long, default_value = "default", value_parser = parse_profile)]
     profile: Profile,
     /// Kinds of fault to leave out, separated by commas
@@ -152,7 +152,7 @@ fn main() -> ExitCode {
         Some(Command::Shrink(args)) => &args.seed,
         _ => &cli.run.seed,
     };
-    if seed.mutant.is_some() && !folkmoot_core::mutant::choose(seed.mutant.as_deref()) {
+    if seed.mutant.is_some() && !mutants::choose(seed.mutant.as_deref()) {
         print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");
         return ExitCode::FAILURE;
     }

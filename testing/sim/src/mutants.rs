@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use folkmoot_core::mutant;
+use parking_lot::RwLock;
 
 use crate::batch::{self, Batch};
 use crate::plan::{Overrides, Profile};
@@ -11,7 +12,7 @@ use crate::run::run_seed;
 use crate::shrink::KeptSeed;
 use crate::world::Finding;
 
-/// A known bug that the core can be built with.
+/// A known bug of the core or of a client.
 pub struct Mutant {
     /// Its name in `mutant!`.
     pub name: &'static str,
@@ -80,6 +81,30 @@ mutants! {
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
 }
 
+/// Mutants of the simulated lock clients. Every build contains them.
+const CLIENT_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: IGNORED_LIMITS,
+        bug: "a semaphore counts against its own limit, although an earlier client has a smaller one",
+    },
+    Mutant {
+        name: OVERTAKING_READER,
+        bug: "a reader joins the readers that hold the lock, although a writer waits",
+    },
+];
+pub(crate) const IGNORED_LIMITS: &str = "a_semaphore_ignores_the_limits_of_others";
+pub(crate) const OVERTAKING_READER: &str = "a_reader_overtakes_a_waiting_writer";
+
+/// The active mutant of the clients.
+pub(crate) static CLIENT_MUTANT: RwLock<Option<&str>> = RwLock::new(None);
+
+/// Activates a mutant of the core or of the clients for this process. Returns whether this build contains it.
+pub fn choose(name: Option<&str>) -> bool {
+    let of_clients = CLIENT_MUTANTS.iter().map(|mutant| mutant.name).find(|known| Some(*known) == name);
+    *CLIENT_MUTANT.write() = of_clients;
+    mutant::choose(name) || of_clients.is_some()
+}
+
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
 const LEFT_TO_THE_CORE: [&str; 2] =
@@ -103,24 +128,24 @@ const SEEDS_AT_ONCE: u64 = 4;
 /// mutant in `testing/sim/seeds`, if there is one. Reports a table through `print`; returns true if every mutant was
 /// found.
 pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn Fn(&str)) -> bool {
-    if !mutant::choose(None) {
-        print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");
-        return false;
-    }
     let wanted = |mutant: &&Mutant| match names.is_empty() {
         true => !LEFT_TO_THE_CORE.contains(&mutant.name),
         false => names.iter().any(|name| name == mutant.name),
     };
     print(&format!("{:<40} {:>6}  {:<20} bug", "mutant", "seeds", "found by"));
     let mut survivors = 0;
-    for known in MUTANTS.iter().filter(wanted) {
-        mutant::choose(Some(known.name));
+    for known in MUTANTS.iter().chain(CLIENT_MUTANTS).filter(wanted) {
+        if !choose(Some(known.name)) {
+            print("this build contains no known bugs, rebuild with RUSTFLAGS='--cfg mutant=\"any\"'");
+            return false;
+        }
         let mut seeds = 0;
         let mut killer = None;
         let profiles: &[Profile] = match known.name {
             "an_old_database_resets_the_log" => &[Profile::Volumes],
             "applying_does_not_wait_for_the_engine" => &[Profile::Pieces],
             "a_blank_majority_bootstraps" | "a_newcomer_is_added_as_a_voter" => &[Profile::Auto],
+            IGNORED_LIMITS | OVERTAKING_READER => &[Profile::Locks],
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,
         };
@@ -143,9 +168,9 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
                 seeds += outcome.seeds;
                 for (seed, verdict) in outcome.failed {
                     // A seed that also fails without the mutant does not count as detecting the mutant.
-                    mutant::choose(None);
+                    choose(None);
                     let sound = run_seed(seed, profile, &Overrides::default(), false).finding.is_none();
-                    mutant::choose(Some(known.name));
+                    choose(Some(known.name));
                     if sound && killer.is_none() {
                         killer = verdict.finding.map(|finding| (finding, seed, profile));
                     }
@@ -156,7 +181,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             }
         }
         let killer = killer.or_else(|| killed_by_a_kept_seed(known.name));
-        mutant::choose(None);
+        choose(None);
         match killer {
             Some((finding, seed, profile)) => {
                 let rule = finding.text.split([':', ';']).next().unwrap_or_default();

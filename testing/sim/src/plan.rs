@@ -36,13 +36,15 @@ pub enum Profile {
     Pieces,
     /// Members with `--initial-cluster-state auto` that lose their volumes. Every fourth seed has authentication.
     Auto,
+    /// Many clients of semaphores and read-write locks, under the faults of [`Self::Default`].
+    Locks,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 12] = [
+    pub const NAMES: [&'static str; 13] = [
         "default",
         "quick",
         "hostile",
@@ -54,6 +56,7 @@ impl Profile {
         "volumes",
         "pieces",
         "auto",
+        "locks",
         "calm",
     ];
 
@@ -71,6 +74,7 @@ impl Profile {
             "volumes" => Self::Volumes,
             "pieces" => Self::Pieces,
             "auto" => Self::Auto,
+            "locks" => Self::Locks,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -90,6 +94,7 @@ impl Profile {
             Self::Volumes => "volumes",
             Self::Pieces => "pieces",
             Self::Auto => "auto",
+            Self::Locks => "locks",
             Self::Calm => "calm",
         }
     }
@@ -171,6 +176,8 @@ pub struct Plan {
     pub lease_clients: usize,
     /// Number of clients that take locks.
     pub lock_clients: usize,
+    /// Whether they also take semaphores and read-write locks.
+    pub shared_locks: bool,
     /// Number of clients with restricted permissions, including the administrator who changes the permissions. If it is
     /// not 0, authentication is enabled, and all other clients act as the user `root`.
     pub user_clients: usize,
@@ -238,6 +245,7 @@ impl Plan {
             watch_clients: random.between(2, 5) as usize,
             lease_clients: random.between(1, 3) as usize,
             lock_clients: random.between(0, 3) as usize,
+            shared_locks: profile == Profile::Locks,
             user_clients: if profile == Profile::Users || profile == Profile::Auto && seed % 4 == 3 {
                 5
             } else {
@@ -264,6 +272,10 @@ impl Plan {
         if profile == Profile::Pieces {
             plan.piece_bytes = *random.pick(&[1, 300]);
             plan.backlog_bytes_max = 2_000 + 4 * plan.value_bytes as usize;
+        }
+        if profile == Profile::Locks {
+            plan.lock_clients = 10;
+            (plan.kv_clients, plan.watch_clients) = (1, 1);
         }
         if profile == Profile::Leases {
             plan.lease_clients = 10;
@@ -396,7 +408,12 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             rest.truncate(6);
             kinds = [AddLearner, PowerCut, CrashMidOutputs, SlowDisk].into_iter().chain(rest).collect();
         }
-        Profile::Default | Profile::Quick | Profile::Users | Profile::Observers | Profile::Pieces => {
+        Profile::Default
+        | Profile::Quick
+        | Profile::Users
+        | Profile::Observers
+        | Profile::Pieces
+        | Profile::Locks => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));
         }

@@ -155,6 +155,10 @@ fn check_histories(world: &mut World) {
         }
     }
     world.checked = report.counts;
+    if world.plan.shared_locks && world.finding.is_none() {
+        let result = world.sharing.check(world.history.truth.as_deref().unwrap_or_default());
+        world.check("sharing", result);
+    }
     if world.plan.user_clients > 0 && world.finding.is_none() {
         let result = check_permissions(world);
         world.check("permissions", result);

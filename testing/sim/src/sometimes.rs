@@ -87,6 +87,8 @@ situations! {
     LeaseGone = "a keepalive was sent for an expired lease";
     LockTaken = "a lock was acquired";
     LockWaited = "a lock was acquired after waiting in the queue";
+    SemaphoreShared = "a semaphore admitted a client behind another";
+    ReadLockShared = "a read lock admitted a client behind another";
     LockLost = "a lock holder noticed that its lease may have expired";
     FenceRefused = "a protected resource rejected an old fencing token";
     WatchFromPast = "a watch from a past revision caught up";
@@ -143,6 +145,10 @@ const ABOUT_USERS: [Situation; 3] =
 /// Situations that occur only under [`Profile::Auto`].
 const ABOUT_PODS: [Situation; 3] =
     [Situation::NewcomerJoined, Situation::NewcomerCrashed, Situation::MajorityDetached];
+/// Situations that occur only under [`Profile::Locks`], in almost every seed.
+const ABOUT_SHARING: [Situation; 2] = [Situation::SemaphoreShared, Situation::ReadLockShared];
+/// Number of [`Profile::Locks`] seeds that is enough to hit each situation in `ABOUT_SHARING` many times.
+const SEEDS_THAT_SHARE: u64 = 10;
 /// Number of [`Profile::Auto`] seeds that is enough to hit each situation in `ABOUT_PODS` many times.
 const SEEDS_THAT_REPLACE: u64 = 40;
 /// Number of [`Profile::Users`] seeds that is enough to hit each situation in `ABOUT_USERS` many times.
@@ -156,6 +162,7 @@ impl Situation {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoSpace | Self::RemovalChecked)
             || ABOUT_USERS.contains(&self)
             || ABOUT_PODS.contains(&self)
+            || ABOUT_SHARING.contains(&self)
     }
 }
 
@@ -187,6 +194,7 @@ impl Sometimes {
             Profile::Default => seeds >= SEEDS_THAT_MEET_ALL && !situation.is_rare(),
             Profile::Users => seeds >= SEEDS_THAT_DENY && ABOUT_USERS.contains(situation),
             Profile::Auto => seeds >= SEEDS_THAT_REPLACE && ABOUT_PODS.contains(situation),
+            Profile::Locks => seeds >= SEEDS_THAT_SHARE && ABOUT_SHARING.contains(situation),
             Profile::Operators => seeds >= OPERATORS_THAT_REMOVE && *situation == Situation::RemovalChecked,
             _ => false,
         })

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use folkmoot_core::mutant;
+use folkmoot_sim::mutants;
 use folkmoot_sim::run::run_seed;
 use folkmoot_sim::shrink::KeptSeed;
 
@@ -20,10 +20,10 @@ fn saved_seeds_fail_with_their_bug_and_pass_without_it() {
         let finding = run();
         assert!(finding.is_none(), "{}: {finding:?}", path.display());
         if let Some(name) = &kept.mutant
-            && mutant::choose(Some(name))
+            && mutants::choose(Some(name))
         {
             let finding = run();
-            mutant::choose(None);
+            mutants::choose(None);
             let checker = finding.map(|finding| finding.checker);
             assert_eq!(checker, Some(kept.checker.as_str()), "{}", path.display());
         }

@@ -6,13 +6,16 @@
 
 use bytes::Bytes;
 use folkmoot_checkers::history::{
-    Compare, CompareOp, CompareTarget, DeleteRequest, FenceUse, KeyRange, LockHold, OpReply, OpRequest,
-    PutRequest, RangeReply, RangeRequest, ReplyBody, Request, Revision, TxnRequest,
+    Compare, CompareOp, CompareTarget, DeleteRequest, FenceUse, KeyRange, KeyValue, LockHold, OpReply,
+    OpRequest, PutRequest, RangeReply, RangeRequest, ReplyBody, Request, Revision, TxnRequest,
 };
 
 use super::CALL_TIMEOUT;
+use crate::admission::{admits, limit_of};
+use crate::mutants::{CLIENT_MUTANT, IGNORED_LIMITS, OVERTAKING_READER};
 use crate::network::HostIndex;
 use crate::random::Random;
+use crate::sharing::{Decision, Mode};
 use crate::sometimes::Situation;
 use crate::time::{MS, Nanos, SEC};
 use crate::world::{CallResult, World};
@@ -36,6 +39,7 @@ pub struct LockClient {
     number: u64,
     locks: u64,
     name: u64,
+    mode: Mode,
     lease: i64,
     ttl: i64,
     /// The client's estimate of the earliest time at which the lease could expire.
@@ -44,8 +48,8 @@ pub struct LockClient {
     token: Revision,
     waited: bool,
     renewing: bool,
-    /// Index of the `LockHold` record in the history for the lock currently held.
-    hold: usize,
+    /// Index of the `LockHold` record in the history for the lock currently held, if it is exclusive.
+    hold: Option<usize>,
     hold_until: Nanos,
     state: State,
     member: Option<HostIndex>,
@@ -62,6 +66,7 @@ impl LockClient {
             number,
             locks: 0,
             name: 0,
+            mode: Mode::Mutex,
             lease: 0,
             ttl: 0,
             deadline: 0,
@@ -69,7 +74,7 @@ impl LockClient {
             token: 0,
             waited: false,
             renewing: false,
-            hold: 0,
+            hold: None,
             hold_until: 0,
             state: State::Idle,
             member: None,
@@ -81,7 +86,44 @@ impl LockClient {
     }
 
     fn key(&self) -> Bytes {
-        Bytes::from(format!("{}{:x}", self.prefix(), self.lease))
+        let folder = match self.mode {
+            Mode::Mutex => String::new(),
+            Mode::Read => "read/".into(),
+            Mode::Write => "write/".into(),
+            Mode::Semaphore(limit) => format!("limit-{limit}/"),
+        };
+        Bytes::from(format!("{}{folder}{:x}", self.prefix(), self.lease))
+    }
+
+    /// Lock 0 is mostly a semaphore, and the other mostly a read-write lock.
+    fn draw_mode(&mut self) -> Mode {
+        match (self.name == 0) != self.random.one_in(10) {
+            true => Mode::Semaphore(*self.random.pick(&[1, 2, 2, 3, 3, 3, 4, 10])),
+            false if self.random.one_in(3) => *self.random.pick(&[Mode::Write, Mode::Write, Mode::Mutex]),
+            false => Mode::Read,
+        }
+    }
+
+    /// Applies the SDK's rule to the keys ahead of this client, oldest first.
+    fn is_admitted(&self, ahead: &[&KeyValue]) -> bool {
+        let limit = |key: &[u8]| limit_of(&key[self.prefix().len()..]);
+        let (own, limits) = (limit(&self.key()), ahead.iter().map(|kv| limit(&kv.key)));
+        match (*CLIENT_MUTANT.read(), self.mode) {
+            (Some(IGNORED_LIMITS), Mode::Semaphore(_)) => {
+                admits(own, limits.map(|limit| if limit == 1 { 1 } else { own }))
+            }
+            (Some(OVERTAKING_READER), Mode::Read) => admits(
+                own,
+                limits.enumerate().filter(|&(at, limit)| at == 0 || limit > 1).map(|(_, limit)| limit),
+            ),
+            _ => admits(own, limits),
+        }
+    }
+
+    fn record_release(&self, time: Nanos, world: &mut World) {
+        if let Some(hold) = self.hold {
+            world.history.holds[hold].released = Some(time);
+        }
     }
 
     fn call(&mut self, at: usize, request: Request, world: &mut World) {
@@ -98,6 +140,10 @@ impl LockClient {
                 self.locks += 1;
                 self.name = self.random.below(LOCKS);
                 self.lease = (self.number as i64 + 1) << 20 | self.locks as i64;
+                if world.plan.shared_locks {
+                    self.mode = self.draw_mode();
+                }
+                world.sharing.requests.insert(self.key(), (self.name, self.mode));
                 self.state = State::Granting;
                 let ttl = self.random.between(2, 6) as i64;
                 self.call(at, Request::LeaseGrant { id: self.lease, ttl }, world);
@@ -150,13 +196,16 @@ impl LockClient {
         self.call(at, Request::Range(range), world);
     }
 
-    /// Checks whether this client has acquired the lock. Among the contenders, the key with the smallest create
-    /// revision holds the lock.
+    /// Checks whether this client has acquired the lock.
     fn check_acquired(&mut self, at: usize, range: &RangeReply, revision: Revision, world: &mut World) {
         let key = self.key();
         let Some(own) = range.kvs.iter().find(|kv| kv.key == key) else { return self.revoke(at, world) };
-        let first = range.kvs.iter().map(|kv| kv.create_revision).min();
-        if first != Some(own.create_revision) {
+        let mut ahead: Vec<_> =
+            range.kvs.iter().filter(|kv| kv.create_revision < own.create_revision).collect();
+        ahead.sort_by_key(|kv| kv.create_revision);
+        let has_entered = self.is_admitted(&ahead);
+        world.sharing.decisions.push(Decision { key: key.clone(), revision, has_entered });
+        if !has_entered {
             self.state = State::Waiting;
             return world.wake_client(at, self.random.between(20 * MS, 300 * MS));
         }
@@ -169,17 +218,24 @@ impl LockClient {
         if self.waited {
             world.met(Situation::LockWaited);
         }
-        self.hold = world.history.holds.len();
-        world.history.holds.push(LockHold {
-            client: self.number,
-            contenders: KeyRange::prefix(self.prefix()),
-            key,
-            token: self.token,
-            acquired_revision: revision,
-            acquired: world.now,
-            // Record the lock as held until the deadline for now. A release or a renewal updates this time.
-            released: Some(self.deadline),
-        });
+        self.hold = matches!(self.mode, Mode::Mutex | Mode::Write).then_some(world.history.holds.len());
+        match self.mode {
+            Mode::Mutex | Mode::Write => {
+                world.history.holds.push(LockHold {
+                    client: self.number,
+                    contenders: KeyRange::prefix(self.prefix()),
+                    key,
+                    token: self.token,
+                    acquired_revision: revision,
+                    acquired: world.now,
+                    // Record the lock as held until the deadline for now. A release or a renewal updates this time.
+                    released: Some(self.deadline),
+                });
+            }
+            _ if ahead.is_empty() => {}
+            Mode::Read => world.met(Situation::ReadLockShared),
+            Mode::Semaphore(_) => world.met(Situation::SemaphoreShared),
+        }
         self.hold_until = world.now + self.random.spread(10 * MS, 3 * SEC);
         world.wake_client(at, 0);
     }
@@ -197,7 +253,7 @@ impl LockClient {
         }
         self.use_resource(world);
         if world.now >= self.hold_until {
-            world.history.holds[self.hold].released = Some(world.now);
+            self.record_release(world.now, world);
             self.state = State::Releasing;
             let delete = DeleteRequest { range: KeyRange::One(self.key()), prev_kv: false };
             return self.call(at, Request::Delete(delete), world);
@@ -210,6 +266,10 @@ impl LockClient {
     }
 
     fn use_resource(&mut self, world: &mut World) {
+        // The tokens of concurrent holders arrive in any order.
+        if self.hold.is_none() {
+            return;
+        }
         let resource = Bytes::from(self.prefix());
         let uses = &mut world.history.fence_uses;
         let largest = uses
@@ -256,7 +316,7 @@ impl LockClient {
             {
                 self.renewed(*ttl);
                 if self.state == State::Holding {
-                    world.history.holds[self.hold].released = Some(self.deadline);
+                    self.record_release(self.deadline, world);
                 }
             }
             return world.wake_client(at, soon);

@@ -34,6 +34,7 @@ use crate::permissions::PermissionLog;
 use crate::plan::Plan;
 use crate::queue::Queue;
 use crate::random::Random;
+use crate::sharing::Sharing;
 use crate::sometimes::{Situation, Sometimes};
 use crate::time::{MS, Nanos, SEC, seconds};
 use crate::trace::Trace;
@@ -183,6 +184,7 @@ pub struct World {
     pub sometimes: Sometimes,
     pub trace: Trace,
     pub history: History,
+    pub sharing: Sharing,
     pub calls: BTreeMap<u64, PendingCall>,
     pub transfers: BTreeMap<u64, SnapshotTransfer>,
     pub streams: BTreeMap<u64, Stream>,
@@ -231,6 +233,7 @@ impl World {
             sometimes: Sometimes::default(),
             trace,
             history: History::default(),
+            sharing: Sharing::default(),
             calls: BTreeMap::new(),
             transfers: BTreeMap::new(),
             streams: BTreeMap::new(),
