@@ -24,6 +24,9 @@ jobs:
       - run: gzip <target/package/folkmoot.debug >"target/server/folkmoot-$(dpkg --print-architecture).debug.gz"
       - uses: actions/upload-artifact@v4
         with: { name: "server-${{ matrix.runner }}", path: "target/server/folkmoot*" }
+      - run: scripts/packages --out target/fixture-packages --binary target/package/folkmoot server
+      - uses: actions/upload-artifact@v4
+        with: { name: "fixtures-${{ matrix.runner }}", path: target/fixture-packages }
 
   # Adds the chart, and one file of checksums for both architectures.
   server-packages:
@@ -68,3 +71,30 @@ jobs:
       - run: make packages
       - uses: actions/upload-artifact@v4
         with: { name: packages, path: "target/packages/*.*" }
+
+  # The test fixtures use the memory engine, so this server needs no RocksDB.
+  fixtures-macos:
+    strategy:
+      matrix:
+        runner: [macos-15, macos-15-intel]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup update stable
+      - run: cargo build --release --locked -p folkmoot --no-default-features
+      - run: scripts/packages --out target/fixture-packages --binary target/release/folkmoot server
+      - uses: actions/upload-artifact@v4
+        with: { name: "fixtures-${{ matrix.runner }}", path: target/fixture-packages }
+
+  # Adds the packages for all platforms, among them the jar with all servers, and tests those for this machine.
+  fixtures:
+    needs: [server, fixtures-macos]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v5
+        with: { pattern: "fixtures-*", merge-multiple: true, path: target/fixture-packages }
+      - run: rustup update stable
+      - run: make setup-test fixture-packages BINARY=
+      - uses: actions/upload-artifact@v4
+        with: { name: fixtures, path: "target/fixture-packages/*.*" }
