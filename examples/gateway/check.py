@@ -44,7 +44,10 @@ def play(stage: Stage) -> None:
     """Restart all backends in turn, and then kill two, under load. No request may fail."""
 
     def start(name: str) -> Program:
-        backend = stage.start(name, [*COMMANDS[name.split("-")[0]], stage.endpoints, name])
+        kind, arguments = name.split("-")[0], [stage.endpoints, name]
+        if kind == "spring":
+            arguments = [f"--folkmoot.endpoints={stage.endpoints}", f"--greeter.name={name}"]
+        backend = stage.start(name, [*COMMANDS[kind], *arguments])
         backend.expect("^registered")
         return backend
 

@@ -22,7 +22,7 @@
     </dependency>
     <dependency>
       <groupId>io.folkmoot</groupId>
-      <artifactId>folkmoot</artifactId>
+      <artifactId>folkmoot-spring-boot-starter</artifactId>
       <version>0.1.0</version>
     </dependency>
   </dependencies>

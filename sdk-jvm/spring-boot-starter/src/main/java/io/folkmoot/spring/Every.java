@@ -1,0 +1,39 @@
+package io.folkmoot.spring;
+
+import io.folkmoot.Client;
+import io.folkmoot.MissedTicks;
+import io.folkmoot.Tick;
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+
+/**
+ * Runs a method of a singleton for each tick of a schedule, in one of the replicas; see {@link Client#every}.
+ *
+ * <p>The method returns {@code void}, and takes a {@link Tick} or nothing. A lost claim or a shutdown interrupts it. All
+ * texts may contain placeholders.
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target(ElementType.METHOD)
+public @interface Every {
+    /** The job's key prefix in the store. Replicas with the same name share the ticks. */
+    String name();
+
+    /** An interval such as {@code 1h30m}, or a cron expression with 5 or 6 fields. */
+    String schedule();
+
+    /** The time zone of a cron expression, such as {@code Europe/Berlin}; UTC by default. */
+    String timeZone() default "";
+
+    /** The missed ticks that still run. */
+    MissedTicks missed() default MissedTicks.LATEST;
+
+    /** Whether a tick runs again if its runner died. */
+    boolean repeat() default false;
+
+    /** The time for which a claim survives without contact with the store. */
+    String ttl() default "15s";
+}

@@ -1,0 +1,63 @@
+package io.folkmoot.spring;
+
+import io.folkmoot.Client;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.cloud.client.discovery.DiscoveryClient;
+import org.springframework.context.ApplicationContext;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.PropertySource;
+import reactor.core.publisher.Flux;
+
+/** Provides a {@link Client}, registers the application, finds services, and runs the methods with {@link Every}. */
+@AutoConfiguration(beforeName = {
+    "org.springframework.cloud.client.CommonsClientAutoConfiguration",
+    "org.springframework.cloud.client.ReactiveCommonsClientAutoConfiguration",
+})
+@ConditionalOnProperty(name = "folkmoot.enabled", matchIfMissing = true)
+@EnableConfigurationProperties(FolkmootProperties.class)
+public final class FolkmootAutoConfiguration {
+    FolkmootAutoConfiguration() {}
+
+    @Bean
+    @ConditionalOnMissingBean
+    Client folkmootClient(FolkmootProperties properties) {
+        return properties.connect();
+    }
+
+    @Bean
+    @ConditionalOnProperty(name = "folkmoot.registration.enabled", matchIfMissing = true)
+    Registrar folkmootRegistrar(ApplicationContext context, Client client, FolkmootProperties properties) {
+        return new Registrar(context, client.registry(properties.namespace()), properties.registration());
+    }
+
+    @Bean
+    Jobs folkmootJobs(ConfigurableApplicationContext context, Client client) {
+        return new Jobs(context, client);
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(DiscoveryClient.class)
+    @ConditionalOnProperty(name = "spring.cloud.discovery.enabled", matchIfMissing = true)
+    @PropertySource("classpath:io/folkmoot/spring/discovery.properties")
+    static class WithSpringCloud {
+        @Bean
+        Discovery folkmootDiscoveryClient(Client client, FolkmootProperties properties) {
+            return new Discovery(client.registry(properties.namespace()));
+        }
+
+        @Configuration(proxyBeanMethods = false)
+        @ConditionalOnClass(Flux.class)
+        static class WithReactor {
+            @Bean
+            ReactiveDiscovery folkmootReactiveDiscoveryClient(Discovery discovery) {
+                return new ReactiveDiscovery(discovery);
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+package io.folkmoot.spring;
+
+import io.folkmoot.Health;
+import io.folkmoot.NewInstance;
+import io.folkmoot.Registration;
+import io.folkmoot.Registry;
+import java.net.InetAddress;
+import java.net.UnknownHostException;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
+import org.springframework.boot.availability.AvailabilityChangeEvent;
+import org.springframework.boot.availability.ReadinessState;
+import org.springframework.context.ApplicationContext;
+import org.springframework.context.ApplicationListener;
+import org.springframework.context.SmartLifecycle;
+import org.springframework.core.env.Environment;
+import org.springframework.util.Assert;
+
+/**
+ * Registers the application once it is ready. The default phase stops before that of the web server, so the instance
+ * drains while its port is open.
+ */
+final class Registrar implements SmartLifecycle, ApplicationListener<AvailabilityChangeEvent<ReadinessState>> {
+    private static final Log LOG = LogFactory.getLog(Registrar.class);
+
+    private final ApplicationContext context;
+    private final Registry registry;
+    private final FolkmootProperties.Registration options;
+    private Registration registration;
+    private boolean isRunning, isReady;
+
+    Registrar(ApplicationContext context, Registry registry, FolkmootProperties.Registration options) {
+        this.context = context;
+        this.registry = registry;
+        this.options = options;
+    }
+
+    @Override
+    public synchronized void onApplicationEvent(AvailabilityChangeEvent<ReadinessState> event) {
+        // A context also receives the events of its children, such as the management server.
+        if (!(event.getSource() instanceof ApplicationContext source) || source == context) {
+            isReady = event.getState() == ReadinessState.ACCEPTING_TRAFFIC;
+            update();
+        }
+    }
+
+    @Override
+    public synchronized void start() {
+        isRunning = true;
+        update();
+    }
+
+    @Override
+    public synchronized void stop() {
+        isRunning = false;
+        if (registration != null) {
+            try (Registration closing = registration) {
+                registration = null;
+                LOG.info("draining id=" + closing.id());
+            }
+        }
+    }
+
+    @Override
+    public synchronized boolean isRunning() {
+        return isRunning;
+    }
+
+    private void update() {
+        if (registration != null) {
+            registration.setHealth(isReady ? Health.UP : Health.DRAINING);
+        } else if (isRunning && isReady) {
+            register();
+        }
+    }
+
+    private void register() {
+        Environment environment = context.getEnvironment();
+        Integer port =
+                options.port() != null ? options.port() : environment.getProperty("local.server.port", Integer.class);
+        if (port == null || port < 0) {
+            return;
+        }
+        String service =
+                options.service() != null ? options.service() : environment.getProperty("spring.application.name");
+        Assert.state(service != null,
+                "service has no name, set spring.application.name or folkmoot.registration.enabled=false");
+        String host = options.host() != null ? options.host() : ownAddress(environment.getProperty("server.address"));
+        String address = (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
+        var instance = NewInstance.of(service, address).id(options.id()).onConflict(options.onConflict())
+                .drain(options.drain()).ttl(options.ttl())
+                .weight(options.weight()).zone(options.zone()).version(options.version());
+        options.tags().forEach(instance::tag);
+        options.attrs().forEach(instance::attr);
+        registration = registry.register(instance);
+        LOG.info("registered service=" + service + " id=" + registration.id() + " address=" + address);
+    }
+
+    private static String ownAddress(String bound) {
+        try {
+            InetAddress address = bound == null ? null : InetAddress.getByName(bound);
+            if (address == null || address.isAnyLocalAddress()) {
+                address = InetAddress.getLocalHost();
+                if (address.isLoopbackAddress()) {
+                    LOG.warn("other machines cannot reach this host, set folkmoot.registration.host host=" + address);
+                }
+            }
+            return address.getHostAddress();
+        } catch (UnknownHostException error) {
+            throw new IllegalStateException("host name does not resolve, set folkmoot.registration.host", error);
+        }
+    }
+}
