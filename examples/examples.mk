@@ -1,6 +1,6 @@
 # Rules for the example systems. The Makefile at the root includes this file.
 
-.PHONY: spring-dev examples-dev examples examples-lint examples-test
+.PHONY: setup-redis spring-dev examples-dev examples examples-lint examples-test
 
 ##@ Examples
 
@@ -8,7 +8,7 @@
 IN_EXAMPLES = cd examples && $(IN_PYTHON_ENV) PATH=$(PYTHON_ENV)/bin:$(NODE_ENV_DIR)/node_modules/.bin:$(PATH) \
 	$(WITH_LIBRARY) EXAMPLES_BIN=$(abspath $(TARGET))/release
 SPRING := $(abspath $(TARGET))/spring
-$(SPRING)/backend.jar: $(JVM)/arguments $(wildcard $(LIBRARY)) $(shell find examples/gateway/spring -type f)
+$(SPRING)/backend.jar: $(STARTER_JAR) $(wildcard $(LIBRARY)) $(shell find examples/gateway/spring -type f)
 	$(IN_MAVEN) $(MAKE) jar PROFILE=release
 	rm -rf $(SPRING)
 	$(IN_MAVEN) mvn --batch-mode --quiet -f examples/gateway/spring -Doutput=$(SPRING) package
@@ -20,7 +20,7 @@ examples-dev: setup-ruby tools python-dev node-dev spring-dev
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
 	ln -sfn ../../sdk-node/node_modules/fastify examples/node_modules/fastify
 
-examples: examples-lint examples-test ## test the three example systems, against Folkmoot and etcd
+examples: examples-lint examples-test ## test the example systems, against Folkmoot and etcd
 
 examples-lint: examples-dev
 	cd examples && $(IN_PYTHON_ENV) ruff format --check --quiet . && $(IN_PYTHON_ENV) ruff check --quiet .
@@ -28,10 +28,15 @@ examples-lint: examples-dev
 		MYPYPATH=.:../sdk-python/tests $(IN_PYTHON_ENV) mypy $$folder/*.py; done
 	cd sdk-node && $(IN_NODE) node_modules/.bin/biome ci --config-path=. ../examples/package.json ../examples/*/*.mjs
 
-examples-test: examples-dev
+setup-redis:
+	@scripts/setup redis
+
+example-flash-sale: setup-redis
+
+examples-test: examples-dev setup-redis
 	$(IN_EXAMPLES) python -m pytest -q
 
 # Runs one of them and prints its steps: `make example-gateway`, `make example-config-watch ARGS='--store etcd'`,
 # `make example-leader-election ARGS='--endpoints 127.0.0.1:2379'`.
-example-%: examples-dev ## run one and print its steps: gateway, gateway-haproxy, config-watch or leader-election
+example-%: examples-dev ## run one: gateway, gateway-haproxy, config-watch, leader-election, transfer, flash-sale
 	$(IN_EXAMPLES) python run $* $(ARGS)

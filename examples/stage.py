@@ -16,8 +16,10 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import takewhile
 from pathlib import Path
 
+from folkmoot import Keys, WatchBatch
 from folkmoot.sync import Client
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -77,7 +79,7 @@ class Program:
         self._stage = stage
         self._read = 0
         self.process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL, text=True
+            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.PIPE, text=True
         )
         self._reader = threading.Thread(target=self._follow)
         self._reader.start()
@@ -102,9 +104,17 @@ class Program:
                 return found
         return None
 
+    def skip(self) -> None:
+        """Skip all lines that the process has printed so far."""
+        self._read = len(self.lines)
+
     def expect(self, pattern: str) -> re.Match[str]:
         """Wait for the next matching line."""
         return self._stage.first([self], pattern)[1]
+
+    def send(self, line: str) -> None:
+        """Write a line to the standard input of the process."""
+        print(line, file=self.process.stdin, flush=True)
 
     def kill(self) -> None:
         """Kill the process, like ``kill -9``."""
@@ -145,12 +155,14 @@ class Program:
 class Stage:
     """One run of an example: the store, the started programs, and the output."""
 
-    def __init__(self, store: str = "folkmoot", endpoints: str | None = None, loud: bool = True) -> None:
+    def __init__(
+        self, store: str = "folkmoot", endpoints: str | None = None, loud: bool = True, members: int = 1
+    ) -> None:
         """Start a store of this kind, or use the one at ``endpoints``."""
         self.changed = threading.Condition()
         self.loud = loud
         self._programs: list[Program] = []
-        self._store = None if endpoints else Store(store)
+        self._store = None if endpoints else Store(store, members=members)
         self.endpoints = endpoints or (self._store.endpoint if self._store else "")
         self.folder = Path(tempfile.mkdtemp(prefix="folkmoot-example-"))
         self.client = Client(self.endpoints, request_timeout=20)
@@ -158,7 +170,14 @@ class Stage:
 
     def _clear(self) -> None:
         """Delete the keys of the examples."""
-        for prefix in ("services/example/", "config/example-shop/", "example/report/", "example/gateway/"):
+        for prefix in (
+            "services/example/",
+            "config/example-shop/",
+            "example/report/",
+            "example/gateway/",
+            "example/bank/",
+            "example/sale/",
+        ):
             self.client.delete_prefix(prefix)
 
     def show(self, text: str) -> None:
@@ -192,16 +211,29 @@ class Stage:
                 assert left > 0, f"timed out while waiting for {pattern!r}: {said}"
                 self.changed.wait(left)
 
+    def history(self, prefix: str, first_revision: int = 1) -> list[WatchBatch]:
+        """Return all changes of the keys with this prefix, from a revision until now."""
+        marker = f"{prefix}end-of-history"
+        end = self.client.put(marker, "").header.revision
+        self.client.delete(marker)
+        with self.client.watch(Keys.prefix(prefix), from_revision=first_revision) as watch:
+            return list(takewhile(lambda batch: batch.revision < end, watch))
+
+    @property
+    def store(self) -> Store:
+        """The store, for injecting faults."""
+        assert self._store is not None, "a store from --endpoints must not get faults"
+        return self._store
+
     @contextmanager
     def store_away(self) -> Iterator[None]:
         """Kill the store, and start it again at the end of the ``with`` block."""
-        assert self._store is not None, "a store from --endpoints must not be killed"
         self.say("kill -9 the store")
-        self._store.kill()
+        self.store.kill()
         try:
             yield
         finally:
-            self._store.start()
+            self.store.start()
             self.say("the store runs again")
 
     @property

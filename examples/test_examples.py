@@ -1,4 +1,4 @@
-"""Runs all examples with Folkmoot and with etcd, and one of them against a store that is already running."""
+"""Runs the examples with Folkmoot and with etcd, and one of them against a store that is already running."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def check_of(example: str) -> ModuleType:
 
 
 @pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize("example", ["gateway", "config-watch", "leader-election"])
+@pytest.mark.parametrize("example", ["gateway", "config-watch", "leader-election", "transfer"])
 def test_the_example_behaves_as_documented(example: str, store: str) -> None:
     """The example behaves as described in its README."""
     with Stage(store) as stage:
@@ -34,6 +34,13 @@ def test_haproxy_needs_no_code() -> None:
     """The variant of the gateway behaves as described in its README."""
     with Stage() as stage:
         check_of("gateway").play_haproxy(stage)
+
+
+def test_the_flash_sale_has_the_documented_results() -> None:
+    """It runs with one store only, because it waits for two locks to expire and for an election."""
+    check = check_of("flash-sale")
+    with Stage(members=check.MEMBERS) as stage:
+        check.play(stage)
 
 
 def test_an_existing_store_is_left_unchanged() -> None:
