@@ -47,7 +47,7 @@ check-macos: setup ## type-check the binary for macOS (requires rustup)
 PARTS ?= programs client-tools then clients \
 	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
 	python-lint node-lint console-lint examples-lint \
-	then conformance discovery python-test node-test examples-test software deadlines jvm compat ruby tour \
+	then conformance discovery python-test node-test examples-test recipes software deadlines jvm spring compat ruby tour fixtures \
 	then console-test operations then chaos
 test: export ROUNDS = 2
 # More scenarios at a time would starve the other parts of CPU time.
@@ -61,18 +61,20 @@ soak: export START := $(SOAK_START)
 soak: setup-test tools ## run the random tests for hours, with new seeds
 	@echo "seeds start at $(START); to repeat them: make soak SOAK_START=$(START)"
 	$(MAKE) check-macos unit conformance
+	$(MAKE) cancels
 	$(MAKE) sim WORLDS=20000
 	$(MAKE) oracle SEEDS=10000
 	$(MAKE) certificates SAMPLES=5000
 	$(MAKE) crash slips CRASHES=100 SLIPS=
 	$(CARGO) test --release --locked $(ALL) --test against_etcd -- --ignored --test-threads 1
 	$(MAKE) chaos ROUNDS=50
-	$(MAKE) mutants engines parity packages packages-aarch64
+	$(MAKE) mutants engines parity packages packages-aarch64 fixture-packages
 	$(MAKE) fuzz FUZZ_SECONDS=300
 	$(MAKE) software SOFTWARE='apiserver kubernetes'
 	$(MAKE) compat TOOL_LINES=5000
 	RESTARTS=10 $(MAKE) example-gateway
-	$(MAKE) discovery-soak operations-soak
+	$(MAKE) spring spring-boot4
+	$(MAKE) discovery-soak operations-soak recipes-soak
 	$(MAKE) attacks
 	$(MAKE) attacks-generated
 
@@ -131,4 +133,5 @@ BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
 include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testing/testing.mk docs/docs.mk
+include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk fixtures/fixtures.mk
+include testing/testing.mk docs/docs.mk

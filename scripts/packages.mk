@@ -52,9 +52,9 @@ quick-starts: setup-ruby build python-wheel node-dev jvm-dev ## run the quick st
 # The packages to publish, for Linux with glibc and musl on x86-64 and aarch64. Runs the quick starts with those for
 # this machine. Requires rustup, and Rust 1.90 or newer.
 PACKAGES := $(abspath $(TARGET))/packages
-packages: setup-test build $(PYTHON_ENV)/ready node-dev $(JVM)/arguments ## build the packages of all SDKs for Linux
+packages: setup-test build $(PYTHON_ENV)/ready node-dev $(STARTER_JAR) ## build the packages of all SDKs for Linux
 	$(IN_PYTHON_ENV) pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.16.0
-	$(IN_PYTHON_ENV) scripts/packages --zig --out $(PACKAGES) wheel addon native gem npm jar sdist crates
+	$(IN_PYTHON_ENV) scripts/packages --zig --out $(PACKAGES) wheel addon native gem npm jar starter sdist crates
 	$(IN_NODE) $(PYTHON) scripts/quick-starts $(FOLKMOOT) $(PACKAGES)
 
 # Runs the quick starts with the packages for aarch64 from `make packages`, under QEMU.

@@ -1,8 +1,8 @@
 # Rules for the tests and the tools in this folder. The Makefile at the root includes this file.
 
-.PHONY: tools programs client-tools clients unit deadlines doctests actors conformance parity oracle oracle-dose crash engines compat \
+.PHONY: tools programs client-tools clients unit deadlines doctests actors conformance cancels parity oracle oracle-dose crash engines compat \
 	slips certificates software tour sim sim-dose mutants chaos attacks attacks-generated attacks-dose fuzz bench \
-	discovery discovery-soak discovery-bench operations operations-soak
+	discovery discovery-soak discovery-bench operations operations-soak go-recipes recipes recipes-soak stm-bench
 
 ##@ Tests (testing/README.md explains them)
 
@@ -38,7 +38,7 @@ programs: setup console
 
 DISCOVERY := $(abspath $(TARGET))/discovery
 # Downloads and compiles the parts of the SDKs that do not need cargo.
-client-tools: $(DISCOVERY)/ready $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(JVM)/arguments
+client-tools: go-recipes $(DISCOVERY)/ready $(PYTHON_ENV)/ready sdk-node/node_modules/.ready $(STARTER_JAR)
 
 # Builds the SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in parallel.
 clients:
@@ -76,6 +76,9 @@ actors: setup-test tools python-dev node-dev jvm-dev
 conformance: actors ## run each scenario in one of the SDKs, against Folkmoot and etcd
 	$(call play,$(LANGUAGES),--seed $(START))
 	$(COMPARE_SDKS) --sampled
+
+cancels: actors ## cancel each call that waits 1,000 times, in every SDK
+	$(foreach language,$(LANGUAGES),$(call play,$(language),--cancels 1000 --cancel-seed $(START) cancel/) &&) true
 
 # Runs each scenario in each language on each store, and writes docs/parity.md.
 parity: actors ## run each scenario in every SDK, and write docs/parity.md
@@ -159,6 +162,23 @@ operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, 
 operations-soak: setup-test tools $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
 	$(IN_OPERATIONS) -v -s -m soak $(ARGS)
 
+GO_RECIPES := $(abspath $(TARGET))/go-recipes
+go-recipes:
+	! command -v go >/dev/null || CGO_ENABLED=0 go build -C testing/compat -trimpath -o $(GO_RECIPES) ./recipes
+
+# These tests use the harness of the examples.
+IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES) python
+recipes recipes-soak: setup-test tools python-dev node-dev go-recipes
+
+recipes: ## test the recipes beside those of Go, and jobs and shards under faults
+	$(IN_RECIPES) -m pytest -q ../testing/recipes -m 'not soak' $(ARGS)
+
+recipes-soak: ## the same with 1,000 ticks and many faults, and with deliberate bugs
+	$(IN_RECIPES) -m pytest -v -s ../testing/recipes -m soak $(ARGS)
+
+stm-bench: tools python-dev go-recipes ## compare stm of the Rust SDK with that of Go
+	$(IN_RECIPES) ../testing/recipes/bench_stm.py $(ARGS)
+
 tour: tools
 	python3 testing/tour.py $(FOLKMOOT)
 
@@ -173,6 +193,7 @@ sim: tools ## simulate clusters under faults (WORLDS=1000 for more)
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile volumes
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile pieces
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile auto
+	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile locks
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim

@@ -68,12 +68,43 @@ arguments:
     client.locks: {}
     config.open: {namespace: text!, extends: texts, validate: flag, cache: flag, initial_timeout: seconds, attrs: attrs}
     config.current: {handle: name!}
-    client.lock: {name: text!, timeout: seconds}
+    client.lock: {name: text!, timeout: seconds, mode: lock_mode, limit: integer}
     client.with_lock: {name: text!, key: text!, nested: flag}
     client.lead: {name: text!, value: text!, key: text!}
+    client.every:
+      name: text!
+      schedule: text!
+      time_zone: text
+      missed: missed
+      repeat: flag
+      ttl: seconds
+      key: text!
+      value: text
+      hold: flag
+      fail: flag
+    client.last_run: {name: text!}
+    client.shards: {name: text!, count: integer!, ttl: seconds, key: text!, value: text}
+    client.increment: {key: text!, by: integer!}
+    client.stm: {prefix: text!, count: integer!, fail: flag}
+    view.open: {prefix: text!}
+    view.get: {handle: name!, key: text!}
+    view.snapshot: {handle: name!}
+    view.wait_for: {handle: name!, revision: saved_integer!}
+    view.close: {handle: name!}
+    barrier.hold: {name: text!}
+    barrier.release: {name: text!}
+    barrier.wait: {name: text!, timeout: seconds}
+    barrier.double: {name: text!, count: integer!, timeout: seconds, key: text!}
+    queue.enqueue: {name: text!, value: text!}
+    queue.receive: {name: text!, ttl: seconds, timeout: seconds}
+    queue.ack: {handle: name!}
+    queue.release: {handle: name!}
+    random.cancel: {op: text!, args: any, release: text}
   ctl:
     drop_streams: {client: name}
     partition: {client: name!, ways: ways, member: member}
+    mute: {client: name!, after: text!}
+    muted: {client: name!}
     refuse: {client: name!, member: member}
     delay: {client: name!, ms: integer!}
     heal: {client: name}
@@ -94,6 +125,7 @@ arguments:
     put: {key: text!, value: any_text!}
     delete: {key: text, prefix: text}
     wait_until: {prefix: text!, count: integer, value: text, within: seconds}
+    leases: {count: integer!, within: seconds}
     hourglass: {seconds: positive!}
     enable_auth: {password: text!}
     end_logins: {}
@@ -110,7 +142,7 @@ properties:
   about: {type: string, minLength: 10}
   clauses:
     type: array
-    items: {type: string, pattern: '^(C|W|S|M|E|R|LB|CF)-[0-9]+b?$|^matrix$|^interop$'}
+    items: {type: string, pattern: '^(C|W|S|M|E|R|LB|CF|J|G|SE|RW|V|T|B|Q)-[0-9]+b?$|^matrix$|^interop$'}
     minItems: 1
   members: {enum: [1, 3, 5]}
   tls: {type: boolean}
@@ -153,6 +185,8 @@ $defs:
   compares: {type: array, items: {$ref: '#/$defs/compare'}}
   operations: {type: array, items: {$ref: '#/$defs/operation'}}
   on_conflict: {enum: [fail, takeover, suffix]}
+  lock_mode: {enum: [read, write, semaphore]}
+  missed: {enum: [latest, all, skip]}
   policy: {enum: [round_robin, weighted_random, p2c, ring_hash]}
   health: {enum: [STARTING, UP, DEGRADED, DRAINING, DOWN, MAINTENANCE]}
   items:

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -98,9 +98,15 @@ struct Counts {
     requests: AtomicU64,
     /// A record of all client-to-store bytes that have ever been held back.
     held: Mutex<Vec<u8>>,
+    /// The marker of [`Proxy::mute_after`], until a request contains it.
+    marker: Mutex<Option<Vec<u8>>>,
 }
 
 impl Counts {
+    fn marker(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
+        self.marker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn held(&self) -> MutexGuard<'_, Vec<u8>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -162,6 +168,18 @@ impl Proxy {
             // Fails only if the proxy was dropped.
             let _ = open.wait_for(|open| *open != state.borrow().faults.refuse).await;
         }
+    }
+
+    /// Delivers the next request that contains `marker`, and discards all later responses on its connection.
+    ///
+    /// The marker must not be empty, and must arrive within one read.
+    pub fn mute_after(&self, marker: &[u8]) {
+        *self.counts.marker() = Some(marker.to_vec());
+    }
+
+    /// Returns whether [`Proxy::mute_after`] still waits for its request.
+    pub fn awaits_marker(&self) -> bool {
+        self.counts.marker().is_some()
     }
 
     /// Resets all open connections; new ones are accepted.
@@ -288,8 +306,9 @@ impl Route {
             let (from_client, to_client) = client.split();
             let (from_store, to_store) = store.split();
             let forward = async {
-                let requests = self.pump(from_client, to_store, Direction::ToStore);
-                let responses = self.pump(from_store, to_client, Direction::FromStore);
+                let muted = AtomicBool::new(false);
+                let requests = self.pump(from_client, to_store, Direction::ToStore, &muted);
+                let responses = self.pump(from_store, to_client, Direction::FromStore, &muted);
                 tokio::pin!(requests);
                 tokio::select! {
                     _ = &mut requests => {}
@@ -312,7 +331,13 @@ impl Route {
     }
 
     /// Forwards data in one direction until one side closes the connection. Returns true if the receiver closed it.
-    async fn pump(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, direction: Direction) -> bool {
+    async fn pump(
+        &self,
+        mut from: ReadHalf<'_>,
+        mut to: WriteHalf<'_>,
+        direction: Direction,
+        muted: &AtomicBool,
+    ) -> bool {
         let (queue, mut chunks) = mpsc::channel::<(Instant, Duration, usize, Vec<u8>)>(CHUNKS_MAX);
         let take = async move {
             let mut frames = Frames { skip: PREFACE_BYTES, head: Vec::new() };
@@ -323,11 +348,16 @@ impl Route {
                 let mut held_end = usize::MAX;
                 if direction == Direction::ToStore {
                     frames.count(&chunk, &self.counts);
+                    let occurs =
+                        |marker: &mut Vec<u8>| chunk.windows(marker.len()).any(|part| part == marker);
+                    muted.fetch_or(self.counts.marker().take_if(occurs).is_some(), SeqCst);
                     if is_held {
                         let mut held = self.counts.held();
                         held.extend_from_slice(&chunk);
                         held_end = held.len();
                     }
+                } else if muted.load(SeqCst) {
+                    continue;
                 }
                 let spacing = if is_held { faults.spacing } else { Duration::ZERO };
                 if !faults.discard

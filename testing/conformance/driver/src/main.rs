@@ -24,6 +24,7 @@ use crate::adapter::Language;
 use crate::control::Testd;
 use crate::scenario::Scenario;
 use crate::scenario_run::{ActorLanguages, Failed, ScenarioRun};
+use crate::series::Cancels;
 
 const REASON_MAX: usize = 4000;
 
@@ -58,6 +59,8 @@ struct Flags {
     /// Number of runs of each scenario.
     #[arg(long, default_value_t = 1)]
     times: usize,
+    #[command(flatten)]
+    cancels: Cancels,
     /// Run only scenarios whose id contains one of these texts.
     filter: Vec<String>,
 }
@@ -69,8 +72,13 @@ enum Verdict {
     Failed(Failed),
 }
 
-async fn play(testd: &Arc<Testd>, languages: &ActorLanguages, scenario: &Scenario) -> Verdict {
-    match ScenarioRun::execute(testd, languages, scenario).await {
+async fn play(
+    testd: &Arc<Testd>,
+    languages: &ActorLanguages,
+    scenario: &Scenario,
+    cancels: Cancels,
+) -> Verdict {
+    match ScenarioRun::execute(testd, languages, scenario, cancels).await {
         Ok(None) => Verdict::Passed,
         Ok(Some(reason)) => Verdict::Skipped(reason),
         Err(failed) => Verdict::Failed(failed),
@@ -135,7 +143,10 @@ async fn run(flags: &Flags) -> Result<bool, String> {
             let (testd, languages) = (&testd, ActorLanguages { tested, foreign: foreign.clone() });
             async move {
                 let begun = Instant::now();
-                let result = invert_if_expected_to_fail(scenario, play(testd, &languages, scenario).await);
+                let result = invert_if_expected_to_fail(
+                    scenario,
+                    play(testd, &languages, scenario, flags.cancels).await,
+                );
                 (scenario, selected.map_or("", |language| &language.name), result, begun.elapsed())
             }
         })

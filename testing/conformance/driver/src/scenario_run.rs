@@ -15,9 +15,10 @@ use crate::adapter::{Adapter, Language};
 use crate::control::Testd;
 use crate::pattern::{mismatch, resolve};
 use crate::scenario::{Expect, Expectation, Happening, Scenario, Step};
-use crate::series::perform;
+use crate::series::{Cancels, perform};
 
-const WITHIN: f64 = 20.0;
+/// Default time limit of a step, in seconds.
+pub const WITHIN: f64 = 20.0;
 /// Time limit for the start of an actor. A JVM needs many seconds on a busy machine.
 const START_MAX: Duration = Duration::from_secs(90);
 const MOMENT: f64 = 0.1;
@@ -59,6 +60,7 @@ pub struct ActorLanguages {
 pub struct ScenarioRun {
     testd: Arc<Testd>,
     world: String,
+    cancels: Cancels,
     actors: BTreeMap<String, Actor>,
     saved: Mutex<HashMap<String, Value>>,
     background: Mutex<HashMap<String, BackgroundStep>>,
@@ -70,6 +72,7 @@ impl ScenarioRun {
         testd: &Arc<Testd>,
         languages: &ActorLanguages,
         scenario: &Scenario,
+        cancels: Cancels,
     ) -> Result<Option<String>, Failed> {
         let start = |why| Failed { at: "start".into(), why };
         let options = json!({
@@ -81,6 +84,7 @@ impl ScenarioRun {
         let mut run = Self {
             testd: testd.clone(),
             world: world.clone(),
+            cancels,
             actors: BTreeMap::new(),
             saved: Mutex::default(),
             background: Mutex::default(),
@@ -194,6 +198,10 @@ impl ScenarioRun {
 
     async fn step(&self, step: &Step) -> Result<(), String> {
         match step {
+            // The time limit applies to each cancel, because a flag sets their number.
+            Step::Op { actor, op, args, .. } if op == "random.cancel" => {
+                self.cancels.run(&self.actor(actor)?.adapter, &self.resolve(&json!(args))?).await
+            }
             Step::Op { actor, op, args, r#async: true, expectation, .. } => {
                 let (args, save) = (self.resolve(args)?, expectation.save.clone());
                 let name = save.clone().ok_or("an async step requires save")?;

@@ -2,11 +2,57 @@
 //! that it is the same for all languages.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 use serde_json::{Map, Value, json};
 
 use crate::adapter::Adapter;
-use crate::scenario_run::{Outcome, read};
+use crate::scenario_run::{Outcome, WITHIN, read};
+
+/// Flags for the steps that cancel calls at random moments.
+#[derive(Clone, Copy, clap::Args)]
+pub struct Cancels {
+    /// Number of cancels in each `random.cancel` step.
+    #[arg(long = "cancels", default_value_t = 15)]
+    count: u32,
+    /// Seed of the delays before these cancels.
+    #[arg(long, default_value_t = 1)]
+    cancel_seed: u64,
+}
+
+impl Cancels {
+    /// Starts a call and cancels it after a random delay, many times. Releases the result of a call that ended first.
+    pub async fn run(self, adapter: &Adapter, step: &Value) -> Result<(), String> {
+        let op = step["op"].as_str().unwrap_or_default();
+        let args = step["args"].as_object().cloned().unwrap_or_default();
+        let handle = Map::from_iter([("handle".to_owned(), json!(op))]);
+        let mut chance = ChaCha8Rng::seed_from_u64(self.cancel_seed);
+        for round in 0..self.count {
+            // Short delays are more frequent, because a call sends most of its requests at its start.
+            let longest = 1_u64 << chance.random_range(1..=6);
+            let delay = Duration::from_millis(chance.random_range(0..longest));
+            let once = async {
+                let (id, response) = adapter.begin(op, &args, Some(op)).await?;
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                adapter.cancel(id).await?;
+                let outcome = match (read(op, response.await.ok())?, step["release"].as_str()) {
+                    (Ok(_), Some(release)) => perform(adapter, release, &handle, None).await?,
+                    (Err(error), _) if error["code"] == "CANCELLED" => return Ok(()),
+                    (outcome, _) => outcome,
+                };
+                outcome.map(drop).map_err(|error| format!("failed: {error}"))
+            };
+            let done = tokio::time::timeout(Duration::from_secs_f64(WITHIN), once).await;
+            done.unwrap_or_else(|_| Err("the call did not end after it was cancelled".into()))
+                .map_err(|why| format!("{why} op={op} round={round} delay={delay:?}"))?;
+        }
+        Ok(())
+    }
+}
 
 /// Executes an operation, in one call or in many.
 pub async fn perform(

@@ -7,8 +7,9 @@ use std::time::Duration;
 use folkmoot_client::recipes::config::ConfigWatch;
 use folkmoot_client::recipes::registry as reg;
 use folkmoot_client::{
-    AcquireOptions, Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, Keys, Leadership, Observer,
-    Op, Put, Session, Tls, Txn, Watcher,
+    AcquireOptions, Client, Compare, Delete, Error, FencingToken, Get, Guard, Is, JobOptions, Keys,
+    Leadership, Message, MissedTicks, Observer, Op, Partition, Put, Session, Stm, Tick, Tls, Txn, View,
+    Watcher,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -16,6 +17,9 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex as AsyncMutex;
 
 use crate::show;
+
+/// The error of work that a scenario makes fail.
+const WORK_ERROR: &str = "boom";
 
 /// Failure of an operation.
 pub enum Failure {
@@ -41,6 +45,8 @@ fn fault<T>(text: impl Into<String>) -> OpResult<T> {
 enum Resource {
     Lock(Guard),
     Lead(Leadership),
+    Message(Message),
+    View(View),
     Registration(AsyncMutex<reg::Registration>),
     Balancer(reg::Balancer),
     Watch(AsyncMutex<Watcher>),
@@ -91,9 +97,12 @@ impl<'a> Args<'a> {
     fn or_default<T: serde::de::DeserializeOwned + Default>(self, name: &str) -> T {
         T::deserialize(&self.0[name]).unwrap_or_default()
     }
+    fn duration(self, name: &str) -> Option<Duration> {
+        self.0[name].as_f64().map(Duration::from_secs_f64)
+    }
     fn acquire(self) -> AcquireOptions {
-        let timeout = self.0["timeout"].as_f64().map(Duration::from_secs_f64);
-        AcquireOptions { value: self.text("value").to_owned().into(), ttl: None, timeout }
+        let (ttl, timeout) = (self.duration("ttl"), self.duration("timeout"));
+        AcquireOptions { value: self.text("value").to_owned().into(), ttl, timeout }
     }
     fn filter(self) -> reg::Filter {
         let a = Args(&self.0["filter"]);
@@ -139,6 +148,7 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
         let result = match &open {
             Resource::Lock(guard) => show::token(&guard.token()),
             Resource::Lead(lead) => show::token(&lead.token()),
+            Resource::Message(it) => json!({ "value": show::text(&it.value), "attempt": it.attempt }),
             Resource::Registration(one) => json!({ "id": one.lock().await.id() }),
             _ => json!({}),
         };
@@ -303,8 +313,89 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
             client.close();
             json!({})
         }
+        _ => return recipe(actor, &client, op, a).await,
+    })
+}
+
+/// Executes an operation on a job, a group, a transaction, a view, a barrier or a queue.
+async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResult {
+    let (name, count): (_, u32) = (a.text("name"), a.or_default("count"));
+    Ok(match op {
+        "client.every" => {
+            let missed = match a.text("missed") {
+                "all" => MissedTicks::All,
+                "skip" => MissedTicks::Skip,
+                _ => MissedTicks::Latest,
+            };
+            let (time_zone, repeat, ttl) = (a.or_default("time_zone"), a.flag("repeat"), a.duration("ttl"));
+            let options = JobOptions { time_zone, missed, repeat, ttl };
+            let job = client.every_with(name, a.text("schedule"), options, |tick| run_tick(client, a, tick));
+            match job.await? {}
+        }
+        "client.last_run" => json!(client.last_run(name).await?.as_ref().map(show::job_run)),
+        "client.shards" => {
+            match client.shards_with(name, count, a.duration("ttl"), |it| own_partition(a, it)).await? {}
+        }
+        "client.increment" => json!({ "value": client.increment(a.text("key"), a.or_default("by")).await? }),
+        "client.stm" => match client.stm(|stm| increment_all(a, stm)).await {
+            Err(Failure::Fault(text)) if text == WORK_ERROR => json!({ "raised": true }),
+            value => json!({ "value": value? }),
+        },
+        "view.get" => json!(as_a!(View, &*actor.open(a)?).get(a.text("key"))?.as_ref().map(show::kv)),
+        "view.snapshot" => {
+            let all = as_a!(View, &*actor.open(a)?).snapshot()?;
+            let kvs: Vec<_> = all.kvs.iter().map(show::kv).collect();
+            json!({ "revision": all.revision, "stale": all.stale, "kvs": kvs })
+        }
+        "view.wait_for" => {
+            as_a!(View, &*actor.open(a)?).wait_for(a.or_default("revision")).await.map(|()| json!({}))?
+        }
+        "view.close" => {
+            as_a!(View, &*actor.open(a)?).close();
+            json!({})
+        }
+        "barrier.hold" => json!({ "changed": client.hold_barrier(name).await? }),
+        "barrier.release" => json!({ "changed": client.release_barrier(name).await? }),
+        "barrier.wait" => client.wait_barrier(name, a.duration("timeout")).await.map(|()| json!({}))?,
+        "barrier.double" => {
+            client.double_barrier_with(name, count, a.acquire(), |token| work(client, a, token)).await??
+        }
+        "queue.enqueue" => client.enqueue(name, a.text("value")).await.map(|()| json!({}))?,
+        "queue.ack" => as_a!(Message, actor.take(a)?).ack().await.map(|()| json!({}))?,
+        "queue.release" => as_a!(Message, actor.take(a)?).release().await.map(|_| json!({}))?,
         _ => return fault(format!("there is no operation {op}")),
     })
+}
+
+async fn run_tick(
+    client: &Client,
+    a: Args<'_>,
+    tick: Tick,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let key = format!("{}{}/{}", a.text("key"), tick.time_ms, tick.attempt);
+    let begun = tick.txn().put(&key, a.text("value")).commit().await?.header.revision;
+    if a.flag("hold") {
+        client.watch(Keys::one(&key)).from_revision(begun + 1).open().await?.next().await.transpose()?;
+    }
+    if a.flag("fail") { Err(WORK_ERROR.into()) } else { Ok(()) }
+}
+
+async fn own_partition(a: Args<'_>, partition: Partition) -> Result<(), Error> {
+    partition.txn().put(format!("{}{}", a.text("key"), partition.index), a.text("value")).commit().await?;
+    std::future::pending().await
+}
+
+async fn increment_all(a: Args<'_>, stm: Stm) -> OpResult<i64> {
+    let key = |index: u32| format!("{}{index}", a.text("prefix"));
+    for key in (0..a.or_default("count")).map(key) {
+        stm.put(&key, (read_number(&stm, &key).await? + 1).to_string());
+    }
+    if a.flag("fail") { fault(WORK_ERROR) } else { read_number(&stm, &key(0)).await }
+}
+
+async fn read_number(stm: &Stm, key: &str) -> OpResult<i64> {
+    let number = stm.get(key).await?.map_or(Ok(0), |value| show::text(&value).parse());
+    number.or_else(|_| fault(format!("value is not a number key={key}")))
 }
 
 fn labels(a: Args<'_>) -> impl Iterator<Item = (&String, &str)> {
@@ -345,7 +436,19 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
     };
     Ok(Some(match op {
         "mutex.lock" => Resource::Lock(mutex()?.lock_delay(a.seconds("lock_delay", 0.0)).lock().await?),
-        "client.lock" => Resource::Lock(actor.client()?.lock_with(a.text("name"), a.acquire()).await?),
+        "client.lock" => {
+            let (client, name, options) = (actor.client()?, a.text("name"), a.acquire());
+            Resource::Lock(match a.text("mode") {
+                "read" => client.read_lock_with(name, options).await?,
+                "write" => client.write_lock_with(name, options).await?,
+                "semaphore" => client.semaphore_with(name, a.or_default("limit"), options).await?,
+                _ => client.lock_with(name, options).await?,
+            })
+        }
+        "view.open" => Resource::View(actor.client()?.view(a.text("prefix")).await?),
+        "queue.receive" => {
+            Resource::Message(actor.client()?.receive_with(a.text("name"), a.acquire()).await?)
+        }
         "mutex.try_lock" => Resource::Lock(mutex()?.try_lock().await?),
         "election.campaign" => {
             Resource::Lead(actor.session()?.election(a.text("name")).campaign(a.text("value")).await?)

@@ -136,5 +136,10 @@ pub fn response(one: &OpResponse) -> Value {
 }
 
 pub fn lock(lock: &folkmoot_client::LockStatus) -> Value {
-    json!({ "name": lock.name, "owner": text(&lock.holder.owner), "waiters": lock.waiters.len() })
+    let owner = text(&lock.holder.owner);
+    json!({ "name": lock.name, "kind": lock.kind, "owner": owner, "waiters": lock.waiters.len() })
+}
+
+pub fn job_run(run: &folkmoot_client::JobRun) -> Value {
+    json!({ "tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error })
 }

@@ -74,6 +74,10 @@ pub enum Op {
         #[serde(default)]
         member: Option<Selector>,
     },
+    /// Delivers the client's next request that contains this text, and discards the responses on that connection.
+    Mute { client: String, after: String },
+    /// Waits until a request has triggered `Mute`.
+    Muted { client: String },
     /// Resets the connections of a client and refuses new ones.
     Refuse {
         client: String,
@@ -150,6 +154,12 @@ pub enum Op {
         count: Option<usize>,
         #[serde(default)]
         value: Option<String>,
+        #[serde(default = "within_default")]
+        within: f64,
+    },
+    /// Waits until exactly `count` leases exist.
+    Leases {
+        count: usize,
         #[serde(default = "within_default")]
         within: f64,
     },

@@ -194,6 +194,18 @@ impl World {
                 })
                 .await
             }
+            Op::Mute { after, .. } if after.is_empty() => Err(Refusal::wrong("mute requires a text")),
+            Op::Mute { client, after } => {
+                self.each(Some(&client), None, |link| link.mute_after(after.as_bytes())).await
+            }
+            Op::Muted { client } => {
+                self.each(Some(&client), None, |_| {}).await?;
+                until(WITHIN_DEFAULT, || async {
+                    let waits = self.links.lock()[&client].iter().all(Proxy::awaits_marker);
+                    if waits { Err("no request with the text".into()) } else { Ok(json!({})) }
+                })
+                .await
+            }
             Op::Refuse { client, member } => {
                 let member = self.optional_index_of(member).await?;
                 self.each(Some(&client), member, |link| link.change(|faults| faults.refuse = true)).await
@@ -279,6 +291,13 @@ impl World {
                     } else {
                         Err(format!("{found:?}"))
                     }
+                })
+                .await
+            }
+            Op::Leases { count, within } => {
+                until(within, || async {
+                    let leases = self.admin().leases().await.map_err(|error| error.to_string())?;
+                    if leases.len() == count { Ok(json!({})) } else { Err(format!("leases={leases:?}")) }
                 })
                 .await
             }
