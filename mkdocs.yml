@@ -23,17 +23,24 @@ nav:
           - Python: ../sdk-python/README.md
           - Node: ../sdk-node/README.md
           - Java and Kotlin: ../sdk-jvm/README.md
+          - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
           - Swift: ../sdk-swift/README.md
   - Guides:
       - Build with Folkmoot:
+          - Choose a recipe: choosing.md
+          - Jobs and shards: jobs.md
           - Discover services: ../examples/gateway/README.md
           - Reload configuration: ../examples/config-watch/README.md
           - Write configuration items: config-items.md
           - Release, stage and roll back: releases.md
           - Variables and templates: templates.md
+          - Jobs and locks for commands: commands.md
           - Elect a leader: ../examples/leader-election/README.md
+          - Change several keys at once: ../examples/transfer/README.md
+          - Sell nothing twice: ../examples/flash-sale/README.md
           - Credentials and rights: rights.md
+          - Test your program: testing.md
       - Discovery without an SDK:
           - Connect a gateway: gateways.md
           - The agent: agent.md
