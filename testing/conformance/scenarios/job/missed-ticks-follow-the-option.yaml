@@ -21,7 +21,8 @@ steps:
   - ctl: put
     args:
       key: j/last
-      value: '{"schedule":"0 0 1 1 * Asia/Tokyo","tick_ms":0,"attempt":1,"runner":"","state":"succeeded","started_ms":0}'
+      value: '{"schedule":"0 0 1 1 * Asia/Tokyo","tick_ms":0,"attempt":1,"runner":"","state":"succeeded",
+        "started_ms":0}'
   - actor: a
     op: client.every
     args: {name: j, schedule: "0 0 1 1 *", time_zone: Asia/Tokyo, missed: all, key: all/, hold: true}
