@@ -84,6 +84,15 @@ pub const TIME_BETWEEN_FLUSHES: Duration = Duration::from_secs(60);
 
 /// Largest number of leases revoked by one log entry.
 pub const LEASE_REVOKE_IDS_MAX: usize = 4_096;
+/// Time in which a keepalive still saves a bound lease whose connection has closed.
+pub const BOUND_LEASE_GRACE: Duration = Duration::from_secs(1);
+/// Largest number of leases that one keepalive stream binds in its lifetime. Further ones have only their TTL.
+pub const BOUND_LEASES_PER_STREAM_MAX: usize = 1_024;
+/// If more bound streams than this lose their connection within [`DISCONNECTS_WITHIN`], the network is the likely cause,
+/// and their leases keep their TTL.
+pub const DISCONNECTS_MAX: usize = 8;
+/// See [`DISCONNECTS_MAX`].
+pub const DISCONNECTS_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum bytes read by one transaction, or by one deletion with `prev_kv`. Requests that would read more are rejected
 /// before they enter the log. A standalone range request has no such limit.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -100,6 +109,8 @@ pub const RESPONSE_BYTES_LIGHT: usize = 256 * 1024;
 pub const VALUE_CACHE_BYTES_DEFAULT: usize = 44 << 20;
 /// Bytes of recent events kept in memory for watchers that lag.
 pub const WATCH_RING_BYTES: usize = 16 << 20;
+/// While no watcher lags, only this many of these bytes are kept, and as many again for each watcher.
+pub const WATCH_RING_BYTES_PER_WATCHER: usize = 512 * 1024;
 /// Bytes of responses queued for one watch stream.
 pub const WATCH_OUTBOX_BYTES: usize = 256 * 1024;
 /// Largest number of revisions that one catch-up read of a watcher covers.

@@ -372,7 +372,13 @@ impl Hub {
 
     /// Records that the engine holds all changes up to `revision`. They can now be dropped from the in-memory ring.
     pub fn stored(&mut self, revision: i64) {
-        self.ring.stored(revision);
+        // Live watchers never read the ring. It saves reads of the engine when they reconnect, so its use grows with
+        // their number.
+        let useful_bytes = match self.cursor_count {
+            0 => crate::limits::WATCH_RING_BYTES_PER_WATCHER.saturating_mul(self.watchers.count() + 1),
+            _ => usize::MAX,
+        };
+        self.ring.stored(revision, useful_bytes.min(self.config.ring_bytes));
     }
 
     /// Resets the hub after a snapshot at `revision` has been fully installed. Each watcher resumes where it left off.

@@ -144,6 +144,29 @@ fn all_outboxes_together_are_bounded() {
 }
 
 #[test]
+fn the_ring_grows_with_the_watchers_and_is_full_while_one_lags() {
+    let fill = |bench: &mut Bench| {
+        for _ in 0..200 {
+            bench.put("a", 20_000);
+            bench.store.set_stored(bench.store.revision());
+            bench.hub.stored(bench.store.revision());
+        }
+        bench.hub.stats().ring_bytes.div_ceil(512 << 10)
+    };
+    let mut bench = Bench::new(HubConfig { ring_bytes: 3 << 20, ..HubConfig::default() });
+    assert_eq!(fill(&mut bench), 1);
+    bench.open(1);
+    bench.watch(1, "b", 0);
+    bench.drain(1);
+    assert_eq!(fill(&mut bench), 2);
+    bench.watch(1, "a", 2);
+    assert_eq!(fill(&mut bench), 6);
+    assert_eq!(bench.drain(1).iter().map(|frame| frame.events().count()).sum::<usize>(), 600);
+    bench.hub.stored(bench.store.revision());
+    assert!(bench.hub.stats().ring_bytes <= 3 * (512 << 10));
+}
+
+#[test]
 fn events_that_the_engine_has_not_stored_stay_in_the_ring() {
     let mut bench = Bench::new(HubConfig { ring_bytes: 1_000, ..HubConfig::default() });
     for _ in 0..20 {

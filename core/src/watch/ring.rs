@@ -42,8 +42,9 @@ impl Ring {
         self.trim();
     }
 
-    /// Records that the engine holds all changes up to `revision`.
-    pub(super) fn stored(&mut self, revision: i64) {
+    /// Records that the engine holds all changes up to `revision`, and sets the size limit.
+    pub(super) fn stored(&mut self, revision: i64, bytes_max: usize) {
+        self.bytes_max = bytes_max;
         self.stored = self.stored.max(revision);
         self.trim();
     }

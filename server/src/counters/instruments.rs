@@ -305,6 +305,11 @@ impl BusyClock {
         self.state.store(self.nanos(now) << 1, Ordering::Relaxed);
     }
 
+    /// Returns whether the clock runs.
+    pub fn is_running(&self) -> bool {
+        self.state.load(Ordering::Relaxed) & 1 == 1
+    }
+
     /// Returns the reading at `now`.
     pub fn nanos(&self, now: Instant) -> i64 {
         let state = self.state.load(Ordering::Relaxed);

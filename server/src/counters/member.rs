@@ -1,6 +1,7 @@
 //! Metrics for the member's WAL, storage and core threads. Each thread writes to its own struct.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use folkmoot_core::apply::ApplyObserver;
@@ -31,6 +32,8 @@ pub struct LogMetrics {
     pub writing: BusyClock,
     /// Time spent syncing.
     pub syncing: BusyClock,
+    /// Longest sync since [`Self::take_longest_sync`] in nanoseconds, or 0.
+    longest_sync: AtomicU64,
 }
 
 impl Default for LogMetrics {
@@ -42,14 +45,22 @@ impl Default for LogMetrics {
             size_bytes: Gauge::default(),
             writing: BusyClock::default(),
             syncing: BusyClock::default(),
+            longest_sync: AtomicU64::new(0),
         }
     }
 }
 
 impl LogMetrics {
+    /// Returns the longest sync that has ended since the previous call. Only the storage thread may call it.
+    pub fn take_longest_sync(&self) -> Option<Duration> {
+        let nanos = self.longest_sync.swap(0, Ordering::Relaxed);
+        (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
     /// Records a sync, and logs it if it was slow, because all writes wait for it.
     pub fn synced(&self, took: Duration) {
         self.syncs.observe(took);
+        self.longest_sync.fetch_max(took.as_nanos() as u64, Ordering::Relaxed);
         if took >= SLOW_SYNC {
             tracing::warn!(
                 took = format!("{took:?}"),

@@ -23,12 +23,13 @@ use folkmoot_storage::{
 use tokio::sync::{oneshot, watch};
 
 use super::backlog::Backlog;
+use super::gc_pace::{self, GcPace};
 use super::inbox::Inbox;
 use super::published::Published;
 use super::snapshot_maker::{ArchiveThread, make_snapshot};
 use super::tasks::FatalHandler;
 use crate::config::Config;
-use crate::counters::{EngineMetrics, Metrics};
+use crate::counters::{LogMetrics, Metrics};
 use crate::member::peer::SnapshotTable;
 use crate::member::watch::HubHandle;
 
@@ -41,12 +42,14 @@ const GATHER_TIME_DURING_COPY: Duration = Duration::from_millis(200);
 const GATHER_BYTES: usize = 256 * 1024;
 /// Default pause between two steps of garbage collection.
 const GC_PAUSE: Duration = Duration::from_millis(10);
-/// Bytes that a step of garbage collection may read for each row of its batch limit, while clients are writing. The
-/// defaults give about 60 MB/s. A scan at full speed would saturate the disk and delay the syncs of the log.
-const GC_ROW_BYTES_BUSY: usize = 512;
-/// The limit that replaces [`GC_ROW_BYTES_BUSY`] once no rows were written for [`IDLE_AFTER`].
+/// Bytes that a step of garbage collection may read for each row of its batch limit, once nothing was written for
+/// [`IDLE_AFTER`]. Until then, [`GcPace`] sets the limit.
 const GC_ROW_BYTES_IDLE: usize = 16 << 10;
 const IDLE_AFTER: Duration = Duration::from_millis(250);
+/// Time without writes after which the member returns the memory of its write buffers to the system.
+const SHRINK_AFTER: Duration = Duration::from_secs(1);
+/// Time for the engine's threads to free the write buffers after a flush.
+const FREED_AFTER: Duration = Duration::from_millis(100);
 /// Pause between two attempts to write rows that the engine rejected for lack of disk space.
 const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between attempts to flush while the disk is full.
@@ -246,6 +249,10 @@ pub fn storage_thread(
         gc_state: None,
         gc_limit: i64::MAX,
         gc_began: None,
+        gc_pace: GcPace::default(),
+        gc_paced_at: Instant::now(),
+        shrink_at: Some(Instant::now() + SHRINK_AFTER),
+        release_memory: config.release_memory,
         written_at: Instant::now(),
         written_bytes: 0,
         bytes_since_eviction: 0,
@@ -268,7 +275,7 @@ pub struct StorageThread {
     /// Last log entry whose rows are in the engine; 0 before the first write.
     stored_index: LogIndex,
     stored_revision: i64,
-    /// Time of the last write of a row batch.
+    /// Time at which a row batch was last written, or the log was last seen waiting for the disk.
     written_at: Instant,
     /// Bytes of row batches written since the last step of garbage collection.
     written_bytes: usize,
@@ -278,6 +285,12 @@ pub struct StorageThread {
     gc_limit: i64,
     /// Time of the first step of the current compaction.
     gc_began: Option<Instant>,
+    gc_pace: GcPace,
+    /// Start of the current window of `gc_pace`.
+    gc_paced_at: Instant,
+    /// Time of the next call of [`Self::shrink`]. Each write postpones it.
+    shrink_at: Option<Instant>,
+    release_memory: fn(),
     usage_at: Option<Instant>,
     archiving: Option<ArchiveThread>,
 }
@@ -318,7 +331,10 @@ impl StorageThread {
         loop {
             let job = match self.gc_state {
                 None if self.flush_due() => self.jobs.recv_timeout(FLUSH_RETRY),
-                None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                None => match self.shrink_at {
+                    Some(at) => self.jobs.recv_deadline(at),
+                    None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                },
                 Some(_) => self.jobs.recv_timeout(self.gc_pause),
             };
             let mut job = match job {
@@ -331,6 +347,7 @@ impl StorageThread {
             }
             match job {
                 None if self.flush_due() => self.flush_and_report(context)?,
+                None if self.shrink_at.is_some_and(|at| at <= Instant::now()) => self.shrink()?,
                 None | Some(Job::Store(_)) => {}
                 Some(Job::FlushAndReport) => self.flush_and_report(context)?,
                 Some(Job::HoldGarbage(revision)) => {
@@ -354,7 +371,7 @@ impl StorageThread {
                 }
                 Some(Job::Stop) => return self.stop(),
             }
-            self.step_garbage(&context.metrics.engine)?;
+            self.step_garbage(&context.metrics)?;
             self.publish_usage(&context.published);
         }
     }
@@ -391,6 +408,7 @@ impl StorageThread {
         self.flags.backlog.remove(batch.size_bytes());
         context.metrics.engine.commits.observe(start.elapsed());
         (self.written_at, self.written_bytes) = (Instant::now(), batch.size_bytes());
+        self.shrink_at = Some(self.written_at + SHRINK_AFTER);
         (self.stored_index, self.stored_revision) = (index, revision);
         context.inbox.complete(Input::Stored { index, revision });
         context.hub.stored(revision);
@@ -448,6 +466,18 @@ impl StorageThread {
         self.flags.flush_due.store(false, Ordering::Release);
         if self.stored_index > LogIndex(0) {
             context.inbox.complete(Input::Flushed { index: self.stored_index });
+        }
+        Ok(())
+    }
+
+    /// Frees the write buffers if they are large for this store, and then returns unused memory to the system. Under
+    /// load, the member keeps both, because it would need them again at once.
+    fn shrink(&mut self) -> Result<(), Fatal> {
+        self.shrink_at = None;
+        if self.engine.current().has_large_buffers() && self.flush_if_there_is_space()? {
+            self.shrink_at = Some(Instant::now() + FREED_AFTER);
+        } else {
+            (self.release_memory)();
         }
         Ok(())
     }
@@ -515,13 +545,32 @@ impl StorageThread {
         Ok(())
     }
 
-    fn step_garbage(&mut self, metrics: &EngineMetrics) -> Result<(), Fatal> {
+    /// Returns the bytes that the next step of garbage collection may read.
+    fn pace_garbage(&mut self, log: &LogMetrics, written_bytes: usize) -> usize {
+        let now = Instant::now();
+        if self.gc_began.is_none() {
+            // Earlier syncs may belong to a different load.
+            log.take_longest_sync();
+            (self.gc_pace, self.gc_paced_at) = (GcPace::default(), now);
+        } else if now - self.gc_paced_at >= gc_pace::WINDOW {
+            self.gc_pace.observe(log.take_longest_sync());
+            self.gc_paced_at = now;
+        }
+        // No rows arrive during a slow sync, but the member is not idle.
+        if log.writing.is_running() || log.syncing.is_running() {
+            self.written_at = now;
+        }
+        match written_bytes > 0 || now - self.written_at < IDLE_AFTER {
+            true => self.gc_pace.step_bytes(self.rows_max, written_bytes),
+            false => self.rows_max.saturating_mul(GC_ROW_BYTES_IDLE),
+        }
+    }
+
+    fn step_garbage(&mut self, metrics: &Metrics) -> Result<(), Fatal> {
         let written_bytes = std::mem::take(&mut self.written_bytes);
         let Some(state) = self.gc_state else { return Ok(()) };
-        let row_bytes =
-            if self.written_at.elapsed() < IDLE_AFTER { GC_ROW_BYTES_BUSY } else { GC_ROW_BYTES_IDLE };
-        // The scan must outpace the writes, or the store would grow without bound.
-        let bytes_max = self.rows_max.saturating_mul(row_bytes).max(2 * written_bytes);
+        let bytes_max = self.pace_garbage(&metrics.log, written_bytes);
+        let metrics = &metrics.engine;
         let start = Instant::now();
         let began = *self.gc_began.get_or_insert(start);
         let step =
@@ -536,6 +585,7 @@ impl StorageThread {
         }
         metrics.compaction_steps.observe(start.elapsed());
         metrics.compacted_keys.add(step.removed);
+        self.shrink_at = Some(Instant::now() + SHRINK_AFTER);
         self.gc_state = step.next;
         if self.gc_state.is_none() {
             metrics.compacted(began.elapsed());

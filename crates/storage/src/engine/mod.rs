@@ -71,6 +71,11 @@ pub trait Database: Engine {
     /// Returns the memory used by buffers and caches, in bytes.
     fn memory_bytes(&self) -> u64;
 
+    /// Returns whether a flush would free much memory, compared with the size of the database.
+    fn has_large_buffers(&self) -> bool {
+        false
+    }
+
     /// Returns the free disk space that a flush needs, in bytes.
     fn flush_bytes(&self) -> u64;
 

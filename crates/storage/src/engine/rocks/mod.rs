@@ -34,6 +34,11 @@ use crate::thread::run_in_parallel;
 const READAHEAD_BYTES: usize = 2 << 20;
 /// Only the bounds of SST files of at least this size divide a family into parts.
 const PART_BYTES_MIN: usize = 256 << 10;
+/// Write buffers count as large from this size on, if they also reach [`LARGE_BUFFERS_SHARE`].
+const LARGE_BUFFERS_BYTES_MIN: u64 = 8 << 20;
+/// Large write buffers have at least the size of the SST files divided by this number. Early flushes therefore add few
+/// files, and none to a large store.
+const LARGE_BUFFERS_SHARE: u64 = 32;
 
 /// A database of one member; see the module documentation.
 pub struct RocksEngine {
@@ -79,7 +84,7 @@ impl RocksEngine {
         open: impl FnOnce(&mut Options, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, StorageError> {
         let failed = |error| engine_error(path, &error);
-        let (mut database, cache, write_buffers) = options::database(&options);
+        let (mut database, cache, write_buffers) = options::database(&options).map_err(failed)?;
         // RocksDB requires a default family; it stays empty.
         let names =
             [("default", Family::Meta)].into_iter().chain(Family::ALL.map(|family| (family.name(), family)));
@@ -290,6 +295,11 @@ impl Database for RocksEngine {
             let _ = files::remove(path);
             engine_error(path, &error)
         })
+    }
+
+    fn has_large_buffers(&self) -> bool {
+        let share = self.property("rocksdb.live-sst-files-size") / LARGE_BUFFERS_SHARE;
+        self.property("rocksdb.cur-size-all-mem-tables") >= share.max(LARGE_BUFFERS_BYTES_MIN)
     }
 
     fn flush_bytes(&self) -> u64 {

@@ -20,8 +20,13 @@ pub(super) fn row_cache_bytes(options: &EngineOptions) -> usize {
 }
 
 /// Returns the database options, along with the block cache and write buffer manager that the column families share.
-pub(super) fn database(options: &EngineOptions) -> (Options, Cache, WriteBufferManager) {
-    let mut db = Options::default();
+pub(super) fn database(
+    options: &EngineOptions,
+) -> Result<(Options, Cache, WriteBufferManager), rocksdb::Error> {
+    // A flush or compaction waits until the disk has taken one piece of a file before it submits the next. Otherwise the
+    // pieces queue up on a slow disk, ahead of the log. Other systems than Linux would need a full sync for each piece.
+    let strict = format!("strict_bytes_per_sync={}", cfg!(target_os = "linux"));
+    let mut db = Options::default().get_options_from_string(strict)?;
     db.create_if_missing(true);
     db.create_missing_column_families(true);
     // With its WAL disabled, RocksDB recovers a prefix of the writes only if all families are flushed together.
@@ -51,7 +56,7 @@ pub(super) fn database(options: &EngineOptions) -> (Options, Cache, WriteBufferM
     // Unlike the LRU cache, this one takes no lock and updates no list for a lookup. With an entry size of 0, its table
     // grows as needed. A capacity of 0 would abort the process.
     let block_bytes = options.block_cache_bytes - row_cache_bytes(options);
-    (db, Cache::new_hyper_clock_cache(block_bytes.max(1), 0), write_buffers)
+    Ok((db, Cache::new_hyper_clock_cache(block_bytes.max(1), 0), write_buffers))
 }
 
 /// Returns the options of a family of the database in `path`.
