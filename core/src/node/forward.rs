@@ -165,7 +165,7 @@ impl Node {
     /// Takes commands that another member forwarded.
     pub(super) fn commands_forwarded(&mut self, from: MemberId, term: Term, entry: Bytes) {
         // Drop an undecodable entry. If it entered the log, every member would halt on applying it.
-        let Ok(Entry { origin, generation, commands, .. }) = Entry::decode(entry.clone()) else { return };
+        let Ok(Entry { origin, generation, mut commands, .. }) = Entry::decode(entry.clone()) else { return };
         if origin != from || commands.iter().any(|(_, command)| command.kind.changes_membership()) {
             return;
         }
@@ -181,20 +181,18 @@ impl Node {
             return self.refuse_for_good(origin, generation, Error::TooManyRequests, &commands);
         }
         let count = commands.len();
-        let mut fresh = EntryBuilder::new(origin, generation);
-        for (request, command) in commands {
-            // Commands issued by a member itself have no request number. Applying them twice does no harm.
-            let is_new = request == INTERNAL_REQUEST
-                || self.forwarding.accepted.insert(origin, generation, request)
-                || mutant!("forwards_are_applied_twice");
-            if is_new {
-                fresh.push(request, &command);
-            }
-        }
+        // Commands issued by a member itself have no request number. Applying them twice does no harm.
+        commands.retain(|(request, _)| {
+            *request == INTERNAL_REQUEST
+                || self.forwarding.accepted.insert(origin, generation, *request)
+                || mutant!("forwards_are_applied_twice")
+        });
         self.forwarding.bytes += entry.len();
-        if fresh.count() == count {
+        if commands.len() == count {
             self.forwarding.entries.push(entry);
-        } else if fresh.count() > 0 {
+        } else if !commands.is_empty() {
+            let mut fresh = EntryBuilder::new(origin, generation);
+            commands.iter().for_each(|(request, command)| fresh.push(*request, command));
             self.forwarding.entries.push(fresh.finish().into());
         }
     }

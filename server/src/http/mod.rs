@@ -5,6 +5,7 @@
 //! through tonic.
 
 mod authority;
+mod coalescing;
 mod console;
 mod fair;
 mod frames;

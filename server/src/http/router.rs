@@ -159,6 +159,7 @@ impl hyper::service::Service<Request<Incoming>> for Router {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        super::coalescing::count_call(Arc::as_ptr(&self.client).addr());
         let services = Arc::clone(&self.services);
         let (serves, is_grpc, method) = (self.serves, is_grpc(&request), Method::at(request.uri().path()));
         let mut call = RequestContext::open(Arc::clone(&self.client), services.node.metrics());

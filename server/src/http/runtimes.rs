@@ -53,6 +53,7 @@ fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
         .thread_name(format!("read-{number}"))
         // This hook runs only on blocking-pool threads, not on the thread that drives the runtime.
         .on_thread_start(lower_thread_priority)
+        .on_thread_park(super::coalescing::before_sleep)
         .build()?;
     let (sender, receiver) = mpsc::unbounded_channel();
     let lane = Lane { connections: sender, open_count: Arc::default() };
