@@ -17,7 +17,7 @@ use crate::thread::lower_current_thread;
 /// Largest number of spare segments kept; further obsolete segments are removed.
 const SPARES_KEPT: usize = 2;
 /// Bytes of zeros to write between syncs. Kept small so that a concurrent log sync is delayed only briefly.
-const FILL_BYTES: usize = 1 << 20;
+const FILL_BYTES: usize = 128 << 10;
 
 const SPARE_SUFFIX: &str = ".spare";
 const UNFINISHED_SUFFIX: &str = ".new";
