@@ -23,6 +23,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::fence::{FencedTxn, FencingToken};
 #[doc(hidden)]
@@ -188,7 +189,15 @@ impl Mutex {
                 }
                 return Ok(None);
             };
-            let mut waiter = Waiter { session, name, key, created, read_revision, maybe_in_flight };
+            let mut waiter = Waiter {
+                session,
+                name,
+                key,
+                created,
+                read_revision,
+                read_at: Instant::now(),
+                maybe_in_flight,
+            };
             if !response.succeeded && !is_first {
                 waiter.leave().await?;
                 return Ok(None);

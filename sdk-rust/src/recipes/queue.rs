@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
+use tokio::time::Instant;
 
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
 use super::retry::{commit_with_retry, is_transient, or_lost};
 use super::shared_lock::LockMode;
-use super::waiter::Waiter;
+use super::waiter::{Position, Waiter, position};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Put, Txn, TxnResponse};
@@ -22,6 +23,8 @@ use crate::session::Session;
 
 /// How long a call that has timed out waits for the deletion of its key. The deletion then continues without it.
 pub const WITHDRAWAL_MAX: Duration = Duration::from_millis(500);
+/// Most keys that a waiter reads when it joins.
+const SHORT_QUEUE: i64 = 16;
 
 tokio::task_local! {
     /// The holders whose work is being polled. One task can run several futures, so its id would not identify them.
@@ -268,10 +271,10 @@ async fn wait_until_admitted(
             withdraw(&session, folder).await;
             return;
         }
-        Ok(Some(Joined { mut waiter, is_first, other_lease })) => {
+        Ok(Some(Joined { mut waiter, is_first, other_lease, behind })) => {
             let wait = async {
                 match (limit, may_wait) {
-                    (1, true) => waiter.wait(options.lock_delay, other_lease).await,
+                    (1, true) => waiter.wait(options.lock_delay, other_lease, behind).await,
                     _ => session.unless_lost(waiter.wait_for_admission(*limit, *may_wait)).await,
                 }
             };
@@ -314,6 +317,8 @@ struct Joined {
     is_first: bool,
     /// Lease of some other key in the queue, if there is one. If a lock delay is set, this is the first key's lease.
     other_lease: Option<i64>,
+    /// The position behind another key, if the transaction has read the whole queue.
+    behind: Option<Position>,
 }
 
 /// Puts the key of this session. Returns `None` if the caller went away before the key was confirmed.
@@ -323,10 +328,11 @@ async fn join(
     deliver: &mut oneshot::Sender<Result<HeldLock>>,
 ) -> Result<Option<Joined>> {
     let key = key_of(folder, session.lease());
-    // Finding any other key is enough to show that this waiter must wait. Fetch the oldest key only if the lock delay
+    // Any other key shows that this waiter must wait, and a short queue also shows its predecessor.
+    // Fetch the oldest key only if the lock delay
     // needs it, because sorting makes every etcd member read the whole queue.
     let others = match options.lock_delay.is_zero() {
-        true => Get::prefix(prefix(name)).limit(2),
+        true => Get::prefix(prefix(name)).limit(SHORT_QUEUE),
         false => first(name),
     };
     let txn = Txn::new()
@@ -357,6 +363,9 @@ async fn join(
         let Some(kv) = response.get(first_get).and_then(|get| get.first()) else { continue };
         let Some(others) = response.get(first_get + 1) else { continue };
         let other_lease = others.kvs.iter().find(|other| other.key != key).map(|other| other.lease);
+        let ahead =
+            others.kvs.iter().filter(|other| !others.more && other.create_revision < kv.create_revision);
+        let behind = ahead.max_by_key(|other| other.create_revision).map(|other| position(true, Some(other)));
         let has_value = kv.value == options.value;
         if kv.lease != session.lease() {
             return Err(Error::new(
@@ -373,6 +382,7 @@ async fn join(
             key,
             created: kv.create_revision,
             read_revision: response.header.revision,
+            read_at: Instant::now(),
             maybe_in_flight: session.connections().lost_responses() != lost_before,
         };
         if !has_value && let Err(error) = waiter.set_value(kv.mod_revision, &options.value).await {
@@ -381,6 +391,11 @@ async fn join(
             return Err(error);
         }
         // If the value had to be replaced, the key may have been deleted meanwhile, so do not assume it is first.
-        return Ok(Some(Joined { waiter, is_first: other_lease.is_none() && has_value, other_lease }));
+        return Ok(Some(Joined {
+            waiter,
+            is_first: other_lease.is_none() && has_value,
+            other_lease,
+            behind,
+        }));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use tokio::time::Instant;
 
 use super::admission::{admits, limit_of};
 use super::fence::FencingToken;
@@ -14,8 +15,12 @@ use super::retry::{commit_with_retry, is_transient, or_lost, read_key};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
+use crate::runtime;
 use crate::session::Session;
 use crate::watch::Watcher;
+
+/// Time after which a waiter or holder starts to watch its own key. Most locks are gone by then, and need no watch.
+const OWN_WATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// Position of a waiter in the queue, as read by one transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +52,8 @@ pub(crate) struct Waiter {
     pub created: i64,
     /// Store revision of this waiter's most recent read.
     pub read_revision: i64,
+    /// Time of that read.
+    pub read_at: Instant,
     /// Whether a request to put the key may still be in flight.
     pub maybe_in_flight: bool,
 }
@@ -60,6 +67,7 @@ impl Waiter {
             key: kv.key.clone(),
             created: kv.create_revision,
             read_revision: kv.mod_revision,
+            read_at: Instant::now(),
             maybe_in_flight: false,
         }
     }
@@ -107,7 +115,7 @@ impl Waiter {
             .limit(1);
         let txn = Txn::new().when(self.fence()).and_then(predecessor.clone()).or_else(predecessor);
         let response = commit_with_retry(&self.session, &txn).await?;
-        self.read_revision = response.header.revision;
+        (self.read_revision, self.read_at) = (response.header.revision, Instant::now());
         Ok(position(response.succeeded, response.get(0).and_then(|get| get.first())))
     }
 
@@ -132,6 +140,8 @@ impl Waiter {
 
     /// Waits until the key is deleted.
     pub async fn deleted(&self) -> Result<()> {
+        let delay = async { tokio::time::sleep_until(self.read_at + OWN_WATCH_DELAY).await };
+        runtime::within(&self.session.connections().handle, delay).await;
         let mut waiter = self.clone();
         loop {
             let response = read_key(&waiter.session, &waiter.key).await?;
@@ -158,11 +168,22 @@ impl Waiter {
     ///
     /// `predecessor_lease` identifies the lock holder at the time this waiter joined. That holder's key may disappear
     /// before this method first reads the queue, and the lock delay must apply in that case too.
-    pub async fn wait(&mut self, lock_delay: Duration, mut predecessor_lease: Option<i64>) -> Result<()> {
-        let mut own: Option<Watcher> = None;
+    /// `known` is the position at the last read, if that read has shown it.
+    pub async fn wait(
+        &mut self,
+        lock_delay: Duration,
+        mut predecessor_lease: Option<i64>,
+        mut known: Option<Position>,
+    ) -> Result<()> {
+        let own = self.clone();
+        let mut lost = std::pin::pin!(own.lost());
         let session = self.session.clone();
         loop {
-            let key = match (self.read_position().await?, predecessor_lease) {
+            let position = match known.take() {
+                Some(position) => position,
+                None => self.read_position().await?,
+            };
+            let key = match (position, predecessor_lease) {
                 (Position::Deleted, _) => return Err(self.missing_key()),
                 (Position::First, Some(lease)) if !lock_delay.is_zero() => {
                     self.wait_lock_delay(lock_delay, lease).await?;
@@ -180,18 +201,9 @@ impl Waiter {
                 }
             };
             let mut predecessor = self.watch(&key)?;
-            let own_key = match &mut own {
-                Some(own_key) => own_key,
-                None => own.insert(self.watch(&self.key)?),
-            };
             tokio::select! {
                 biased;
-                why = session.lost() => return Err(why),
-                end = until_deleted(own_key) => match end {
-                    Ok(()) => return Err(self.missing_key()),
-                    Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => own = None,
-                    Err(error) => return Err(or_lost(&session, error)),
-                },
+                why = &mut lost => return Err(why),
                 end = until_deleted(&mut predecessor) => match end {
                     Ok(()) => {}
                     Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
