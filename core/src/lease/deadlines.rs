@@ -235,6 +235,17 @@ impl Deadlines {
         RenewOutcome::Renewed { ttl, clear_checkpoint: lease.remaining_ttl > 0 }
     }
 
+    /// Moves the lease's deadline to `now`, unless this leader has granted or renewed the lease after `since`.
+    pub fn expire_unless_renewed(&mut self, now: Instant64, leases: &Leases, id: LeaseId, since: Instant64) {
+        let (Some(primary), Some(lease)) = (&mut self.primary, leases.get(id)) else { return };
+        let ttl = seconds(lease.granted_ttl.max(primary.min_ttl));
+        let expires = primary.expires(id, lease);
+        if now < expires && expires <= since.max(primary.promoted).after(ttl) {
+            primary.wheel.advance(now);
+            primary.set(id, now);
+        }
+    }
+
     /// Returns the seconds until the lease expires, rounded towards zero as in etcd; 0 or negative if it has expired
     /// and is not revoked yet. `None` if the lease does not exist or this member does not lead.
     pub fn remaining(&self, now: Instant64, leases: &Leases, id: LeaseId) -> Option<i64> {

@@ -168,6 +168,7 @@ impl Node {
                 Effect::TermStarted(term) => {
                     self.proposals.term_started(term);
                     self.membership.term_started(term);
+                    self.finish_failover();
                     self.agree_on_entry_format();
                     // A corrupt leader must not start expiring leases, because its lease table may be wrong.
                     if self.raft.role() == Role::Leader

@@ -205,6 +205,20 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
 }
 
 #[test]
+fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
+    let mut cluster = protected();
+    let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));
+    for (id, key) in [(1, "a"), (2, "c")] {
+        result(&mut cluster, 0, codec::lease::grant(id, 60).by(ann.clone())).unwrap();
+        result(&mut cluster, 0, put(key, id).by(root.clone())).unwrap();
+    }
+    let leases = [1, 2].map(|id| (LeaseId::from_wire(id).unwrap(), SECOND / 10)).to_vec();
+    cluster.submit(0, |_| Input::ClientDisconnected { leases, caller: ann });
+    cluster.pass(3 * SECOND);
+    assert_eq!(["a", "c"].map(|key| cluster.get(0, key).is_some()), [false, true]);
+}
+
+#[test]
 fn lease_calls_need_the_permissions_for_the_attached_keys() {
     let mut cluster = protected();
     let (root, ann) = (by(&cluster, 0, "root"), by(&cluster, 0, "ann"));

@@ -31,6 +31,7 @@ impl Node {
             Some(Message::LeaseReplies { generation, replies }) => {
                 self.lease_replies_arrived(from, generation, replies)
             }
+            Some(Message::Disconnected { term, leases }) => self.disconnect_reported(term, leases),
             Some(Message::Hash { index, hash }) => self.integrity.received(from, index, hash),
             Some(Message::Corrupt { newest }) => self.integrity.admitted(from, newest),
             Some(Message::Unhealthy { generation, request, uncounted }) => {
@@ -55,7 +56,7 @@ impl Node {
         let readiness = Readiness { to_lead: self.is_fit(), to_append: !self.is_behind() };
         match self.raft.peer_message(from, message, readiness) {
             Ok(true) => self.contacts.responded(from, self.now),
-            Ok(false) => {}
+            Ok(false) => self.yield_to_candidate(),
             Err(Refused::LogLost) => {
                 self.failed.get_or_insert(Fatal::Raft(format!(
                     "{}; remove the member from the cluster and add it again with an empty data directory",

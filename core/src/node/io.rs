@@ -48,6 +48,13 @@ pub enum Input {
         /// Caller, which must be permitted to write the keys attached to the lease.
         caller: Caller,
     },
+    /// A client has closed a connection with bound leases without a goodbye, so it has probably died.
+    ClientDisconnected {
+        /// Each lease, with the time since its last acknowledged keepalive on that connection.
+        leases: Vec<(LeaseId, Duration)>,
+        /// Caller, which must be permitted to revoke a lease. Other leases are ignored.
+        caller: Caller,
+    },
     /// Query for the remaining time of a lease.
     LeaseTimeToLive {
         /// Slot for the reply.
@@ -106,6 +113,12 @@ pub enum Input {
     /// input, it counts as unreachable after 2.5 seconds of silence.
     PeerLost {
         /// Member at the other end.
+        peer: MemberId,
+    },
+    /// There is evidence that the process of another member has ended. If that member leads, an election starts without
+    /// a timeout. False evidence is safe. A later message from the leader cancels it.
+    PeerDown {
+        /// Member whose process has ended.
         peer: MemberId,
     },
     /// Request to hand leadership to the best successor, because this member is about to stop. Answered when the

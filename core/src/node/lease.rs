@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::lease_binding::Disconnects;
 use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
 use super::message::{LeaseReply, LeaseRequest, Message};
@@ -26,6 +27,7 @@ pub struct Lessor {
     pub requests: LeaseRequests,
     pub list: LeaseList,
     pub deadlines: Deadlines,
+    pub disconnects: Disconnects,
     /// Replies for the clients of other members, keyed by member and generation (which increases each time that member
     /// starts).
     replies: BTreeMap<(MemberId, u64), Vec<LeaseReply>>,
@@ -75,6 +77,9 @@ impl Node {
     }
 
     fn wait_for_leadership(&mut self, requester: Requester, id: LeaseId, renew: bool) {
+        if renew {
+            self.lessor.disconnects.keepalive_arrived(id);
+        }
         let waiter = if renew { Waiter::Renew(requester, id) } else { Waiter::TimeToLive(requester, id) };
         if mutant!("keepalives_need_no_quorum") {
             let applied = self.machine.applied().index;
@@ -186,6 +191,7 @@ impl Node {
             self.proposals.push_own(codec::lease::expire(self.raft.term(), &granted));
         }
         self.lessor.deadlines.demote();
+        self.lessor.disconnects.demote();
         self.lessor.hold_expiry = false;
         let waiting = std::mem::take(&mut self.lessor.parked_renewals).into_values();
         let clearing = std::mem::take(&mut self.lessor.clearing).into_values();

@@ -15,6 +15,7 @@
 //! 10 unhealthy       generation u64 le | request uv | (member u64 le | is back u8 | milliseconds uv)…
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
 //! 11 entry format    newest u64 le
+//! 12 disconnected    term u64 le | (lease i64 le | milliseconds uv)…
 //! ```
 //!
 //! The entry format report has the same kind number as the contacts message, so that older builds decode it as an empty
@@ -80,6 +81,13 @@ pub enum Message {
         generation: u64,
         /// Replies for the receiver's clients.
         replies: Vec<LeaseReply>,
+    },
+    /// Reports [`super::Input::ClientDisconnected`] to the leader. Older builds drop it with a warning.
+    Disconnected {
+        /// Term in which the receiver must lead.
+        term: Term,
+        /// Each lease, with the time since its last acknowledged keepalive on the closed connection.
+        leases: Vec<(LeaseId, Duration)>,
     },
     /// Hash of the sender's state at one log index.
     Hash {
@@ -195,6 +203,14 @@ impl Message {
                     buf.put_u64_le(reply.applied.0);
                 }
             }
+            Self::Disconnected { term, leases } => {
+                buf.put_u8(12);
+                buf.put_u64_le(term.0);
+                for (id, silence) in leases {
+                    buf.put_i64_le(id.get());
+                    put_millis(&mut buf, *silence);
+                }
+            }
             Self::Hash { index, hash } => {
                 buf.put_u8(7);
                 buf.put_u64_le(index.0);
@@ -306,6 +322,13 @@ impl Message {
                 })?;
                 Self::Contacts { ages }
             }
+            12 => {
+                let leases = read_all(&mut bytes, |bytes| {
+                    let id = LeaseId::from_wire(bytes.try_get_i64_le().ok()?)?;
+                    Some((id, Duration::from_millis(get_uv(bytes)?)))
+                })?;
+                Self::Disconnected { term: Term(first), leases }
+            }
             _ => return None,
         })
     }
@@ -381,6 +404,8 @@ mod tests {
                 |(generation, request, uncounted)| Message::Unhealthy { generation, request, uncounted }
             ),
             prop::collection::vec(age, 0..5).prop_map(|ages| Message::Contacts { ages }),
+            (any::<u64>(), prop::collection::vec((lease(), time()), 0..5))
+                .prop_map(|(term, leases)| Message::Disconnected { term: Term(term), leases }),
             (1..=u64::MAX).prop_map(|newest| Message::EntryFormat { newest }),
         ]
     }

@@ -19,11 +19,13 @@ mod contacts;
 mod dedup;
 mod dispatch;
 mod entry_format;
+mod failover;
 mod forward;
 mod integrity;
 mod io;
 mod leading;
 mod lease;
+mod lease_binding;
 mod lease_list;
 mod lease_requests;
 mod membership;
@@ -41,6 +43,8 @@ mod upkeep;
 mod auth_tests;
 #[cfg(test)]
 mod cluster_tests;
+#[cfg(test)]
+mod failover_tests;
 #[cfg(test)]
 mod piece_tests;
 #[cfg(test)]
@@ -80,6 +84,7 @@ use crate::wal::{LogPoint, Recovered};
 use applying::Applying;
 use contacts::Contacts;
 use entry_format::EntryFormats;
+use failover::Failover;
 use forward::Forwarding;
 use integrity::Integrity;
 use leading::Leadership;
@@ -114,6 +119,7 @@ pub struct Node {
     lessor: Lessor,
 
     leadership: Leadership,
+    failover: Failover,
     membership: Membership,
     contacts: Contacts,
     entry_formats: EntryFormats,
@@ -181,6 +187,7 @@ impl Node {
             reads: Reads::default(),
             lessor: Lessor::default(),
             leadership: Leadership::new(&raft),
+            failover: Failover::default(),
             membership: Membership::new(machine.members().was_removed(config.member_id)),
             contacts: Contacts::default(),
             entry_formats: EntryFormats::default(),
@@ -272,7 +279,7 @@ impl Node {
             true => self.lessor.deadlines.next_wakeup(now),
             false => None,
         };
-        [expiry, self.reads.retry_at(), self.resume_at(now)]
+        [expiry, self.reads.retry_at(), self.resume_at(now), self.failover.next_wakeup(now)]
             .into_iter()
             .flatten()
             .fold(self.next_tick, Instant64::min)
@@ -305,6 +312,7 @@ impl Node {
             Input::LeaseTimeToLive { slot, id, keys, caller } => {
                 self.lease_requested(slot, id, LeaseOperation::TimeToLive { keys }, caller);
             }
+            Input::ClientDisconnected { leases, caller } => self.client_disconnected(leases, &caller),
             Input::LeaseList { slot, caller } => self.lease_list_requested(slot, caller),
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
@@ -321,6 +329,7 @@ impl Node {
             Input::Flushed { index } => self.upkeep.flushed(self.now, index),
             Input::Peer { from, message } => self.receive(from, message),
             Input::PeerUnreachable { peer } => self.unreachable(peer),
+            Input::PeerDown { peer } => self.peer_down(peer),
             Input::PeerLost { peer } => {
                 self.contacts.lost(peer);
                 self.unreachable(peer);
@@ -359,6 +368,7 @@ impl Node {
             out.push(Output::Restored { revision, compact_revision });
         }
         self.tick(out);
+        self.campaign_in_turn();
         if std::mem::take(&mut self.corruption.comparison_requested) {
             self.compare_states(out);
         }
@@ -418,6 +428,8 @@ impl Node {
         self.step_down_if_unfit();
         self.follow_transfer();
         self.give_up_on_requests();
+        self.report_disconnects();
+        self.advance_graces();
         self.forward_again(out);
         if self.now >= self.next_second {
             self.next_second = self.now.after(std::time::Duration::from_secs(1));

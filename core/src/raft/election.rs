@@ -2,14 +2,17 @@
 
 use std::collections::VecDeque;
 
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::driver::RaftDriver;
 use super::status::Role;
 use crate::limits;
+use crate::mutant::mutant;
 use crate::types::{MemberId, Term};
 
 const TIMEOUT: &str = "no message from a leader within the election timeout";
+const LEADER_DOWN: &str = "the leader is down: its connections have closed";
 
 /// Role, term and leader of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -80,6 +83,46 @@ impl RaftDriver {
         }
     }
 
+    /// Stops following `leader`, so that this member grants pre-votes. The election timer keeps running. Returns whether
+    /// this member was following it.
+    pub fn forget_leader(&mut self, leader: MemberId) -> bool {
+        let follows = self.role() == Role::Follower && self.leader() == Some(leader);
+        if follows {
+            self.raw.raft.leader_id = raft::INVALID_ID;
+            self.note_role(LEADER_DOWN, None);
+        }
+        follows
+    }
+
+    /// Starts a pre-vote after [`Self::forget_leader`], if this member could also do so after a timeout.
+    pub fn campaign(&mut self) {
+        if self.installing.is_some() || self.campaigns_too_early() || !self.raw.raft.promotable() {
+            return;
+        }
+        if mutant!("evidence_skips_the_pre_vote") {
+            self.raw.raft.campaign(raft::CAMPAIGN_TRANSFER);
+        } else {
+            // `raft` returns no error for this local message.
+            let _ = self.raw.campaign();
+        }
+        self.note_role(LEADER_DOWN, None);
+    }
+
+    /// Returns whether the newest message since the last drain grants a pre-vote.
+    pub fn has_just_granted_pre_vote(&self) -> bool {
+        let grants = |sent: &Message| sent.msg_type == MessageType::MsgRequestPreVoteResponse && !sent.reject;
+        self.raw.raft.msgs.last().is_some_and(grants)
+    }
+
+    /// Ends this member's own pre-vote, if one is running.
+    pub fn abandon_pre_vote(&mut self) {
+        if self.raw.raft.state == StateRole::PreCandidate {
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, raft::INVALID_ID);
+            self.note_role("pre-vote granted to another member", None);
+        }
+    }
+
     /// Returns whether this member is a sole voter whose log is not durable yet, and therefore must not campaign.
     /// `raft` requires that a new leader's whole log is persisted, and a sole voter wins immediately. In larger
     /// clusters, the vote requests are only sent once the log is persisted.
@@ -108,6 +151,12 @@ impl RaftDriver {
             true => self.roles.transfer_cause,
             false => cause_of(&message),
         };
+        if mutant!("voters_trust_the_evidence_of_a_candidate")
+            && message.msg_type == MessageType::MsgRequestPreVote
+            && let Some(leader) = self.leader()
+        {
+            self.forget_leader(leader);
+        }
         // `step` fails for a message from a removed member, which can be ignored.
         let _ = self.raw.step(message);
         self.note_role(cause, Some(from));

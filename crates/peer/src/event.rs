@@ -61,6 +61,13 @@ pub enum Event {
         /// The peer.
         peer: MemberId,
     },
+    /// The process of a peer has probably ended: both of its connections have closed, and a new one was refused, was
+    /// reset, or reached a later process. Follows the last message of that process. A firewall or a proxy can cause
+    /// this event for a peer that still runs.
+    Down {
+        /// The peer.
+        peer: MemberId,
+    },
     /// A member of this cluster refused the connection because this member was removed. Reported once for each
     /// refusing member.
     Removed {

@@ -21,6 +21,7 @@ mod config;
 mod connection;
 mod dial;
 mod event;
+mod evidence;
 #[doc(hidden)]
 mod frame;
 mod handle;

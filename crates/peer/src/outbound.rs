@@ -11,6 +11,7 @@ use crate::backoff::Backoff;
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, PingContent};
 use crate::dial::{DialError, Link, dial_member};
 use crate::event::Event;
+use crate::evidence;
 use crate::frame::Kind;
 use crate::handshake::{Refusal, Welcome};
 use crate::inbound::log_end;
@@ -49,7 +50,12 @@ async fn keep_connected(shared: &Arc<Shared>, peer: &Arc<Peer>) {
         match dial_member(shared, &target, Purpose::Messages, &mut first_url).await {
             Ok(link) => {
                 let start = Instant::now();
+                let generation = link.welcome.generation;
                 let error = run_connection(shared, peer, link).await;
+                if matches!(error, ConnectionError::Closed | ConnectionError::Io(_)) {
+                    let url = target.urls[first_url].clone();
+                    shared.tasks.spawn(evidence::check(Arc::clone(shared), peer.id, generation, url));
+                }
                 // Connections that break soon after the handshake must not reset the backoff.
                 if start.elapsed() >= shared.config.backoff_max {
                     backoff.reset();

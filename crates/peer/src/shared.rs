@@ -239,6 +239,13 @@ impl Shared {
         self.state.lock().peers.get(&id).cloned()
     }
 
+    /// Returns whether the process with this generation has a connection open that carries its messages.
+    pub fn receives_from(&self, id: MemberId, generation: u64) -> bool {
+        let state = self.state.lock();
+        let inbound = state.inbound.get(&(id, Purpose::Messages));
+        inbound.is_some_and(|inbound| inbound.hello.generation == generation)
+    }
+
     pub fn hello(&self, to: MemberId) -> Hello {
         Hello {
             cluster: self.me.cluster,

@@ -8,10 +8,12 @@ use folkmoot_core::node::Reply;
 use folkmoot_core::types::{Instant64, LeaseId};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
+use futures_util::TryStreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Answer;
 use super::checks::{LEASE_COST_BYTES, caller_of, check_quota};
+use super::lease_binding::BoundLeases;
 use super::response_stream::respond_in_order;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
@@ -119,10 +121,17 @@ impl lease_server::Lease for Lease {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Answer<Self::LeaseKeepAliveStream> {
         let (node, caller) = (self.node.clone(), caller_of(&request));
-        Ok(Response::new(respond_in_order(&self.node, request.into_inner(), move |request| {
+        let bound = BoundLeases::requested_by(&request, &node);
+        let responses = respond_in_order(&self.node, request.into_inner(), move |request| {
             let (node, caller) = (node.clone(), caller.clone());
             async move { keep_alive(&node, &caller, request).await }
-        })))
+        });
+        let Some(mut bound) = bound else { return Ok(Response::new(responses)) };
+        Ok(Response::new(Box::pin(responses.inspect_ok(move |response| {
+            if let Some(id) = LeaseId::from_wire(response.id).filter(|_| response.ttl > 0) {
+                bound.renewed(id);
+            }
+        }))))
     }
 
     async fn lease_time_to_live(

@@ -14,6 +14,7 @@ mod health;
 mod history;
 mod kv;
 mod lease;
+mod lease_binding;
 mod lock;
 mod maintenance;
 mod recipe;

@@ -2,7 +2,7 @@
 //! that never end.
 //!
 //! [`FrameLimits`] reads the header of each frame on its way to h2, and changes nothing. A connection over a limit
-//! fails with an I/O error. On HTTP/1 connections, it only counts bytes.
+//! fails with an I/O error. On HTTP/1 connections, it only counts bytes. It also records the [`Ending`].
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,13 +17,14 @@ use tokio::time::Sleep;
 use super::authority::{FRAME_HEADER_BYTES, HEADERS, PREFACE, payload_length};
 use super::fair::PollBudget;
 use crate::config::ClientLimits;
-use crate::limits::{Charge, Limit, Usage, limited_for};
+use crate::limits::{Charge, Ending, Limit, Usage, limited_for};
 
 // Frame types and flags of RFC 9113, section 6.
 const DATA: u8 = 0;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const UNKNOWN_TYPES: u8 = 10;
 const FLAG_ACK: u8 = 0x1;
@@ -105,12 +106,21 @@ impl<S> FrameLimits<S> {
     fn count_sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = written {
             self.frames.usage.sent_bytes.fetch_add(bytes as u64, Relaxed);
+        } else if written.is_ready() {
+            self.frames.end(Ending::Broken);
         }
         written
     }
 }
 
 impl Frames {
+    fn end(&self, ending: Ending) {
+        // HTTP/1 has no goodbye.
+        if self.preface.is_some() {
+            self.usage.ending.get_or_init(|| ending);
+        }
+    }
+
     /// Inspects the next bytes from the client.
     fn read(&mut self, mut bytes: &[u8]) -> Result<(), Limit> {
         self.usage.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
@@ -164,6 +174,7 @@ impl Frames {
                 self.slots.raise_to(self.usage.open_calls() * SLOT_BYTES);
                 (self.in_headers, self.last_stream) = (true, stream.max(self.last_stream));
             }
+            GOAWAY => self.end(Ending::Goodbye),
             RST_STREAM => return self.count_reset(),
             PING | SETTINGS if self.header[4] & FLAG_ACK == 0 => return self.count_ping(),
             _ => {}
@@ -205,7 +216,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameLimits<S> {
             return Poll::Pending;
         }
         let before = buf.filled().len();
-        let checked = match Pin::new(stream).poll_read(cx, buf)? {
+        let polled = Pin::new(stream).poll_read(cx, buf);
+        match &polled {
+            Poll::Ready(Ok(())) if buf.filled().len() == before && buf.remaining() > 0 => {
+                frames.end(Ending::Vanished)
+            }
+            // TLS reports the same end as an error.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                frames.end(Ending::Vanished)
+            }
+            Poll::Ready(Err(_)) => frames.end(Ending::Broken),
+            _ => {}
+        }
+        let checked = match polled? {
             Poll::Ready(()) => frames.read(&buf.filled()[before..]),
             Poll::Pending if frames.in_headers => {
                 let timer = || Box::pin(tokio::time::sleep(frames.limits.header_timeout));

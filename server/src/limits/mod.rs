@@ -42,7 +42,7 @@ pub use limit::{Limit, exceeded, limited, limited_count, limited_for, too_large}
 pub use memory::MemoryMonitor;
 pub use report::RequestReport;
 pub use shares::{Owner, Shares, network_of};
-pub use usage::{Charge, IS_RECLAIMING, Purpose, SMALL_BYTES, Usage, unread_bytes};
+pub use usage::{Charge, Ending, IS_RECLAIMING, Purpose, SMALL_BYTES, Usage, unread_bytes};
 
 /// The finite resources that the clients of one member share.
 pub struct Budgets {

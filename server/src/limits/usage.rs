@@ -43,6 +43,17 @@ pub enum Purpose {
     Stream,
 }
 
+/// The way in which a connection ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    /// The client has sent GOAWAY.
+    Goodbye,
+    /// A read or write has failed. This includes a reset, which firewalls also send while the client lives.
+    Broken,
+    /// The client's socket was closed without GOAWAY, as the kernel does for a dead process.
+    Vanished,
+}
+
 /// The account of one connection. Its runtime writes it, and any thread may read it.
 #[derive(Debug, Default)]
 pub struct Usage {
@@ -50,6 +61,8 @@ pub struct Usage {
     pub peer: Option<SocketAddr>,
     /// The first user that was authenticated on this connection.
     pub user: OnceLock<Arc<str>>,
+    /// The first sign of the end of the connection. Stays unset if the member closes it.
+    pub ending: OnceLock<Ending>,
     /// Calls that have begun.
     pub calls: AtomicU64,
     /// Calls whose response has begun.

@@ -58,6 +58,10 @@ mutants! {
     "an_expired_lease_is_renewed": "a keepalive succeeds although the revoke of its lease is proposed (etcd #20615)";
     "a_new_leader_forgets_when_leases_end": "leases expire much too late after leader changes (etcd #12105)";
     "keys_of_leases_are_lost_at_a_restart": "after a restart, the expiry of a lease does not delete its keys (etcd lease reload)";
+    "evidence_skips_the_pre_vote": "a follower with a broken link to the leader starts a new term (Raft thesis §9.6)";
+    "voters_trust_the_evidence_of_a_candidate": "a voter that still reaches the leader grants a pre-vote (Raft thesis §4.2.3)";
+    "a_follower_has_only_one_turn": "a pre-vote that arrives before the voter's own evidence is not repeated";
+    "reads_stall_after_a_failover": "a read that reaches a new leader before its first commit waits 500 ms for its retry";
     "a_blank_majority_bootstraps": "two members with empty volumes create a cluster while the third is down";
     "a_newcomer_is_added_as_a_voter": "the replacement of a lost member counts for the quorum before it has started";
     "a_removed_id_is_reused": "a new member gets the id of a removed one (etcd #13466 family)";
@@ -145,6 +149,10 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             "an_old_database_resets_the_log" => &[Profile::Volumes],
             "applying_does_not_wait_for_the_engine" => &[Profile::Pieces],
             "a_blank_majority_bootstraps" | "a_newcomer_is_added_as_a_voter" => &[Profile::Auto],
+            "evidence_skips_the_pre_vote"
+            | "voters_trust_the_evidence_of_a_candidate"
+            | "a_follower_has_only_one_turn"
+            | "reads_stall_after_a_failover" => &[Profile::Failover],
             IGNORED_LIMITS | OVERTAKING_READER => &[Profile::Locks],
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,

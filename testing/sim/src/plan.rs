@@ -38,13 +38,17 @@ pub enum Profile {
     Auto,
     /// Many clients of semaphores and read-write locks, under the faults of [`Self::Default`].
     Locks,
+    /// One fault at a time: a killed leader must be replaced at once, and a broken link must change no term.
+    Failover,
+    /// Many leases, and true and false evidence that a member is down, under the faults of [`Self::Default`].
+    Evidence,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 13] = [
+    pub const NAMES: [&'static str; 15] = [
         "default",
         "quick",
         "hostile",
@@ -57,6 +61,8 @@ impl Profile {
         "pieces",
         "auto",
         "locks",
+        "failover",
+        "evidence",
         "calm",
     ];
 
@@ -75,6 +81,8 @@ impl Profile {
             "pieces" => Self::Pieces,
             "auto" => Self::Auto,
             "locks" => Self::Locks,
+            "failover" => Self::Failover,
+            "evidence" => Self::Evidence,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -95,6 +103,8 @@ impl Profile {
             Self::Pieces => "pieces",
             Self::Auto => "auto",
             Self::Locks => "locks",
+            Self::Failover => "failover",
+            Self::Evidence => "evidence",
             Self::Calm => "calm",
         }
     }
@@ -158,6 +168,10 @@ pub struct Plan {
     /// Whether members detect a peer's exit immediately, because its connections close. Otherwise they detect it only
     /// by timeout.
     pub ends_are_noticed: bool,
+    /// Whether members then also get evidence that the peer is down.
+    pub evidence: bool,
+    /// Whether to check that elections are fast, and happen only when needed. Requires one fault at a time.
+    pub failovers_are_checked: bool,
     /// Bytes of recent events that the watch hub keeps.
     pub ring_bytes: usize,
     /// Size of a watch stream's send buffer in bytes.
@@ -210,11 +224,13 @@ impl Plan {
         let members = match profile {
             Profile::Small => *random.pick(&[1, 1, 1, 1, 2]),
             Profile::Observers | Profile::Volumes => *random.pick(&[1, 3, 3]),
+            Profile::Failover => *random.pick(&[3, 5]),
             _ => *random.pick(&[3, 3, 3, 3, 5]),
         };
         let fast = random.one_in(2);
         let enabled = draw_enabled(&mut random, profile);
         let (small, large) = (random.one_in(2), Random::new(seed, "large", 0).one_in(2));
+        let evidence = matches!(profile, Profile::Failover | Profile::Evidence);
         let mut plan = Self {
             seed,
             members,
@@ -235,7 +251,9 @@ impl Plan {
             kept_entries: *random.pick(&[1, 20, 5_000]),
             auto_repair: random.one_in(2),
             lease_checkpoints: random.one_in(3),
-            ends_are_noticed: Random::new(seed, "ends", 0).one_in(2),
+            ends_are_noticed: evidence || Random::new(seed, "ends", 0).one_in(2),
+            evidence,
+            failovers_are_checked: profile == Profile::Failover,
             ring_bytes: *random.pick(&[1024, 16 << 10, 16 << 20]),
             outbox_bytes: *random.pick(&[600, 8 << 10, 256 << 10]),
             gc_rows: *random.pick(&[3, 50, 1000]),
@@ -277,6 +295,13 @@ impl Plan {
             plan.lock_clients = 10;
             (plan.kv_clients, plan.watch_clients) = (1, 1);
         }
+        if profile == Profile::Failover {
+            // A member that needs a snapshot responds late.
+            plan.kept_entries = 5_000;
+        }
+        if profile == Profile::Evidence {
+            plan.lease_clients = 6;
+        }
         if profile == Profile::Leases {
             plan.lease_clients = 10;
             plan.kv_clients = 3;
@@ -286,6 +311,11 @@ impl Plan {
         if plan.observers {
             plan.enabled.insert(FaultKind::AddLearner);
             plan.episodes.iter_mut().take(2).for_each(|episode| episode.kind = FaultKind::AddLearner);
+        }
+        if profile == Profile::Evidence {
+            let kinds = [FaultKind::KillLeader, FaultKind::BrokenLink, FaultKind::BrokenLinks];
+            plan.enabled.extend(kinds);
+            plan.episodes.iter_mut().step_by(2).for_each(|episode| episode.kind = *random.pick(&kinds));
         }
         plan.episodes.retain(|episode| !overrides.without.contains(&episode.kind));
         if let Some(end) = overrides.end {
@@ -320,6 +350,9 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
                 | FaultKind::OldDatabase
                 | FaultKind::EmptyVolume
                 | FaultKind::DetachedVolumes
+                | FaultKind::KillLeader
+                | FaultKind::BrokenLink
+                | FaultKind::BrokenLinks
         )
     });
     match profile {
@@ -353,6 +386,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             kinds.extend(random.one_in(2).then_some(DetachedVolumes));
             kinds.extend(rest.into_iter().filter(|_| random.one_in(4)));
         }
+        Profile::Failover => kinds = vec![FaultKind::KillLeader, FaultKind::BrokenLink],
         Profile::Hostile => {}
         Profile::Leases => {
             use FaultKind::{
@@ -413,6 +447,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
         | Profile::Users
         | Profile::Observers
         | Profile::Pieces
+        | Profile::Evidence
         | Profile::Locks => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));

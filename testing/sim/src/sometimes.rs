@@ -41,6 +41,8 @@ situations! {
     LogPurged = "a segment of the log was purged";
     AllDown = "all members were down at once";
     EndNoticed = "a member noticed that the process of another had ended";
+    FailedOver = "a killed leader was replaced without an election timeout";
+    FalseEvidence = "a member got evidence that a running leader was down";
     MinorityUp = "no majority of the members was up";
     Paused = "a member was paused";
     LeaderPaused = "a leader was paused";
@@ -147,6 +149,10 @@ const ABOUT_PODS: [Situation; 3] =
     [Situation::NewcomerJoined, Situation::NewcomerCrashed, Situation::MajorityDetached];
 /// Situations that occur only under [`Profile::Locks`], in almost every seed.
 const ABOUT_SHARING: [Situation; 2] = [Situation::SemaphoreShared, Situation::ReadLockShared];
+/// Situations that almost every seed of [`Profile::Failover`] hits.
+const ABOUT_FAILOVER: [Situation; 2] = [Situation::FailedOver, Situation::FalseEvidence];
+/// Number of [`Profile::Failover`] seeds that is enough to hit each situation in `ABOUT_FAILOVER` many times.
+const SEEDS_THAT_FAIL_OVER: u64 = 10;
 /// Number of [`Profile::Locks`] seeds that is enough to hit each situation in `ABOUT_SHARING` many times.
 const SEEDS_THAT_SHARE: u64 = 10;
 /// Number of [`Profile::Auto`] seeds that is enough to hit each situation in `ABOUT_PODS` many times.
@@ -162,6 +168,7 @@ impl Situation {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoSpace | Self::RemovalChecked)
             || ABOUT_USERS.contains(&self)
             || ABOUT_PODS.contains(&self)
+            || ABOUT_FAILOVER.contains(&self)
             || ABOUT_SHARING.contains(&self)
     }
 }
@@ -195,6 +202,7 @@ impl Sometimes {
             Profile::Users => seeds >= SEEDS_THAT_DENY && ABOUT_USERS.contains(situation),
             Profile::Auto => seeds >= SEEDS_THAT_REPLACE && ABOUT_PODS.contains(situation),
             Profile::Locks => seeds >= SEEDS_THAT_SHARE && ABOUT_SHARING.contains(situation),
+            Profile::Failover => seeds >= SEEDS_THAT_FAIL_OVER && ABOUT_FAILOVER.contains(situation),
             Profile::Operators => seeds >= OPERATORS_THAT_REMOVE && *situation == Situation::RemovalChecked,
             _ => false,
         })

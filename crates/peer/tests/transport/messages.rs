@@ -44,6 +44,50 @@ async fn messages_arrive_in_order_and_once() {
 }
 
 #[tokio::test]
+async fn a_stopped_peer_is_reported_down_also_if_its_port_still_accepts() {
+    for accepts in [false, true] {
+        let (mut a, b) = (Member::start(1), Member::start(2));
+        let proxy = Proxy::to(b.address).await;
+        b.knows(&[a.as_peer()]);
+        a.knows(&[if accepts { proxy.peer(&b) } else { b.as_peer() }]);
+        a.connected(b.id).await;
+        b.handle.shutdown().await;
+        a.wait(|event| (*event == Event::Down { peer: b.id }).then_some(())).await;
+    }
+}
+
+#[tokio::test]
+async fn a_peer_that_restarts_without_refusing_a_connection_is_reported_down() {
+    let setup = Setup::new(2);
+    let listener = setup.listener.try_clone().unwrap();
+    let mut a = Setup::new(1).change(|setup| setup.config.handshake_timeout = TIMEOUT).start();
+    let mut b = setup.start();
+    connect_all(&mut [&mut a, &mut b]).await;
+    b.handle.shutdown().await;
+    let b = Setup::at(2, listener).change(|setup| setup.me.generation = 2).start();
+    a.wait(|event| (*event == Event::Down { peer: b.id }).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_running_peer_is_not_reported_down_when_its_connection_breaks() {
+    let (mut a, b) = (Member::start(1), Member::start(2));
+    let proxy = Proxy::to(b.address).await;
+    // Without a connection from the peer, only the probe shows that it runs.
+    b.knows(&[PeerMember { urls: vec![], ..a.as_peer() }]);
+    a.knows(&[proxy.peer(&b)]);
+    for _ in 0..3 {
+        a.wait(|event| {
+            assert_ne!(*event, Event::Down { peer: b.id });
+            matches!(event, Event::Connected { .. }).then_some(())
+        })
+        .await;
+        // The cut lies within this message, beyond the bytes of any probe.
+        proxy.wire.cut_at.store(proxy.wire.forwarded.load(Ordering::Relaxed) + 50_000, Ordering::Relaxed);
+        a.handle.send(b.id, numbered(1, 100_000));
+    }
+}
+
+#[tokio::test]
 async fn a_peer_that_restarts_is_connected_again() {
     let (mut a, mut b) = (Member::start(1), Member::start(2));
     connect_all(&mut [&mut a, &mut b]).await;

@@ -271,6 +271,7 @@ impl Events {
                 self.metrics.peers.of(peer).disconnects.increment();
                 self.inbox.complete(Input::PeerLost { peer });
             }
+            Event::Down { peer } => self.inbox.complete(Input::PeerDown { peer }),
             Event::Removed { by } => {
                 tracing::warn!("remote-peer-id" = %by, "peer reports that this member was removed");
                 self.published.set_removed_self();

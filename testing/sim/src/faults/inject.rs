@@ -99,6 +99,9 @@ impl World {
                 self.faults.victims.insert(at, vec![victim]);
                 self.queue.push(self.now, SimEvent::Step(at));
             }
+            FaultKind::BrokenLink => self.break_links(at, false, random, lasts),
+            FaultKind::BrokenLinks => self.break_links(at, true, random, lasts),
+            FaultKind::KillLeader => self.plan_kill(at, random, lasts),
             FaultKind::Garbage => self.deliver_garbage(random),
             FaultKind::ClientCut => {
                 let victim = self.one(random);

@@ -105,6 +105,9 @@ kinds! {
     OldDatabase: Disk, "old-database";
     EmptyVolume: Disk, "empty-volume";
     DetachedVolumes: Disk, "detached-volumes";
+    KillLeader: Process, "kill-leader";
+    BrokenLink: Network, "broken-link";
+    BrokenLinks: Network, "broken-links";
 }
 
 /// One planned fault.
@@ -188,6 +191,15 @@ pub fn draw_episodes(
     let mut episodes = Vec::new();
     if enabled.is_empty() {
         return episodes;
+    }
+    if profile == Profile::Failover {
+        // The cluster recovers from each fault before the next one.
+        let episode = |(number, slot)| {
+            let (kind, at) = (*random.pick(&enabled), slot * 5 * SEC + random.below(100 * MS));
+            let shortest = if kind == FaultKind::KillLeader { MS } else { 300 * MS };
+            Episode { number, kind, at, lasts: random.spread(shortest, 3 * SEC), seed: random.number() }
+        };
+        return (1..time / (5 * SEC)).enumerate().map(episode).collect();
     }
     let gap = match profile {
         Profile::Hostile => SEC,

@@ -345,6 +345,7 @@ impl World {
         let Some(running) = self.hosts[at].running.take() else { return };
         self.counts.crashes += 1;
         self.last_crash = self.now;
+        self.stable_term = None;
         let host = &mut self.hosts[at];
         host.epoch += 1;
         host.ended_at = self.now;
@@ -397,6 +398,9 @@ impl World {
             if let Some(arrival) = self.network.close(self.now, of, to) {
                 let epoch = self.hosts[to].epoch;
                 self.queue.push(arrival, SimEvent::Ended(to, epoch, of));
+                if self.plan.evidence {
+                    self.plan_evidence(to, of, arrival);
+                }
             }
         }
     }

@@ -4,6 +4,7 @@
 //! step, and the first violation ends the run.
 
 mod disks;
+mod failover;
 mod host;
 mod hub;
 mod members;
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use folkmoot_checkers::history::History;
 use folkmoot_core::limits;
-use folkmoot_core::types::{ClusterId, LogIndex, MemberId};
+use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_core::watch::WatchFrame;
 
 pub use host::{Host, Stop, member};
@@ -73,6 +74,8 @@ pub enum SimEvent {
     CleanUp,
     /// A member notices that the process of another member has ended.
     Ended(HostIndex, Epoch, HostIndex),
+    /// A member gets evidence, or a failover is checked.
+    Failover(failover::FailoverStep),
     /// A member publishes its name and the id of its disk.
     Announce(HostIndex, Epoch),
     /// The process of a pod takes a step.
@@ -209,6 +212,8 @@ pub struct World {
     pub last_leader: Option<HostIndex>,
     /// Number of member ids that administrators' jobs have taken.
     pub unused_ids: u64,
+    /// A term that must last until the next crash, because at most one link is broken.
+    stable_term: Option<Term>,
     next_call: u64,
     next_stream: u64,
     next_transfer: u64,
@@ -250,6 +255,7 @@ impl World {
             client_random: Random::new(seed, "roads", 0),
             last_leader: None,
             unused_ids: 0,
+            stable_term: None,
             next_call: 0,
             next_stream: 0,
             next_transfer: 0,
@@ -296,6 +302,7 @@ impl World {
             SimEvent::Job(at) => self.job_goes_on(at),
             SimEvent::CleanUp => self.clean_up(),
             SimEvent::Ended(host, epoch, other) => self.end_is_noticed(host, epoch, other),
+            SimEvent::Failover(step) => self.failover_steps(step),
             SimEvent::Announce(host, epoch) => self.announce(host, epoch),
             SimEvent::Pod(host, epoch, step) => self.pod_steps(host, epoch, step),
             SimEvent::SnapshotTransfer(transfer) => self.transfer_ends(transfer),

@@ -291,6 +291,9 @@ impl World {
         }
         let id = self.hosts[at].id;
         let status = running.node.status();
+        if self.stable_term.is_some_and(|term| status.term > term) {
+            self.fail("stable leader", format!("one broken link ended a term; member={id}"));
+        }
         let previous = &mut running.previous;
         if let Some(leader) = status.leader {
             let known = self.ledger.leader(status.term, leader);
@@ -316,6 +319,7 @@ impl World {
                 let term = status.term;
                 self.note(|| format!("member {id} leads term {term}"));
                 self.replay_forwards(at);
+                self.expect_responses();
             }
             previous.leads = leads;
         } else {

@@ -1,0 +1,248 @@
+//! Ends leases early whose client has closed their connection without a goodbye (decision 44).
+//!
+//! The member that served the connection reports the leases to the leader, which ends them after a grace. A report is
+//! only a hint: if it is lost, late or doubtful, the TTL applies.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::Node;
+use super::message::Message;
+use crate::auth::{Call, Caller};
+use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
+use crate::raft::Role;
+use crate::types::{Instant64, LeaseId, Term};
+
+/// Time for which a member repeats a report to each new leader. The SDK renews often for longer than this.
+const REPORT_VALID_FOR: Duration = Duration::from_secs(5);
+/// Allowance for the drift between the clocks of the leader and of the reporting member.
+const DRIFT_MAX: Duration = Duration::from_millis(100);
+
+/// Closed connection of a client of this member.
+struct Report {
+    closed: Instant64,
+    /// See [`super::Input::ClientDisconnected`].
+    leases: Vec<(LeaseId, Duration)>,
+    sent_in: Option<Term>,
+}
+
+struct Grace {
+    /// Counted in ticks, because keepalives wait unread while this process is paused.
+    elapsed: Duration,
+    /// Any later renewal came through another connection.
+    silent_since: Instant64,
+}
+
+/// Reports of this member and, on the leader, the running graces.
+#[derive(Default)]
+pub struct Disconnects {
+    /// If full, the oldest is dropped: the rest already exceeds [`DISCONNECTS_MAX`].
+    reports: VecDeque<Report>,
+    /// Times at which this leader received the latest reports.
+    arrivals: VecDeque<Instant64>,
+    graces: BTreeMap<LeaseId, Grace>,
+}
+
+impl Disconnects {
+    /// Cancels the grace of a lease, because a keepalive has arrived.
+    pub fn keepalive_arrived(&mut self, id: LeaseId) {
+        self.graces.remove(&id);
+    }
+
+    /// Discards the state of a leader.
+    pub fn demote(&mut self) {
+        self.arrivals.clear();
+        self.graces.clear();
+    }
+}
+
+/// Appends an item, and keeps just enough items to show that [`DISCONNECTS_MAX`] is exceeded.
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() > DISCONNECTS_MAX {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+impl Node {
+    /// Queues a report of those leases that the caller could also revoke.
+    pub(super) fn client_disconnected(&mut self, mut leases: Vec<(LeaseId, Duration)>, caller: &Caller) {
+        leases.retain(|(id, _)| {
+            self.machine.leases().contains(*id)
+                && self.machine.permits(caller, &Call::LeaseRevoke(id.get())).is_ok()
+        });
+        if !leases.is_empty() && !self.corruption.detected {
+            let report = Report { closed: self.now, leases, sent_in: None };
+            push_bounded(&mut self.lessor.disconnects.reports, report);
+        }
+    }
+
+    /// Sends each report once to the leader of each term. Called once per tick.
+    pub(super) fn report_disconnects(&mut self) {
+        let Some(leader) = self.raft.leader() else { return };
+        let (now, term) = (self.now, self.raft.term());
+        let mut reports = std::mem::take(&mut self.lessor.disconnects.reports);
+        reports.retain(|report| {
+            now.since(report.closed) < REPORT_VALID_FOR
+                && report.leases.iter().any(|(id, _)| self.machine.leases().contains(*id))
+        });
+        for report in reports.iter_mut().filter(|report| report.sent_in != Some(term)) {
+            report.sent_in = Some(term);
+            let age = now.since(report.closed);
+            let leases = report.leases.iter().map(|(id, silence)| (*id, *silence + age)).collect();
+            if leader == self.config.member_id {
+                self.disconnect_reported(term, leases);
+            } else {
+                self.notices.push((leader, Message::Disconnected { term, leases }.encode()));
+            }
+        }
+        self.lessor.disconnects.reports = reports;
+    }
+
+    /// Starts the graces of a report. If many connections have closed together, cancels all graces instead.
+    pub(super) fn disconnect_reported(&mut self, term: Term, leases: Vec<(LeaseId, Duration)>) {
+        if self.raft.role() != Role::Leader || self.raft.term() != term {
+            return;
+        }
+        let Disconnects { arrivals, graces, .. } = &mut self.lessor.disconnects;
+        push_bounded(arrivals, self.now);
+        if arrivals.len() > DISCONNECTS_MAX && self.now.since(arrivals[0]) < DISCONNECTS_WITHIN {
+            return graces.clear();
+        }
+        for (id, silence) in leases {
+            let nanos = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
+            let silent_since = Instant64(self.now.0.saturating_sub(nanos)).after(DRIFT_MAX);
+            // The report of an earlier connection may arrive last.
+            let silent_since =
+                graces.get(&id).map_or(silent_since, |other| other.silent_since.max(silent_since));
+            graces.insert(id, Grace { elapsed: Duration::ZERO, silent_since });
+        }
+    }
+
+    /// Advances the graces, and expires the leases whose grace is over. Called once per tick.
+    pub(super) fn advance_graces(&mut self) {
+        if !self.may_expire() || self.lessor.stalled {
+            return;
+        }
+        let (deadlines, leases) = (&mut self.lessor.deadlines, self.machine.leases());
+        self.lessor.disconnects.graces.retain(|id, grace| {
+            let is_over = grace.elapsed >= BOUND_LEASE_GRACE;
+            if is_over {
+                deadlines.expire_unless_renewed(self.now, leases, *id, grace.silent_since);
+            }
+            grace.elapsed += self.config.tick;
+            !is_over
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+    use crate::node::Input;
+    use crate::node::cluster_tests::SECOND;
+    use crate::node::test_cluster::TestCluster;
+
+    /// Returns a cluster with the leases 1 to 20, granted 3 s ago, and its leader followed by the two followers.
+    fn with_leases() -> (TestCluster, [usize; 3]) {
+        let mut cluster = TestCluster::new(3);
+        let leader = cluster.elect();
+        for id in 1..=20 {
+            cluster.command(leader, codec::lease::grant(id, 600));
+        }
+        cluster.pass(3 * SECOND);
+        (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
+    }
+
+    fn disconnect(cluster: &mut TestCluster, at: usize, id: i64) {
+        let leases = vec![(LeaseId::from_wire(id).unwrap(), 3 * SECOND)];
+        cluster.submit(at, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
+    }
+
+    fn renew(cluster: &mut TestCluster, at: usize, id: i64) {
+        let id = LeaseId::from_wire(id).unwrap();
+        cluster.submit(at, |slot| Input::LeaseRenew { slot, id, caller: Caller::Anonymous });
+    }
+
+    fn ended_after(cluster: &mut TestCluster, millis: u64) -> usize {
+        cluster.pass(Duration::from_millis(millis));
+        20 - cluster.hosts[cluster.leader().unwrap()].node().leases().len()
+    }
+
+    #[test]
+    fn s_13_a_lease_ends_after_the_grace_and_not_before() {
+        let (mut cluster, [leader, follower, _]) = with_leases();
+        disconnect(&mut cluster, leader, 1);
+        disconnect(&mut cluster, follower, 2);
+        assert_eq!(ended_after(&mut cluster, 1000), 0);
+        assert_eq!(ended_after(&mut cluster, 400), 2);
+    }
+
+    #[test]
+    fn s_13_a_keepalive_at_any_member_keeps_the_lease_before_or_after_the_report() {
+        for (closed_at, renewed_at) in (0..9).map(|pair| (pair / 3, pair % 3)) {
+            let (mut cluster, _) = with_leases();
+            renew(&mut cluster, renewed_at, 1);
+            cluster.pass(SECOND);
+            (1..=3).for_each(|id| disconnect(&mut cluster, closed_at, id));
+            cluster.pass(SECOND);
+            renew(&mut cluster, renewed_at, 2);
+            assert_eq!(ended_after(&mut cluster, 6000), 1);
+        }
+    }
+
+    #[test]
+    fn s_13_the_report_of_an_earlier_connection_does_not_save_the_lease() {
+        let (mut cluster, [_, follower, _]) = with_leases();
+        disconnect(&mut cluster, follower, 1);
+        let leases = vec![(LeaseId::from_wire(1).unwrap(), Duration::ZERO)];
+        renew(&mut cluster, follower, 1);
+        cluster.submit(follower, |_| Input::ClientDisconnected { leases, caller: Caller::Anonymous });
+        disconnect(&mut cluster, follower, 1);
+        assert_eq!(ended_after(&mut cluster, 1400), 1);
+    }
+
+    #[test]
+    fn s_13_the_grace_starts_again_after_an_election() {
+        let (mut cluster, [leader, follower, _]) = with_leases();
+        disconnect(&mut cluster, follower, 1);
+        assert_eq!(ended_after(&mut cluster, 800), 0);
+        cluster.crash(leader);
+        cluster.elect();
+        assert_eq!(ended_after(&mut cluster, 800), 0);
+        assert_eq!(ended_after(&mut cluster, 700), 1);
+    }
+
+    #[test]
+    fn s_13_a_pause_of_the_leader_does_not_use_up_the_grace() {
+        let (mut cluster, [_, follower, _]) = with_leases();
+        disconnect(&mut cluster, follower, 1);
+        assert_eq!(ended_after(&mut cluster, 200), 0);
+        cluster.now = cluster.now.after(3 * SECOND);
+        assert_eq!(ended_after(&mut cluster, 600), 0);
+        assert_eq!(ended_after(&mut cluster, 1000), 1);
+    }
+
+    #[test]
+    fn s_14_many_disconnects_end_no_lease() {
+        for (count, members, ended) in [(8, 3, 8), (9, 3, 0), (19, 1, 0)] {
+            let (mut cluster, _) = with_leases();
+            (1..=count).for_each(|id| disconnect(&mut cluster, id as usize % members, id));
+            assert_eq!(ended_after(&mut cluster, 3000), ended);
+            disconnect(&mut cluster, 0, 20);
+            assert_eq!(ended_after(&mut cluster, 1500), ended + 1);
+        }
+    }
+
+    #[test]
+    fn s_14_a_member_that_was_cut_off_drops_its_old_reports() {
+        let (mut cluster, [_, follower, _]) = with_leases();
+        cluster.cut = vec![cluster.hosts[follower].id];
+        cluster.pass(3 * SECOND);
+        disconnect(&mut cluster, follower, 1);
+        cluster.pass(REPORT_VALID_FOR);
+        cluster.cut.clear();
+        assert_eq!(ended_after(&mut cluster, 5000), 0);
+    }
+}
