@@ -75,7 +75,7 @@ class Program:
         self.lines: list[str] = []
         self.ended = False
         # After SIGTERM, the JVM exits with 128 + the signal number, even if it shut down cleanly.
-        self._clean_status = 128 + signal.SIGTERM if command[0] == "java" else 0
+        self._clean_status = 128 + signal.SIGTERM if "java" in command else 0
         self._stage = stage
         self._read = 0
         self.process = subprocess.Popen(

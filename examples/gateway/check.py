@@ -47,7 +47,8 @@ def play(stage: Stage) -> None:
         kind, arguments = name.split("-")[0], [stage.endpoints, name]
         if kind == "spring":
             arguments = [f"--folkmoot.endpoints={stage.endpoints}", f"--greeter.name={name}"]
-        backend = stage.start(name, [*COMMANDS[kind], *arguments])
+        # Killed backends must stay listed, as after the failure of their machine, to show the retries.
+        backend = stage.start(name, ["env", "FOLKMOOT_BIND_LEASES=none", *COMMANDS[kind], *arguments])
         backend.expect("^registered")
         return backend
 

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use crate::environment;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
+use crate::session::BindLeases;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
 use crate::transport::names::Resolver;
 use crate::transport::options::{Options, Password};
@@ -153,6 +154,7 @@ impl Default for ClientBuilder {
             request_timeout: Duration::from_secs(5),
             auto_sync: None,
             zone: environment::variable("ZONE"),
+            bind_leases: None,
             runtime: None,
             sockets: None,
             author: None,
@@ -251,6 +253,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Selects the leases that end about a second after this process dies, instead of after their TTL.
+    ///
+    /// Without this call, the client reads `FOLKMOOT_BIND_LEASES`: `none`, `registrations` (the default) or `all`.
+    pub fn bind_leases(mut self, leases: BindLeases) -> Self {
+        self.options.bind_leases = Some(leases);
+        self
+    }
+
     /// Runs the client's background tasks on the caller's tokio runtime instead of this crate's two dedicated threads.
     ///
     /// Sessions are lost if the caller blocks that runtime for longer than their TTL.
@@ -294,6 +304,9 @@ impl ClientBuilder {
         }
         if reads_environment && options.credentials.is_none() {
             options.credentials = environment::credentials(environment::variable)?;
+        }
+        if options.bind_leases.is_none() {
+            options.bind_leases = environment::bind_leases()?;
         }
         let tls = options.tls.is_some();
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;

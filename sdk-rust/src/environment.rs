@@ -1,6 +1,7 @@
 //! Defaults from the environment variables that the command line reads too (C-12).
 
 use crate::error::{Error, Result};
+use crate::session::BindLeases;
 use crate::transport::options::Password;
 use crate::transport::tls::Tls;
 
@@ -34,6 +35,18 @@ pub(crate) fn process() -> String {
 pub(crate) fn author(user: Option<String>) -> String {
     let user = user.or_else(|| ["USER", "USERNAME"].iter().find_map(|name| std::env::var(name).ok()));
     variable("AUTHOR").unwrap_or_else(|| user.map_or_else(host, |user| format!("{user}@{}", host())))
+}
+
+pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
+    match variable("BIND_LEASES").as_deref() {
+        None => Ok(None),
+        Some("none") => Ok(Some(BindLeases::None)),
+        Some("registrations") => Ok(Some(BindLeases::Registrations)),
+        Some("all") => Ok(Some(BindLeases::All)),
+        Some(other) => Err(Error::invalid(format!(
+            "invalid FOLKMOOT_BIND_LEASES, expected none, registrations or all value={other:?}"
+        ))),
+    }
 }
 
 pub(crate) fn tls(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>> {

@@ -94,7 +94,7 @@ pub use recipes::shards::Partition;
 pub use recipes::stm::Stm;
 pub use recipes::view::{View, ViewSnapshot};
 pub use runtime::private as runtime;
-pub use session::{LostReason, Session, SessionBuilder, SessionState};
+pub use session::{BindLeases, LostReason, Session, SessionBuilder, SessionState};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]

@@ -75,8 +75,6 @@ def test_j_4_an_interrupted_command_ends_and_its_tick_is_repeated(site, member, 
     [(tick, _, _, pid)] = runs(site, 1)
     first.send_signal(signal.Signals[how])
     until(lambda: has_ended(pid))
-    if how == "SIGKILL":
-        member.run("lease", "revoke", read(member, "locks")[0]["holder"]["lease"])
     until(lambda: "interrupted" in member.run("every", "report", "--last"))
     start(member, "every report 100ms --repeat", RECORD)
     assert runs(site, 2)[1][:2] == [tick, "2"]

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use folkmoot_client::{Client, ClientBuilder, ErrorKind, Tls};
+use serde::{Deserialize, Serialize};
 
 use crate::etcd_tools;
 use crate::failure::{EtcdExit, Failure, Result};
@@ -16,7 +17,7 @@ use crate::failure::{EtcdExit, Failure, Result};
 const PROBE_AFTER: Duration = Duration::from_millis(100);
 
 /// Endpoints, timeouts, encryption and credentials.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ConnectOptions {
     /// `host:port`, `http://host:port`, `https://host:port`, `unix://path`, or `dns:///host:port` for
     /// all addresses of a name.
@@ -37,7 +38,7 @@ pub struct ConnectOptions {
 }
 
 /// TLS settings; files are PEM.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsOptions {
     /// CA bundle to trust; `None` uses the system's root certificates.
     pub authorities: Option<PathBuf>,

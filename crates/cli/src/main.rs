@@ -55,7 +55,7 @@ fn run(words: Vec<OsString>) -> Result<()> {
     match program::select(words) {
         Program::Server(words) => serve::run(words, None),
         Program::Dev(words) => agent::dev(words),
-        Program::Watchdog => Ok(child::watchdog::run()?),
+        Program::Watchdog => child::watchdog::run(),
         Program::Proxy(words) => proxy::run(words),
         Program::Command(words) => match command_line::parse(words) {
             Ok(cli) => run_command(cli),

@@ -3,6 +3,8 @@
 //! A member answers the keepalives on a stream strictly in order, so a slow response for an expiring lease holds up all
 //! the others. Each stream therefore carries only a few leases. When a response is overdue, the client also sends that
 //! lease's keepalive to another member, on a separate stream.
+//!
+//! Bound leases have their own streams, each on a connection of its own (decision 44).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,6 +34,17 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// Minimum pause between iterations of the keepalive loop, however short the TTLs are.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
+/// Metadata that binds the leases of a stream. Its value is the local address of the connection.
+const BIND_HEADER: &str = "folkmoot-bind";
+/// Number of leases that a member binds in the lifetime of one stream.
+const BOUND_LEASES_MAX: usize = 1024;
+/// Time for which a bound stream without leases stays open, so that a series of short sessions shares one connection.
+const LINGER: Duration = Duration::from_secs(1);
+/// A member reports a closed connection to each leader of the next 5 s. Each report starts a grace of 1 s, so bound leases
+/// are renewed every [`HURRY_INTERVAL`] for this long after their connection broke.
+const HURRY_FOR: Duration = Duration::from_secs(6);
+const HURRY_INTERVAL: Duration = Duration::from_millis(500);
+
 enum Command {
     Add(Arc<LeaseDeadline>),
     Remove(i64),
@@ -42,6 +55,15 @@ struct StreamHandle {
     id: u64,
     commands: mpsc::UnboundedSender<Command>,
     count: usize,
+    /// Number of leases so far, including the removed ones.
+    total: usize,
+    is_bound: bool,
+}
+
+impl StreamHandle {
+    fn has_room(&self) -> bool {
+        self.count < LEASES_MAX && (!self.is_bound || self.total < BOUND_LEASES_MAX)
+    }
 }
 
 /// All keepalive streams of a client.
@@ -84,17 +106,19 @@ impl Drop for KeepAliveGuard {
 pub(crate) fn keep(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) -> KeepAliveGuard {
     let keeper = connections.keeper();
     let mut streams = keeper.streams.lock();
-    let handle = match streams.iter_mut().position(|handle| handle.count < LEASES_MAX) {
+    let is_bound = deadline.is_bound;
+    let handle = match streams.iter().position(|handle| handle.is_bound == is_bound && handle.has_room()) {
         Some(found) => &mut streams[found],
         None => {
             let id = keeper.ids.fetch_add(1, Ordering::Relaxed);
             let (commands, orders) = mpsc::unbounded_channel();
-            connections.handle.spawn(Stream::new(connections.clone(), id, orders).run());
-            streams.push(StreamHandle { id, commands, count: 0 });
+            connections.handle.spawn(Stream::new(connections.clone(), id, is_bound, orders).run());
+            streams.push(StreamHandle { id, commands, count: 0, total: 0, is_bound });
             streams.last_mut().expect("was just added")
         }
     };
     handle.count += 1;
+    handle.total += 1;
     // Send while holding the lock. A stream checks for commands under this lock before it exits, so it cannot miss this
     // command.
     let _ = handle.commands.send(Command::Add(deadline.clone()));
@@ -166,10 +190,18 @@ struct Stream {
     backoff: Backoff,
     connect_at: BootInstant,
     avoid: Option<usize>,
+    is_bound: bool,
+    /// See [`HURRY_FOR`].
+    hurry_until: BootInstant,
 }
 
 impl Stream {
-    fn new(connections: Arc<Connections>, id: u64, commands: mpsc::UnboundedReceiver<Command>) -> Self {
+    fn new(
+        connections: Arc<Connections>,
+        id: u64,
+        is_bound: bool,
+        commands: mpsc::UnboundedReceiver<Command>,
+    ) -> Self {
         Self {
             connections,
             id,
@@ -181,6 +213,8 @@ impl Stream {
             backoff: Backoff::new(Duration::from_millis(50), BACKOFF_MAX),
             connect_at: BootInstant::now(),
             avoid: None,
+            is_bound,
+            hurry_until: BootInstant::now(),
         }
     }
 
@@ -194,6 +228,15 @@ impl Stream {
         }
         loop {
             if self.entries.is_empty() {
+                if self.is_bound
+                    && self.connections.check_open().is_ok()
+                    && let Ok(Some(command)) = tokio::time::timeout(LINGER, self.commands.recv()).await
+                {
+                    // A reset of the store during the wait does not concern a lease that was granted after it.
+                    epochs.mark_unchanged();
+                    self.handle_command(command);
+                    continue;
+                }
                 // Before exiting, check for commands that arrived in the meantime.
                 let connections = self.connections.clone();
                 let mut streams = connections.keeper().streams.lock();
@@ -232,7 +275,9 @@ impl Stream {
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Add(deadline) => {
-                let due = deadline.renewed() + interval(&deadline);
+                // Only a keepalive binds a lease.
+                let due =
+                    deadline.renewed() + if self.is_bound { Duration::ZERO } else { interval(&deadline) };
                 // The store has just granted this lease, so logins work again: cut short any pause after a refused
                 // login.
                 self.connect_at = self.connect_at.min(due);
@@ -273,9 +318,10 @@ impl Stream {
             }
         }
         let Some(connection) = &self.connection else { return };
+        let interval_max = if now < self.hurry_until { HURRY_INTERVAL } else { Duration::MAX };
         for (lease, entry) in &mut self.entries {
             if now >= entry.due {
-                entry.due = now + interval(&entry.deadline);
+                entry.due = now + interval(&entry.deadline).min(interval_max);
                 entry.unanswered.push_back(now);
                 entry.waiting_since.get_or_insert(now);
                 // Sending fails only if the connection has ended, and the reader task reports that separately.
@@ -320,13 +366,24 @@ impl Stream {
         let number = self.number;
         let (orders, requests) = mpsc::unbounded_channel();
         let token = connections.current_token();
-        let request = connections.stream_request(outgoing(requests), &token);
-        let mut client = LeaseClient::new(link.channel.clone());
+        let mut request = connections.stream_request(outgoing(requests), &token);
+        let is_bound = self.is_bound && link.target.is_tcp();
         let events = self.events.0.clone();
         let reader = connections.handle.clone().spawn(async move {
             // If the receiver is gone, the event is no longer needed.
             let report = |event| drop(events.send((number, event)));
             let responses = async {
+                let mut client = LeaseClient::new(if is_bound {
+                    let not_sent = |error| Status::from_error(Box::new(tonic::ConnectError(error)));
+                    let (channel, address) =
+                        connections.dialer.connect_bound(&link.target).await.map_err(not_sent)?;
+                    request
+                        .metadata_mut()
+                        .insert(BIND_HEADER, address.to_string().parse().expect("is ASCII"));
+                    channel
+                } else {
+                    link.channel.clone()
+                });
                 let mut responses = client.lease_keep_alive(request).await?.into_inner();
                 while let Some(response) = responses.message().await? {
                     report(ConnectionEvent::Response(response));
@@ -388,6 +445,11 @@ impl Stream {
             ConnectionEvent::Down { status, is_login_refused } => {
                 if let Some(Fault::NotSent | Fault::Broken) = status.as_ref().map(status::fault) {
                     self.connections.failed(index);
+                    if self.is_bound
+                        && self.connection.as_ref().is_some_and(|old| old.last_response.is_some())
+                    {
+                        self.hurry_until = BootInstant::now() + HURRY_FOR;
+                    }
                 }
                 tracing::debug!(?status, "a keepalive stream ended");
                 self.down();

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
@@ -85,6 +85,10 @@ pub(crate) struct LeaseDeadline {
     pub ttl: Duration,
     /// Whether the client revokes the lease when the session is lost.
     pub revoke_on_loss: bool,
+    /// Whether the keepalives bind the lease to their connection (S-13).
+    pub is_bound: bool,
+    /// Notified at each response to a keepalive.
+    pub answered: Notify,
     times: Mutex<Times>,
     lost: watch::Sender<Option<Error>>,
     state: watch::Sender<SessionState>,
@@ -99,6 +103,8 @@ impl LeaseDeadline {
             lease,
             ttl,
             revoke_on_loss: true,
+            is_bound: false,
+            answered: Notify::new(),
             times: Mutex::new(Times { deadline, last_keepalive: sent, down_since: None }),
             lost: watch::Sender::new(None),
             state: watch::Sender::new(SessionState::Active),
@@ -107,6 +113,7 @@ impl LeaseDeadline {
 
     /// Records the response to a keepalive sent at `sent`. `seconds` is the new TTL, or 0 if the lease does not exist.
     pub fn acknowledged(&self, sent: BootInstant, seconds: i64, now: BootInstant) {
+        self.answered.notify_one();
         if seconds <= 0 {
             return self.lose(LostReason::LeaseGone);
         }

@@ -10,6 +10,8 @@
 //! A process that is paused between a check and its next step does not notice that time has passed. Work that must
 //! not be done twice needs a fencing token: [`Guard::txn`](crate::Guard::txn) for writes to the store,
 //! [`Guard::token`](crate::Guard::token) for everything else.
+//!
+//! A [bound](BindLeases) lease can end while [`Session::check`] still succeeds.
 
 mod lease_deadline;
 
@@ -35,6 +37,24 @@ const TTL_DEFAULT: Duration = Duration::from_secs(15);
 const TTL_MIN: Duration = Duration::from_secs(5);
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const CLOSE_MAX: Duration = Duration::from_secs(5);
+/// Longest wait of a new session for the keepalive that binds it.
+const BIND_MAX: Duration = Duration::from_secs(2);
+
+/// Selects the leases that a client binds to their connection.
+///
+/// A bound lease ends about a second after its process dies (S-13). With etcd, behind a proxy or NAT, and after the
+/// failure of a machine, the TTL applies (S-14).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BindLeases {
+    /// Every lease lasts for its TTL.
+    None,
+    /// The leases of registrations.
+    #[default]
+    Registrations,
+    /// Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the
+    /// connection, the next holder starts while this one still works. Fenced writes stay safe (S-15).
+    All,
+}
 
 /// Options of a [`Session`] as one record, for language bindings.
 #[doc(hidden)]
@@ -54,6 +74,7 @@ pub struct SessionBuilder {
     client: Client,
     options: SessionOptions,
     revoke_on_loss: bool,
+    bind: Option<bool>,
     is_private: bool,
 }
 
@@ -64,6 +85,7 @@ impl Client {
             client: self.clone(),
             options: SessionOptions::default(),
             revoke_on_loss: true,
+            bind: None,
             is_private: false,
         }
     }
@@ -87,6 +109,12 @@ impl SessionBuilder {
     /// Allows a TTL of less than 5 s. Even a brief store outage or local pause can then end the session.
     pub fn allow_short_ttl(mut self) -> Self {
         self.options.allow_short_ttl = true;
+        self
+    }
+
+    /// Sets whether this session's lease is bound to its connection; by default only with [`BindLeases::All`].
+    pub fn bind(mut self, bind: bool) -> Self {
+        self.bind = Some(bind);
         self
     }
 
@@ -116,7 +144,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
     pub async fn open(self) -> Result<Session> {
-        let Self { client, options, revoke_on_loss, is_private } = self;
+        let Self { client, options, revoke_on_loss, bind, is_private } = self;
         let ttl = options.ttl.unwrap_or(TTL_DEFAULT);
         if ttl < TTL_MIN && !options.allow_short_ttl {
             return Err(Error::invalid(format!(
@@ -134,6 +162,8 @@ impl SessionBuilder {
         }
         let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
         deadline.revoke_on_loss = revoke_on_loss;
+        deadline.is_bound = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All))
+            && connections.uses_tcp();
         let deadline = Arc::new(deadline);
         let kept = keeper::keep(&connections, &deadline);
         let inner = Inner {
@@ -147,6 +177,12 @@ impl SessionBuilder {
             withdrawals: Mutex::default(),
             orphan_cleanups: Mutex::default(),
         };
+        if inner.deadline.is_bound {
+            // The lease should be bound before it has keys. After a timeout, a later keepalive binds it.
+            let limit = BIND_MAX.min(lease.ttl / 10);
+            let bound = async { tokio::time::timeout(limit, inner.deadline.answered.notified()).await };
+            let _ = crate::runtime::within(&inner.connections.handle, bound).await;
+        }
         Ok(Session { inner: Arc::new(inner) })
     }
 }
@@ -248,6 +284,8 @@ impl Session {
     }
 
     /// Stops renewing the lease without revoking it. Its keys remain until the TTL expires.
+    ///
+    /// A [bound](BindLeases) lease may also end with this process.
     pub fn detach(self) {
         if self.inner.connections.is_foreign() {
             return;

@@ -44,7 +44,7 @@ pub(crate) struct Connections {
     this: Weak<Self>,
     pub handle: Handle,
     pub options: Options,
-    dialer: Dialer,
+    pub dialer: Dialer,
     /// Connections to members, starting with the configured endpoints. The list is append-only, so indexes stay valid
     /// for the client's lifetime.
     links: RwLock<Vec<Arc<Link>>>,
@@ -168,6 +168,11 @@ impl Connections {
     /// Returns whether any endpoint is a DNS name that expands to a list of members.
     pub fn has_names(&self) -> bool {
         self.options.endpoints.iter().any(ConfiguredEndpoint::is_name)
+    }
+
+    /// Returns whether the client reaches any member by TCP.
+    pub fn uses_tcp(&self) -> bool {
+        self.options.sockets.is_none() && self.links.read().iter().any(|link| link.target.is_tcp())
     }
 
     /// Returns the members that the configured endpoints resolve to.

@@ -2,13 +2,16 @@
 //!
 //! Host names are resolved again for each connection, because their addresses may change.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
 use http::uri::Authority;
 use hyper_util::client::legacy::connect::HttpConnector;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
+use tower_service::Service as _;
 
 #[cfg(feature = "tls")]
 use super::certificates::Certificates;
@@ -16,13 +19,17 @@ use super::certificates::Certificates;
 use super::connector::{Attempts, Connector};
 use super::sockets::{Sockets, UnixEndpoint};
 use super::tls::Tls;
-use super::unary_channel::UnaryChannel;
+use super::unary_channel::{BoxError, Socket, UnaryChannel};
+use crate::embedding::SocketSource;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Interval between HTTP/2 pings while any call is open, including a watch or keepalive stream. Idle connections are
 /// not pinged, because servers may disconnect a client that pings while idle or more than once every 5 s.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A ping timeout closes a connection without GOAWAY, which would end its bound leases. This one exceeds every TTL, so
+/// the keepalive stream gives up first (S-2b).
+const BOUND_PING_TIMEOUT: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 /// Interval between TCP keepalives, which detect dead peers and dropped connections. Unlike HTTP/2 pings, they are not
 /// restricted by servers.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -173,6 +180,10 @@ impl Target {
     pub fn at(url: &str) -> Self {
         let origin = UnixEndpoint::parse(url).map_or_else(|| url.to_owned(), |unix| unix.origin());
         Self { name: url.to_owned(), url: url.to_owned(), origin }
+    }
+
+    pub fn is_tcp(&self) -> bool {
+        UnixEndpoint::parse(&self.url).is_none()
     }
 
     fn unix_sockets(&self) -> Option<Sockets> {
@@ -331,7 +342,7 @@ pub(crate) fn normalize(endpoint: &str, tls: bool) -> Result<String> {
 #[derive(Debug)]
 pub(crate) struct Dialer {
     /// Replaces all plain connections.
-    pub sockets: Option<crate::embedding::SocketSource>,
+    pub sockets: Option<SocketSource>,
     connect_timeout: Duration,
     /// For all TLS connections; `None` if there are none.
     #[cfg(feature = "tls")]
@@ -390,7 +401,7 @@ impl Dialer {
     /// The connector enforces `connect_timeout` itself, because tonic's timeout error does not reveal whether the
     /// request was sent.
     #[cfg(feature = "tls")]
-    fn encrypted(&self, target: &Target) -> Result<Option<(Endpoint, Connector)>> {
+    fn encrypted(&self, target: &Target, sockets: Option<Sockets>) -> Result<Option<(Endpoint, Connector)>> {
         let Some(rest) = target.origin.strip_prefix(ENCRYPTED) else { return Ok(None) };
         let certificates = self.certificates.as_ref().ok_or_else(|| {
             let url = &target.url;
@@ -398,7 +409,7 @@ impl Dialer {
                 format!("member requires TLS, but no endpoint of this client uses it endpoint={url:?}");
             Error::invalid(text)
         })?;
-        let sockets = match target.unix_sockets() {
+        let sockets = match sockets.or_else(|| target.unix_sockets()) {
             Some(sockets) => sockets,
             None => Sockets::Tcp(self.tcp(), parse(&target.url)?),
         };
@@ -425,9 +436,9 @@ impl Dialer {
         let name = target.name.as_str().into();
         let origin = parse(&target.origin)?;
         #[cfg(feature = "tls")]
-        if let Some((endpoint, connector)) = self.encrypted(target)? {
+        if let Some((endpoint, connector)) = self.encrypted(target, None)? {
             // A second connector, so that the attempts of the two connections are recorded separately.
-            let (_, second) = self.encrypted(target)?.expect("is encrypted as before");
+            let (_, second) = self.encrypted(target, None)?.expect("is encrypted as before");
             let attempts = Some([connector.attempts().clone(), second.attempts().clone()]);
             let kv_channel = UnaryChannel::new(&origin, second, origin.clone(), self.connect_timeout);
             let channel = endpoint.connect_with_connector_lazy(connector);
@@ -455,13 +466,32 @@ impl Dialer {
         })
     }
 
+    /// Opens a TCP connection for one stream of bound leases, and returns it with its local address. The channel never
+    /// reconnects, because that would change the address. Dropping it sends GOAWAY.
+    pub async fn connect_bound(&self, target: &Target) -> Result<(Channel, SocketAddr), BoxError> {
+        let mut tcp = self.tcp();
+        std::future::poll_fn(|cx| tcp.poll_ready(cx)).await?;
+        let socket = tcp.call(parse(&target.url)?).await?.into_inner();
+        let address = socket.local_addr()?;
+        let socket = Mutex::new(Some(Box::new(socket) as Box<dyn Socket>));
+        let take = move || socket.lock().take().ok_or_else(|| std::io::Error::other("connection was closed"));
+        let sockets = Sockets::Supplied(SocketSource(Arc::new(take)));
+        #[cfg(feature = "tls")]
+        if let Some((endpoint, connector)) = self.encrypted(target, Some(sockets.clone()))? {
+            let endpoint = endpoint.keep_alive_timeout(BOUND_PING_TIMEOUT);
+            return Ok((endpoint.connect_with_connector_lazy(connector), address));
+        }
+        let endpoint = self.endpoint(&target.url, &target.origin)?.keep_alive_timeout(BOUND_PING_TIMEOUT);
+        Ok((endpoint.connect_with_connector_lazy(sockets), address))
+    }
+
     async fn connect(&self, target: &Target) -> Result<Channel> {
         let unreachable = |error: tonic::transport::Error| {
             let cause = super::status::innermost(&error).to_string();
             Error::new(ErrorKind::Unavailable, cause).at(&target.name).caused_by(error)
         };
         #[cfg(feature = "tls")]
-        if let Some((endpoint, connector)) = self.encrypted(target)? {
+        if let Some((endpoint, connector)) = self.encrypted(target, None)? {
             return endpoint.connect_with_connector(connector).await.map_err(unreachable);
         }
         if let Some(sockets) = target.unix_sockets() {

@@ -7,6 +7,7 @@ use super::endpoint::ConfiguredEndpoint;
 use super::names::Resolver;
 use super::tls::Tls;
 use crate::error::{Error, ErrorKind, Result};
+use crate::session::BindLeases;
 
 /// A password, or the file whose first line it is.
 #[derive(Clone)]
@@ -46,6 +47,8 @@ pub(crate) struct Options {
     pub auto_sync: Option<Duration>,
     /// Zone whose members are preferred.
     pub zone: Option<String>,
+    /// Leases that are bound to their connection; `None` means the default.
+    pub bind_leases: Option<BindLeases>,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
     /// Replaces the connections to the one endpoint.

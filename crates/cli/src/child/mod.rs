@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use self::terminal::Terminal;
 use self::watchdog::Watchdog;
 use crate::args::duration;
+use crate::client::ConnectOptions;
 use crate::etcd_tools;
 use crate::failure::{Failure, Result};
 use crate::os;
@@ -84,7 +85,7 @@ impl Running {
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         stdin: Stdio,
-        time: Option<Duration>,
+        held: Option<(&Session, &ConnectOptions)>,
     ) -> Result<Self> {
         let Some((program, arguments)) = command.split_first() else {
             return Err(Failure::usage("no command after --"));
@@ -94,7 +95,7 @@ impl Running {
         };
         let mut command = Command::new(program);
         command.args(arguments).envs(variables).stdin(stdin);
-        let mut watchdog = Watchdog::guard(command.as_std_mut(), time).map_err(failed)?;
+        let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;
         let leader = command.spawn().inspect_err(|_| watchdog.dismiss()).map_err(failed)?;
         let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("was not waited for");
         Ok(Self { group: Group { leader, id, terminal: Terminal::open(id) }, watchdog })
@@ -122,16 +123,18 @@ impl Running {
     ///
     /// The group is stopped when the child exits, on a stop request, when `lost` resolves, and shortly before the
     /// session would expire. The exit code is converted by [`outcome`].
+    /// If this process is killed, the watchdog uses `connect` to revoke the lease.
     pub async fn run_while_held<'a>(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
         session: &Session,
+        connect: &ConnectOptions,
         lost: impl Future<Output = Failure>,
         stop_requests: &mut StopRequests,
         kill_after: Duration,
     ) -> Result<()> {
         let Self { mut group, mut watchdog } =
-            Self::spawn(command, variables, Stdio::inherit(), Some(session.remaining()))?;
+            Self::spawn(command, variables, Stdio::inherit(), Some((session, connect)))?;
         // Another program of a pipeline may need the terminal. The child then gets it only on demand.
         if io::stdin().is_terminal() && io::stdout().is_terminal() {
             group.terminal.iter().for_each(Terminal::lend);

@@ -1,21 +1,53 @@
 //! A process that kills a command's process group when `folkmoot` cannot, because it was killed or is paused.
 //!
-//! The watchdog is this binary under another name. It reads numbers of four bytes from its standard input: the id of
-//! the group, and then how many more milliseconds the group may run. The end of the input ends the group at once.
+//! The watchdog is this binary under another name. It reads a line with a [`Release`] from its standard input, and then
+//! numbers of four bytes: the id of the group, and how many more milliseconds the group may run. The end of the input
+//! ends the group at once.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use folkmoot_client::Session;
 use rustix::process::{Pid, Signal, getpid, kill_process_group};
+use serde::{Deserialize, Serialize};
 
+use super::POLL_INTERVAL;
+use crate::client::ConnectOptions;
+use crate::failure::Result;
 use crate::os;
 
 /// The name lacks "folkmoot", so that `pkill -9 -f folkmoot` spares the watchdog.
 pub const NAME: &str = "command-watchdog";
+
+/// A lease that the watchdog revokes after it has killed the group. It contains credentials, so it must not be passed as
+/// an argument or a variable.
+#[derive(Serialize, Deserialize)]
+struct Release {
+    lease: i64,
+    ttl: Duration,
+    connect: ConnectOptions,
+}
+
+impl Release {
+    /// Revokes the lease once the group has ended. A process of another user may outlive the signal and the TTL.
+    fn after(self, group: Pid) -> Result<()> {
+        let killed = Instant::now();
+        while os::is_group_running(group) {
+            if killed.elapsed() > self.ttl {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let store = runtime.block_on(self.connect.store())?;
+        runtime.block_on(store.lease_revoke(self.lease))?;
+        Ok(())
+    }
+}
 
 /// A running watchdog. Dropping it kills the group, unless it was dismissed.
 pub(super) struct Watchdog {
@@ -24,10 +56,10 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts a watchdog, and prepares `command` to run in a new process group under it, for `time` or without a limit.
-    pub fn guard(command: &mut Command, time: Option<Duration>) -> io::Result<Self> {
-        let (socket, input) = UnixStream::pair()?;
-        socket.set_nonblocking(true)?;
+    /// Starts a watchdog, and prepares `command` to run in a new process group under it. With `held`, the group
+    /// and that session end together.
+    pub fn guard(command: &mut Command, held: Option<(&Session, &ConnectOptions)>) -> io::Result<Self> {
+        let (mut socket, input) = UnixStream::pair()?;
         let process = Command::new(os::own_program()?)
             .arg0(NAME)
             .process_group(0)
@@ -35,6 +67,15 @@ impl Watchdog {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
+        let release = held.map(|(session, connect)| Release {
+            lease: session.lease(),
+            ttl: session.ttl(),
+            connect: connect.clone(),
+        });
+        // JSON cannot hold a path that is not UTF-8. The lease then lasts for its TTL.
+        writeln!(socket, "{}", serde_json::to_string(&release).unwrap_or_default())?;
+        socket.set_nonblocking(true)?;
+        let time = held.map(|(session, _)| session.remaining());
         // The child reports its id itself, so that it never runs unguarded.
         let mut output = socket.try_clone()?;
         let report = move || {
@@ -63,17 +104,21 @@ fn encode(time: Duration) -> [u8; 4] {
 }
 
 /// Runs this process as a watchdog.
-pub fn run() -> io::Result<()> {
+pub fn run() -> Result<()> {
     // systemd signals all processes of a unit, and the command may take its time to exit.
     // SAFETY: ignoring a signal installs no handler.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
     let input = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let next = || {
+    let (mut reader, mut release) = (BufReader::new(&input), String::new());
+    reader.read_line(&mut release)?;
+    let mut next = || {
         let mut number = [0; 4];
-        (&input).read_exact(&mut number).map(|()| i32::from_ne_bytes(number))
+        reader.read_exact(&mut number).map(|()| i32::from_ne_bytes(number))
     };
-    let group = Pid::from_raw(next()?).ok_or(io::ErrorKind::InvalidInput)?;
+    let group = Pid::from_raw(next()?).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
     let allow = |time: i32| input.set_read_timeout(Some(Duration::from_millis(time.unsigned_abs().into())));
     while next().and_then(allow).is_ok() {}
-    Ok(kill_process_group(group, Signal::KILL)?)
+    // Signalling fails if the group has ended, or belongs to another user. The release handles both cases.
+    let _ = kill_process_group(group, Signal::KILL);
+    serde_json::from_str::<Release>(&release).map_or(Ok(()), |release| release.after(group))
 }

@@ -103,6 +103,7 @@ impl ElectArgs {
                     &self.command,
                     [key, (REVISION_VARIABLE, &revision)],
                     session,
+                    &context.connect,
                     lost,
                     stop_requests,
                     self.child.kill_after,

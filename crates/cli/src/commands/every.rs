@@ -57,7 +57,7 @@ pub struct EveryArgs {
     /// Run a tick again if its run was interrupted; a failed run is never repeated
     #[arg(long)]
     repeat: bool,
-    /// Session TTL: seconds until another replica takes over if this process dies
+    /// Session TTL: seconds until another replica takes over if this process stops responding
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(5..=86_400))]
     ttl: u64,
@@ -110,7 +110,7 @@ impl EveryArgs {
                 () = stop_job.next() => return Ok(()),
                 claim = claims.claim() => claim?,
             };
-            let failure = self.run_command(&claim, &mut stop_command).await.err();
+            let failure = self.run_command(context, &claim, &mut stop_command).await.err();
             // While the command has the terminal, Ctrl-C reaches only the command.
             let is_stopped = stop_job.next().now_or_never().is_some()
                 || failure == Some(Failure::silent(EXIT_INTERRUPTED)) && io::stdin().is_terminal();
@@ -131,7 +131,12 @@ impl EveryArgs {
         }
     }
 
-    async fn run_command(&self, claim: &Claim, stop_requests: &mut StopRequests) -> Result<()> {
+    async fn run_command(
+        &self,
+        context: &Context,
+        claim: &Claim,
+        stop_requests: &mut StopRequests,
+    ) -> Result<()> {
         let (tick, token) = (claim.info(), claim.token());
         let variables = [
             ("FOLKMOOT_TICK", rfc_3339(tick.time_ms)),
@@ -142,8 +147,16 @@ impl EveryArgs {
         let variables = variables.iter().map(|(name, value)| (*name, value.as_ref()));
         let lost = async { lost("claim", &claim.lost().await) };
         let kill_after = self.child.kill_after;
-        Running::run_while_held(&self.command, variables, claim.session(), lost, stop_requests, kill_after)
-            .await
+        Running::run_while_held(
+            &self.command,
+            variables,
+            claim.session(),
+            &context.connect,
+            lost,
+            stop_requests,
+            kill_after,
+        )
+        .await
     }
 
     async fn print_last_run(&self, context: &Context) -> Result<()> {

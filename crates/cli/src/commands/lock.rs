@@ -33,7 +33,8 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 ///
 /// The lock is released after the command's whole process group has ended. The group receives SIGTERM,
 /// and later SIGKILL, when the command exits, the lock is lost, or folkmoot receives a signal. If folkmoot
-/// is killed, paused or cut off from the store, the group is killed before the TTL ends.
+/// is killed, paused or cut off from the store, the group is killed before the TTL ends. If folkmoot
+/// is killed, the lock is released as soon as the group has ended.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -45,7 +46,7 @@ Examples:
   folkmoot lock --read schema ./export.sh          runs beside other readers
   folkmoot lock --write schema ./migrate.sh        waits for the readers, and runs alone
   folkmoot lock --ttl 5 deploy sh -c 'echo $FOLKMOOT_LOCK_REV'
-                                                   free 5 s after a crash")]
+                                                   free 5 s after the machine fails")]
 pub struct LockArgs {
     /// Name of the lock
     name: String,
@@ -76,16 +77,21 @@ pub struct LockArgs {
 /// Options of the session that holds a lock or a leadership.
 #[derive(Args)]
 pub struct SessionArgs {
-    /// Session TTL: seconds until the lock or leadership is freed if this process dies
+    /// Session TTL: seconds until the lock or leadership is freed if this process stops responding
     #[arg(long, value_name = "SECONDS", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,
+    /// Free it about 1 s after the connection closes; a faulty proxy can then cause two holders
+    #[arg(long)]
+    bind_lease: bool,
 }
 
 impl SessionArgs {
     /// Opens a session. A TTL below the library's minimum is allowed, because the user has chosen it.
     pub async fn open(&self, store: &Client) -> Result<Session> {
-        Ok(store.session().ttl(Duration::from_secs(self.ttl)).allow_short_ttl().open().await?)
+        let session = store.session().ttl(Duration::from_secs(self.ttl)).allow_short_ttl();
+        let session = if self.bind_lease { session.bind(true) } else { session };
+        Ok(session.open().await?)
     }
 }
 
@@ -139,6 +145,7 @@ impl LockArgs {
                     &self.command,
                     variables,
                     session,
+                    &context.connect,
                     lost,
                     stop_requests,
                     self.child.kill_after,

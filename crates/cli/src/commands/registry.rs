@@ -132,7 +132,7 @@ struct RegisterArgs {
     /// Action if another client has registered the ID
     #[arg(long, value_name = "ACTION", default_value = "fail")]
     on_conflict: Conflict,
-    /// Session TTL: seconds until the instance is removed if this process dies
+    /// Session TTL: seconds until the instance is removed if this process stops responding
     #[arg(long, value_name = "SECONDS", default_value_t = 15,
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,

@@ -280,8 +280,15 @@ impl GroupTask {
         if let Some(session) = &self.session {
             return Ok(session.clone());
         }
-        let session =
-            self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss().open().await?;
+        let session = self
+            .client
+            .session()
+            .ttl(self.ttl)
+            .allow_short_ttl()
+            .keep_lease_on_loss()
+            .bind(false)
+            .open()
+            .await?;
         self.leases.push(session.lease());
         Ok(self.session.insert(session).clone())
     }

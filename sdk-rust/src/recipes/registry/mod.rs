@@ -3,14 +3,14 @@
 //! # Guarantees
 //! - An instance stays registered for as long as its process keeps the [`Registration`]. After a lost session, a
 //!   restart of the store or a network partition, it is registered again automatically.
-//! - If a process dies, its instances disappear after their TTL. An instance that [drains](Registration::drain)
-//!   before shutting down causes no failed calls.
+//! - If a process dies, its instances disappear after [about a second](crate::BindLeases). An instance that
+//!   [drains](Registration::drain) before shutting down causes no failed calls.
 //! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
 //! - While the store is unavailable, clients keep using the last known instances.
 //!
 //! # Limits
-//! A registered instance might be dead: after its process dies, it stays registered until the TTL expires.
-//! Report the results of calls with [`Pick::done`], so that a balancer leaves failing instances out.
+//! A registered instance might be dead: after its machine fails, or behind a proxy, it stays registered until
+//! the TTL expires. Report the results of calls with [`Pick::done`], so that a balancer leaves failing instances out.
 //!
 //! # Keys
 //! An instance has the key `services/<namespace>/<service>/<id>`. etcd's naming package and its gRPC resolvers read and

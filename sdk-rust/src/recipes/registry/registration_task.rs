@@ -16,7 +16,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Put, Txn};
 use crate::lease::keeper;
 use crate::recipes::retry::{is_outage, or_lost};
-use crate::session::Session;
+use crate::session::{BindLeases, Session};
 
 /// The background task that keeps an instance registered.
 pub(super) struct RegistrationTask {
@@ -55,7 +55,8 @@ impl RegistrationTask {
     async fn begin(&mut self, first: bool) -> Result<(Session, i64)> {
         if self.sessions.last().is_none_or(|session| session.check().is_err()) {
             let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
-            self.sessions.push(open.open().await?);
+            let bind = self.client.connections()?.options.bind_leases != Some(BindLeases::None);
+            self.sessions.push(open.bind(bind).open().await?);
         }
         let session = self.sessions.last().expect("was just checked").clone();
         let revision = self.register(&session, first).await?;
