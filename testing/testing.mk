@@ -194,6 +194,8 @@ sim: tools ## simulate clusters under faults (WORLDS=1000 for more)
 	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile pieces
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile auto
 	$(SIM) --seeds $$(($(WORLDS) / 4)) $(SIM_FLAGS) --profile locks
+	$(SIM) --seeds $$(($(WORLDS) / 10)) $(SIM_FLAGS) --profile failover
+	$(SIM) --seeds $$(($(WORLDS) / 5)) $(SIM_FLAGS) --profile evidence
 
 sim-dose: setup
 	$(CARGO) build --release --locked $(ALL) --bin folkmoot-sim
@@ -239,10 +241,11 @@ BENCH_OUT ?= docs
 BENCH_BUILD ?= dist
 BUILD_NAME_run := binary of `make run`, which is less optimised than the release binary
 BUILD_NAME_dist = release binary $(if $(filter no,$(PGO)),without,with) profile-guided optimisation
-bench: setup-test tools ## compare the speed of Folkmoot and etcd, and write docs/performance.md
+bench: setup-test tools python-dev ## compare Folkmoot with etcd, ZooKeeper and Redis, and write docs/performance.md
+	scripts/setup zookeeper
 	CGO_ENABLED=0 go build -C testing/bench/etcd-benchmark -trimpath -o $(BENCH_DIR)/etcd-benchmark \
 		go.etcd.io/etcd/v3/tools/benchmark
 	$(if $(filter run,$(BENCH_BUILD)),cp $(FOLKMOOT) $(BENCH_DIR),$(call build_dist,$(BENCH_DIR)/folkmoot))
-	$(BENCH) compare --folkmoot $(BENCH_DIR)/folkmoot --etcd "$$(scripts/setup which-etcd)" \
+	$(IN_PYTHON_ENV) $(BENCH) compare --folkmoot $(BENCH_DIR)/folkmoot --etcd "$$(scripts/setup which-etcd)" \
 		--etcd-benchmark $(BENCH_DIR)/etcd-benchmark --members 1,3 --spread --out-dir $(BENCH_OUT) \
-		--build '$(BUILD_NAME_$(BENCH_BUILD))' $(ARGS)
+		--coordination testing/bench/coordination.py --build '$(BUILD_NAME_$(BENCH_BUILD))' $(ARGS)

@@ -216,6 +216,9 @@ pub struct CompareArgs {
     /// Path of etcd's benchmark tool, to measure with it as well.
     #[arg(long)]
     pub etcd_benchmark: Option<PathBuf>,
+    /// Path of coordination.py, to measure locks and crashes as well.
+    #[arg(long, conflicts_with = "no_etcd")]
+    pub coordination: Option<PathBuf>,
     /// Cluster sizes to measure, such as 1,3.
     #[arg(long, default_value = "1", value_delimiter = ',', value_parser = parse_members)]
     pub members: Vec<usize>,
@@ -229,7 +232,8 @@ pub struct CompareArgs {
     #[arg(long)]
     pub out_json: Option<PathBuf>,
     /// Write performance.md and performance.svg into this directory.
-    #[arg(long, requires_all = ["etcd_benchmark", "build"], conflicts_with_all = ["no_etcd", "only"])]
+    #[arg(long, requires_all = ["etcd_benchmark", "coordination", "build"])]
+    #[arg(conflicts_with_all = ["no_etcd", "only"])]
     pub out_dir: Option<PathBuf>,
     /// Description of how the folkmoot binary was built, for the page.
     #[arg(long)]

@@ -4,7 +4,8 @@
 //! In each round, each side (Folkmoot or etcd) gets fresh clusters of each size and is measured under load. The order
 //! of the sides alternates between rounds. Memory usage and restart time are then measured once, on a single member
 //! with many keys. Clients connect to the leader, or to all members in turn. A measurement that fails or is disturbed
-//! by a leader change is reported as a problem; the comparison continues.
+//! by a leader change is reported as a problem; the comparison continues. Locks and crashes are measured last, by
+//! `coordination.py`.
 
 mod chart;
 mod etcd_benchmark;
@@ -12,7 +13,7 @@ mod figures;
 mod output;
 
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -49,7 +50,7 @@ pub struct Plan {
     spread: bool,
     #[serde(serialize_with = "seconds")]
     window: Duration,
-    /// Requests of one run of etcd's benchmark tool.
+    /// Requests of the longest runs of etcd's benchmark tool.
     benchmark_requests: u64,
     key_count: u64,
     big_key_count: u64,
@@ -155,7 +156,28 @@ async fn measure(args: &CompareArgs) -> Result<Comparison, CompareError> {
     for side in sides {
         bench.many_keys(side).await;
     }
-    Ok(Comparison { environment, plan: bench.plan, samples: bench.samples, problems: bench.problems })
+    let Bench { plan, samples, mut problems, .. } = bench;
+    let coordination = coordination(args, &plan).await.unwrap_or_else(|error| {
+        problems.push(format!("locks and crashes: {error}"));
+        String::new()
+    });
+    Ok(Comparison { environment, plan, samples, coordination, problems })
+}
+
+/// Runs `coordination.py` if it was requested, and returns its table.
+async fn coordination(args: &CompareArgs, plan: &Plan) -> std::io::Result<String> {
+    let Some(program) = &args.coordination else { return Ok(String::new()) };
+    println!("locks and crashes");
+    let mut command = tokio::process::Command::new(program);
+    command.arg("--folkmoot").arg(&args.folkmoot).arg("--etcd").arg(&args.etcd);
+    command.arg("--work-dir").arg(&args.work_dir).arg(format!("--rounds={}", plan.rounds));
+    command.args(args.duration.map(|window| format!("--seconds={}", window.as_secs_f64())));
+    // No `kill_on_drop`: the program has its own timeouts, and SIGKILL would leave its servers running.
+    let output = command.stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
+    if !output.status.success() {
+        return Err(std::io::Error::other(output.status.to_string()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A comparison in progress.
@@ -280,7 +302,13 @@ impl Bench<'_> {
             Group::GatewayRange => Workload::GatewayRange,
             Group::WatchFanout => Workload::WatchFanout,
             Group::LeaseKeepalive => Workload::LeaseKeepalive,
-            Group::BenchmarkPut | Group::BenchmarkRange | Group::Memory | Group::Restart => {
+            Group::BenchmarkPut
+            | Group::BenchmarkRange
+            | Group::BenchmarkPutSingle
+            | Group::BenchmarkStm
+            | Group::BenchmarkPutLarge
+            | Group::Memory
+            | Group::Restart => {
                 return Err(Error::InvalidRun("group has no workload".into()));
             }
         };

@@ -15,8 +15,29 @@ use crate::scenario::Error;
 
 /// The key that all gets read.
 const KEY: &str = "key";
+/// Size of small values.
+const VALUE_BYTES: usize = 256;
 
-/// Sends `requests` puts or gets to the endpoints of `spec`, and returns throughput, p99 and CPU time.
+/// Returns the number of requests and the tool's arguments, or `None` if the group does not use the tool. Slow loads
+/// send a fraction of `requests`.
+pub fn load(group: Group, requests: u64) -> Option<(u64, String)> {
+    // Without --key-space-size, all puts would write the same key.
+    let put = format!("put --val-size={VALUE_BYTES} --key-space-size={requests}");
+    let (connections, clients, divisor, workload) = match group {
+        Group::BenchmarkPut => (100, 1000, 1, format!("{put} --sequential-keys")),
+        Group::BenchmarkRange => (100, 1000, 1, format!("range {KEY} --consistency=l")),
+        Group::BenchmarkPutSingle => (1, 1, 50, put),
+        // With snapshot isolation, the Go client fails if its second read reaches a member that lags.
+        Group::BenchmarkStm => (8, 64, 25, "stm --keys=1000 --keys-per-txn=2 --isolation=r".into()),
+        Group::BenchmarkPutLarge => (16, 16, 100, "put --val-size=100000 --key-space-size=1000".into()),
+        _ => return None,
+    };
+    // The tool omits the p99 of a very short run.
+    let total = (requests / divisor).max(200);
+    Some((total, format!("--conns={connections} --clients={clients} --total={total} {workload}")))
+}
+
+/// Sends the load of a group to the endpoints of `spec`, and returns throughput, p99 and CPU time.
 pub async fn run(
     tool: &Path,
     leader: &Member,
@@ -24,27 +45,18 @@ pub async fn run(
     group: Group,
     requests: u64,
 ) -> Result<[(Metric, f64); 3], Error> {
-    let workload = if group == Group::BenchmarkPut {
-        // Without --key-space-size, all puts would write the same key.
-        format!(
-            "put --key-size=8 --val-size={} --sequential-keys --key-space-size={requests}",
-            spec.value_bytes
-        )
-    } else {
-        let put = pb::PutRequest {
-            key: KEY.into(),
-            value: vec![b'v'; spec.value_bytes].into(),
-            ..Default::default()
-        };
+    let (requests, arguments) =
+        load(group, requests).ok_or_else(|| Error::InvalidRun("group has no workload".into()))?;
+    if group == Group::BenchmarkRange {
+        let put =
+            pb::PutRequest { key: KEY.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() };
         leader.call::<pb::PutResponse>("/etcdserverpb.KV/Put", &put).await?;
-        format!("range {KEY} --consistency=l")
-    };
+    }
     let cpu_time = || spec.pids.iter().map(|pid| procfs::cpu_time(*pid)).sum::<Result<Duration, ProcError>>();
     let cpu_before = cpu_time()?;
     let output = Command::new(tool)
-        .args(workload.split(' '))
-        .args(["--conns=100", "--clients=1000", "--precise"])
-        .args([format!("--total={requests}"), format!("--endpoints={}", spec.endpoints.join(","))])
+        .args(arguments.split(' '))
+        .args(["--precise", "--endpoints", &spec.endpoints.join(",")])
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output()

@@ -13,6 +13,12 @@ pub enum Group {
     BenchmarkPut,
     /// Linearizable reads of etcd's benchmark tool.
     BenchmarkRange,
+    /// Puts of etcd's benchmark tool, one at a time.
+    BenchmarkPutSingle,
+    /// Optimistic transactions of etcd's benchmark tool.
+    BenchmarkStm,
+    /// Puts of 100 KB of etcd's benchmark tool. They run last, because they leave background work.
+    BenchmarkPutLarge,
     /// Puts, many at a time.
     Put,
     /// Puts, one at a time.
@@ -61,9 +67,12 @@ pub enum Setup {
 
 impl Group {
     /// Groups that are measured by default on a cluster of several members.
-    pub const CLUSTER: [Group; 6] = [
+    pub const CLUSTER: [Group; 9] = [
         Group::BenchmarkPut,
         Group::BenchmarkRange,
+        Group::BenchmarkPutSingle,
+        Group::BenchmarkStm,
+        Group::BenchmarkPutLarge,
         Group::Put,
         Group::PutSingle,
         Group::Range,
@@ -78,7 +87,11 @@ impl Group {
     /// Returns the cluster that the group needs.
     pub fn setup(self) -> Setup {
         match self {
-            Group::BenchmarkPut | Group::BenchmarkRange => Setup::EtcdBenchmark,
+            Group::BenchmarkPut
+            | Group::BenchmarkRange
+            | Group::BenchmarkPutSingle
+            | Group::BenchmarkStm
+            | Group::BenchmarkPutLarge => Setup::EtcdBenchmark,
             Group::PutSecure => Setup::Secure,
             Group::Kubernetes => Setup::LargeValues,
             Group::Memory | Group::Restart => Setup::ManyKeys,
@@ -91,7 +104,9 @@ impl Group {
         match self {
             Group::BenchmarkPut | Group::Put => "put",
             Group::BenchmarkRange | Group::Range => "get",
-            Group::PutSingle => "put, one at a time",
+            Group::BenchmarkPutSingle | Group::PutSingle => "put, one at a time",
+            Group::BenchmarkStm => "`stm`",
+            Group::BenchmarkPutLarge => "put of 100 KB",
             Group::RangeSerializable => "serializable get",
             Group::Prefix => "list of 10,000 keys",
             Group::Txn => "compare and put",

@@ -3,10 +3,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use clap::ValueEnum;
 use serde::Serialize;
 
-use super::Plan;
 use super::figures::{Figure, Group, Metric, Samples, Setup, grouped};
+use super::{Plan, etcd_benchmark};
 use crate::cluster::Side;
 
 /// Fixed text of the page, with `{placeholders}` for the results.
@@ -42,6 +43,8 @@ pub struct Comparison {
     pub plan: Plan,
     /// Measured values.
     pub samples: Samples,
+    /// Table of locks and crashes, in Markdown. Empty if they were not measured.
+    pub coordination: String,
     /// Measurements that failed, with the reason.
     pub problems: Vec<String>,
 }
@@ -49,7 +52,13 @@ pub struct Comparison {
 impl Comparison {
     /// Returns all tables that have rows, and the failed measurements.
     pub fn terminal(&self) -> String {
-        let parts = [self.benchmark_table(), self.load_table(), self.many_keys_table(), self.problem_list()];
+        let parts = [
+            self.benchmark_table(),
+            self.load_table(),
+            self.coordination.clone(),
+            self.many_keys_table(),
+            self.problem_list(),
+        ];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
     }
 
@@ -67,15 +76,22 @@ impl Comparison {
             ("{rounds}", plan.rounds.to_string()),
             ("{window}", format!("{:?}", plan.window)),
             ("{targets}", if plan.spread { "all members" } else { "the leader" }.to_owned()),
-            ("{total}", plan.benchmark_requests.to_string()),
+            ("{benchmark_commands}", self.benchmark_commands()),
             ("{keys}", grouped(plan.key_count as f64)),
             ("{many_keys}", grouped(plan.big_key_count as f64)),
             ("{benchmark_table}\n", self.benchmark_table()),
             ("{load_table}\n", self.load_table()),
+            ("{coordination_table}\n", self.coordination.clone()),
             ("{many_keys_table}\n", self.many_keys_table()),
             ("{problems}\n", self.problem_list()),
         ];
         values.iter().fold(TEMPLATE.to_owned(), |page, (name, value)| page.replace(name, value))
+    }
+
+    fn benchmark_commands(&self) -> String {
+        let load = |group: &Group| etcd_benchmark::load(*group, self.plan.benchmark_requests);
+        let loads = Group::value_variants().iter().filter_map(load);
+        loads.map(|(_, arguments)| format!("benchmark {arguments}")).collect::<Vec<_>>().join("\n")
     }
 
     fn benchmark_table(&self) -> String {
@@ -221,7 +237,7 @@ pub mod tests {
             file_system: "ext4".into(),
         };
         let problems = vec!["Folkmoot put: leader changed\ndetails".into()];
-        Comparison { environment, plan, samples, problems }
+        Comparison { environment, plan, samples, coordination: "| free lock | 1 ms |\n".into(), problems }
     }
 
     #[test]
@@ -231,6 +247,9 @@ pub mod tests {
         for expected in [
             "| put | 1 | 10,000/s | 19,500/s | 1.95 (1.9–2.0) | – / – | 75.0 µs / – |",
             "| put | 3 | – | – | – |",
+            "| `stm` | 3 | – |",
+            "\nbenchmark --conns=8 --clients=64 --total=4000 stm ",
+            "| free lock | 1 ms |",
             "folkmoot 1.2.3, debug build",
             "- Failed and left out: Folkmoot put: leader changed\n",
         ] {
